@@ -107,12 +107,12 @@ const checks = {
   },
   async publishing(redis) {
     const subscriber = open();
-    const heard = new Promise((hear) => subscriber.on("message", (...message) => hear(message)));
-    const matched = new Promise((hear) => subscriber.on("pmessage", (...message) => hear(message)));
+    const received = new Promise((resolve) => subscriber.on("message", (...message) => resolve(message)));
+    const matched = new Promise((resolve) => subscriber.on("pmessage", (...message) => resolve(message)));
     assert.equal(await subscriber.subscribe("news"), 1);
     assert.equal(await subscriber.psubscribe("n?ws"), 2);
     assert.equal(await redis.publish("news", "hello"), 2);
-    assert.deepEqual(await heard, ["news", "hello"]);
+    assert.deepEqual(await received, ["news", "hello"]);
     assert.deepEqual(await matched, ["n?ws", "news", "hello"]);
     subscriber.disconnect();
   },

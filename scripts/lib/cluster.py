@@ -9,7 +9,7 @@ from itertools import cycle
 
 from lib.node import SLOTS, Connection, Node
 
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 VALUE = "x" * 64  # the value that `Cluster.load` writes
 
 
@@ -19,7 +19,7 @@ def slot_of(key: str) -> int:
     return binascii.crc_hqx((tag if tag and end else key).encode(), 0) % SLOTS
 
 
-def wait_until(what: str, condition: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> None:
+def wait_until(what: str, condition: Callable[[], object], seconds: float = TIMEOUT_SECONDS) -> None:
     """Polls until `condition` is true. Connection errors and error replies count as false."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
@@ -57,12 +57,12 @@ class Cluster:
     def replicate(self, replica: Node, primary: Node) -> None:
         """Sends CLUSTER REPLICATE, retrying until the replica has discovered the primary."""
         name = primary.call("CLUSTER", "MYID")
-        wait_until("a replica knows its primary", lambda: replica.call("CLUSTER", "REPLICATE", name) == "OK")
+        wait_until("the replica to discover its primary", lambda: replica.call("CLUSTER", "REPLICATE", name) == "OK")
 
     def wait_until_whole(self) -> None:
         """Waits until all nodes see each other as healthy and every replica has caught up."""
 
-        def whole() -> bool:
+        def is_healthy() -> bool:
             offsets: dict[int, list[int]] = {}
             for node in self.nodes.values():
                 lines = node.call("CLUSTER", "NODES").splitlines()
@@ -80,10 +80,10 @@ class Cluster:
             replicated = all(len(each) > 1 for each in offsets.values()) or not self.replicated
             return len(offsets) == self.primaries and replicated and all(len(set(each)) == 1 for each in offsets.values())
 
-        wait_until("a healthy cluster whose replicas have caught up", whole)
+        wait_until("a healthy cluster whose replicas have caught up", is_healthy)
 
     def owners(self) -> dict[int, set[int]]:
-        """The slots of each primary, by its port."""
+        """Returns the slots of each primary, keyed by its port."""
         found: dict[int, set[int]] = {}
         for first, last, primary, *_ in next(iter(self.nodes.values())).call("CLUSTER", "SLOTS"):
             found.setdefault(primary[1], set()).update(range(first, last + 1))

@@ -26,26 +26,26 @@ from lib.cluster import slot_of
 from lib.mix import Mix
 from lib.node import require
 from lib.soaks import client as soak_client
-from lib.soaks.client import LEAVING, Command, ReplyError
+from lib.soaks.client import DISCONNECT_MODES, Command, ReplyError
 from lib.soaks.workers import LOOPS_PER_MS, SLOW, TWO_KEYS
 
 COUNTERS = 400
 PAIRS = 100
 SETS = 200
-HOT_TAGS = (460, 450, 335)  # one for each primary, in the slots that a reshard takes first
-REDIRECTIONS = 10
-REFUSED_SECONDS = 60  # the time from a kill to full recovery, plus a margin
+HOT_TAGS = (460, 450, 335)  # hash tags: one per primary, each in a slot that resharding moves first
+MAX_REDIRECTS = 10
+MAX_UNAVAILABLE_SECONDS = 60  # how long a key may be unavailable: the time from a kill to full recovery, plus a margin
 STUCK_SECONDS = 10
 PAUSE_SECONDS = 0.002  # between operations, so that the clients leave CPU time for the cluster
 # Errors that clients must handle: https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/
-DEFINED = ("MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING")
+CLUSTER_ERRORS = ("MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING")
 # Runs a command on a key, at the node that holds the key.
-Ask = Callable[[str, str], Any]
+KeyCall = Callable[[str, str], Any]
 # memtier_benchmark's messages for an invalid reply.
-NO_REPLY = ("response parsing failed", "authentication failed", "HELLO failed", "caught")
-# memtier_benchmark's messages for unavailable nodes. A removed node has no slot map, and the message does not name the node, so
-# `Routes` checks the remaining nodes instead.
-UNREACHED = "onnection dropped|onnection error|connect failed|Connection timeout|cluster slot failed"
+INVALID_REPLY = ("response parsing failed", "authentication failed", "HELLO failed", "caught")
+# memtier_benchmark's messages for unavailable nodes, which are tolerated. "cluster slot failed" is expected from a node that
+# was removed from the cluster. The message does not name the node, so `Routes` checks CLUSTER SLOTS on the remaining nodes.
+UNREACHABLE = "onnection dropped|onnection error|connect failed|Connection timeout|cluster slot failed"
 
 
 class Client(threading.Thread):
@@ -62,8 +62,8 @@ class Client(threading.Thread):
         """Performs one unit of work."""
         raise NotImplementedError
 
-    def wrong(self, ask: Ask) -> Iterable[str]:
-        """Returns the problems in the data. Called after all clients have stopped."""
+    def check_data(self, call: KeyCall) -> Iterable[str]:
+        """Checks the stored data, and returns a message for each violation. Called after all clients have stopped."""
         return ()
 
     def report(self) -> str:
@@ -96,12 +96,12 @@ class Counting(Client):
         self.connections: dict[int, soak_client.Client] = {}
         self.owners: dict[int, int] = {}
         # Per counter: acknowledged INCRs, and INCRs with an unknown outcome because the connection was lost.
-        self.known: Counter[int] = Counter()
-        self.unsure: Counter[int] = Counter()
-        self.refused: dict[int, tuple[float, str]] = {}  # per counter: the time and reason of the first rejection
+        self.acknowledged: Counter[int] = Counter()
+        self.unacknowledged: Counter[int] = Counter()
+        self.rejected: dict[int, tuple[float, str]] = {}  # per counter: the time and reason of the first rejection
 
     def names(self, counter: int) -> list[str]:
-        """The keys of a counter, all of one slot."""
+        """Returns the keys of a counter, which are all in the same slot."""
         return [f"counter:{self.number}:{counter}"]
 
     def change(self, counter: int) -> list[Command]:
@@ -113,57 +113,58 @@ class Counting(Client):
         counter = self._choose_counter()
         slot = slot_of(self.names(counter)[0])
         try:
-            if not (refusal := self._send(slot, self.change(counter))):
-                self.known[counter] += 1
+            if not (rejection := self._send(slot, self.change(counter))):
+                self.acknowledged[counter] += 1
                 self.done += 1
-                self.refused.pop(counter, None)
+                self.rejected.pop(counter, None)
                 return
-            self._note_refusal(counter, refusal)
+            self._record_rejection(counter, rejection)
         except OSError:
-            self.unsure[counter] += 1
+            self.unacknowledged[counter] += 1
         # The slot may be moving to a new owner, which takes a while.
         self.owners.pop(slot, None)
         time.sleep(0.05)
 
     def _choose_counter(self) -> int:
-        """Prefers a rejected counter. If it were not retried before the next outage, the two outages would look like one."""
-        if self.refused and self.random.random() < 0.5:
-            return self.random.choice(list(self.refused))
+        """Picks a counter, preferring those whose last increment was rejected. Without a successful retry between two outages,
+        they would be measured as one long outage."""
+        if self.rejected and self.random.random() < 0.5:
+            return self.random.choice(list(self.rejected))
         return self.random.randrange(self.count)
 
-    def _note_refusal(self, counter: int, refusal: str) -> None:
+    def _record_rejection(self, counter: int, rejection: str) -> None:
         """Records a rejection, and reports a key that stays unavailable for too long, even if the errors are valid."""
-        since, _ = self.refused.setdefault(counter, (time.monotonic(), refusal))
-        if time.monotonic() > since + REFUSED_SECONDS:
-            self.unexpected[f"{self.kind} rejected for {REFUSED_SECONDS} s: {refusal}"] += 1
-            del self.refused[counter]
+        since, _ = self.rejected.setdefault(counter, (time.monotonic(), rejection))
+        if time.monotonic() > since + MAX_UNAVAILABLE_SECONDS:
+            self.unexpected[f"{self.kind} rejected for {MAX_UNAVAILABLE_SECONDS} s: {rejection}"] += 1
+            del self.rejected[counter]
 
     def _send(self, slot: int, commands: list[Command]) -> str | None:
         """Returns None on success, or the reason for a rejection. Raises OSError if the outcome is unknown."""
         port, asking = self.owners.get(slot) or self.random.choice(self.ports), False
-        for _ in range(REDIRECTIONS):
+        for _ in range(MAX_REDIRECTS):
             connection = self.connections.setdefault(port, soak_client.Client(port))
             try:
                 connection.socket = connection.socket or connection.connect()
             except OSError:
                 return "connection failed"
             begin: list[Command] = [["ASKING"]] if asking else []
-            if not (error := self._refusal(connection.pipeline(begin + commands))):
+            if not (error := self._first_error(connection.pipeline(begin + commands))):
                 if not asking:
                     self.owners[slot] = port
                 return None
-            word, *rest = error.split()
-            asking = word == "ASK"
-            if word not in ("MOVED", "ASK"):
-                return word
+            code, *rest = error.split()
+            asking = code == "ASK"
+            if code not in ("MOVED", "ASK"):
+                return code
             port = int(rest[1].rpartition(":")[2])
         return "too many redirects"
 
-    def _refusal(self, replies: list[Any]) -> str | None:
+    def _first_error(self, replies: list[Any]) -> str | None:
         """Returns the first error, if any. Records partial transactions and undefined errors as violations."""
         for reply in replies:
             if isinstance(reply, ReplyError):
-                if not str(reply).startswith(DEFINED):
+                if not str(reply).startswith(CLUSTER_ERRORS):
                     self.unexpected[str(reply)] += 1
                 return str(reply)
             if isinstance(reply, list) and (errors := [str(each) for each in reply if isinstance(each, ReplyError)]):
@@ -171,19 +172,19 @@ class Counting(Client):
                 return errors[0]
         return None
 
-    def wrong(self, ask: Ask) -> Iterable[str]:
+    def check_data(self, call: KeyCall) -> Iterable[str]:
         """Reports counters whose values contradict the recorded outcomes."""
-        for counter in {**self.known, **self.unsure}:
-            least, most = self.known[counter], self.known[counter] + self.unsure[counter]
-            values = [int(ask("GET", name) or 0) for name in self.names(counter)]
+        for counter in {**self.acknowledged, **self.unacknowledged}:
+            minimum, maximum = self.acknowledged[counter], self.acknowledged[counter] + self.unacknowledged[counter]
+            values = [int(call("GET", name) or 0) for name in self.names(counter)]
             if len(set(values)) > 1:
                 yield f"{self.names(counter)} are {values}, but must be equal"
-            if not least <= values[0] <= most:
-                yield f"{self.names(counter)} are {values}: {least} INCRs were acknowledged, {self.unsure[counter]} unknown"
+            if not minimum <= values[0] <= maximum:
+                yield f"{self.names(counter)} are {values}: {minimum} INCRs were acknowledged, {maximum - minimum} unknown"
 
     def report(self) -> str:
         """Returns a summary of the increments whose outcome is unknown."""
-        return f"{self.unsure.total()} with unknown outcome"
+        return f"{self.unacknowledged.total()} with unknown outcome"
 
 
 class Pairs(Counting):
@@ -203,7 +204,7 @@ class Pairs(Counting):
         return [["MULTI"], ["INCR", names[0]], ["EVAL", SLOW, 1, names[0], loops], ["INCR", names[1]], ["EXEC"]]
 
 
-class Everything(Client):
+class RandomCommands(Client):
     """Sends random pipelines to random nodes, and sometimes disconnects without reading. Does not check values."""
 
     kind = "everything"
@@ -215,7 +216,7 @@ class Everything(Client):
         self.reported: Counter[str] = Counter()
 
     def choose_port(self) -> int:
-        """Returns where the next pipelines go."""
+        """Returns the port of the node that receives the next pipelines."""
         return self.random.choice(self.ports)
 
     def work(self) -> None:
@@ -224,7 +225,8 @@ class Everything(Client):
             try:
                 for _ in range(self.random.randrange(10)):
                     self.done += len(connection.pipeline(self.mix.pipeline()))
-                connection.leave(self.mix.pipeline(), self.random.choice(LEAVING), self.random.uniform(0, 0.01))
+                commands, how = self.mix.pipeline(), self.random.choice(DISCONNECT_MODES)
+                connection.send_and_disconnect(commands, how, self.random.uniform(0, 0.01))
             except OSError:
                 time.sleep(0.05)
             self.unexpected += connection.unexpected
@@ -235,7 +237,7 @@ class Everything(Client):
         return f"errors: {dict(self.reported.most_common(5))}"
 
 
-class HotKeys(Everything):
+class HotKeys(RandomCommands):
     """Sends random pipelines for a few keys to their owner, so that values grow large and TTLs change before expiry."""
 
     kind = "hot keys"
@@ -245,7 +247,7 @@ class HotKeys(Everything):
         tag, port = self.random.choice(HOT_TAGS), super().choose_port()
         self.mix = Mix(self.random, databases=1, keys=8, tags=[tag], for_redis=self.for_redis)
         with soak_client.Client(port) as connection, suppress(OSError):
-            if (reported := str(connection.ask("EXISTS", f"{{{tag}}}"))).startswith("MOVED"):
+            if (reported := str(connection.call("EXISTS", f"{{{tag}}}"))).startswith("MOVED"):
                 return int(reported.rpartition(":")[2])
         return port
 
@@ -263,14 +265,14 @@ class Routes(Client):
         """Queries the next node."""
         connection = next(self.connections)
         with suppress(OSError):
-            table = connection.ask("CLUSTER", "SLOTS")
+            table = connection.call("CLUSTER", "SLOTS")
             if isinstance(table, list) and table:
                 self.done += 1
             elif not str(table).startswith("LOADING"):
-                self.unexpected[f"CLUSTER SLOTS on port {connection.port} is answered by {table!r}"] += 1
+                self.unexpected[f"CLUSTER SLOTS on port {connection.port} returned {table!r}"] += 1
 
 
-class Library(Client):
+class RedisPy(Client):
     """Uses redis-py with its default redirect and retry handling, and adds unique members to sets."""
 
     kind = "redis-py"
@@ -292,15 +294,15 @@ class Library(Client):
             self.add_members()
         except (self.redis.RedisError, self.redis.exceptions.RedisClusterException, OSError) as error:
             self.errors[type(error).__name__] += 1
-            if not self.is_defined(error):
+            if not self.is_expected(error):
                 self.unexpected[f"{type(error).__name__}: {str(error)[:150]}"] += 1
             time.sleep(0.1)
 
-    def is_defined(self, error: Exception) -> bool:
+    def is_expected(self, error: Exception) -> bool:
         """Returns whether the error is expected: a network error, a cluster error or exhausted retries."""
         errors = self.redis.exceptions
         kinds = (OSError, errors.ConnectionError, errors.TimeoutError, errors.ClusterError, errors.RedisClusterException)
-        return isinstance(error, kinds) or str(error).removeprefix("-").startswith(DEFINED)
+        return isinstance(error, kinds) or str(error).removeprefix("-").startswith(CLUSTER_ERRORS)
 
     def write_and_read(self) -> None:
         """Writes a key and checks that it reads back."""
@@ -310,7 +312,7 @@ class Library(Client):
         self.values[key] = [value.decode()]
         found = self.client.get(key)
         if found != value:
-            self.unexpected[f"{key} holds {found!r} in place of {value!r}, which was acknowledged"] += 1
+            self.unexpected[f"{key} holds {found!r} instead of the acknowledged {value!r}"] += 1
         self.done += 2
 
     def add_members(self) -> None:
@@ -323,13 +325,13 @@ class Library(Client):
             self.added.setdefault(f"set:{member % SETS}", set()).add(str(member))
         self.done += len(turns)
 
-    def wrong(self, ask: Ask) -> Iterable[str]:
+    def check_data(self, call: KeyCall) -> Iterable[str]:
         """Reports strings with impossible values, and sets with missing or unexpected members."""
         for key, values in self.values.items():
-            if (value := ask("GET", key)) not in values:
+            if (value := call("GET", key)) not in values:
                 yield f"{key} is {value}, and not one of {values}"
         for key, added in self.added.items():
-            found = set(ask("SMEMBERS", key) or ())
+            found = set(call("SMEMBERS", key) or ())
             if missing := added - found:
                 yield f"{key} lacks {len(missing)} of {len(added)} members: {sorted(missing)[:3]}"
             if unexpected := [
@@ -353,7 +355,7 @@ class Memtier(Client):
     def __init__(self, program: str, port: int, folder: Path) -> None:
         super().__init__()
         self.program, self.port, self.path = program, port, folder / "memtier"
-        self.endings: Counter[str] = Counter()
+        self.exits: Counter[str] = Counter()
         self.reported: Counter[str] = Counter()
 
     def work(self) -> None:
@@ -377,23 +379,23 @@ class Memtier(Client):
         command += ["--key-maximum", "20000", "--ratio", "1:1", "--rate-limiting", "50", "--hide-histogram"]
         with open(self.path, "wb") as out:
             process = subprocess.Popen(command, stdout=out, stderr=out)
-        self.follow(process)
+        self.track_progress(process)
         if not self.stopping:
             how = "got stuck" if process.poll() is None else f"exited with {process.returncode}"
             last = next((line for line in reversed(self.lines()) if line and "[RUN" not in line), "nothing")
-            self.endings[f"{how} after {re.sub(r'[0-9]+', 'N', last)[:100]!r}"] += 1
+            self.exits[f"{how} after {re.sub(r'[0-9]+', 'N', last)[:100]!r}"] += 1
         process.kill()
         process.wait()
         self.verify()
 
-    def follow(self, process: subprocess.Popen[bytes]) -> None:
+    def track_progress(self, process: subprocess.Popen[bytes]) -> None:
         """Tracks the process's progress until it exits, hangs or is asked to stop."""
         last, since = 0, time.monotonic()
         while process.poll() is None and not self.stopping and time.monotonic() < since + STUCK_SECONDS:
             time.sleep(0.2)
             now = self.ops()
             if now != last:
-                # Its counter resets after it has lost all connections.
+                # memtier_benchmark resets its operation count after it has lost all connections.
                 self.done += now - last if now > last else now
                 last, since = now, time.monotonic()
 
@@ -401,13 +403,13 @@ class Memtier(Client):
         """Classifies the error replies, protocol errors and connection errors in the output."""
         for line in self.lines():
             reported = line.partition("handle error response: ")[2].removeprefix("-")
-            if reported and not reported.startswith(DEFINED):
+            if reported and not reported.startswith(CLUSTER_ERRORS):
                 self.unexpected[reported] += 1
             elif reported:
                 self.reported[reported.split()[0]] += 1
-            elif any(word in line for word in NO_REPLY):
+            elif any(marker in line for marker in INVALID_REPLY):
                 self.unexpected[line] += 1
-            elif found := re.search(UNREACHED, line):
+            elif found := re.search(UNREACHABLE, line):
                 self.reported[found[0]] += 1
 
     def lines(self) -> list[str]:
@@ -421,8 +423,8 @@ class Memtier(Client):
 
     def report(self) -> str:
         """Returns the restart and error counts."""
-        endings = ", ".join(f"{count} times it {how}" for how, count in self.endings.items())
-        return f"{self.endings.total()} restarts: {endings or 'none'}; errors: {dict(self.reported)}"
+        exits = ", ".join(f"{count} times it {how}" for how, count in self.exits.items())
+        return f"{self.exits.total()} restarts: {exits or 'none'}; errors: {dict(self.reported)}"
 
     def __str__(self) -> str:
         return f"memtier_benchmark, which printed {self.lines()[-6:]},"

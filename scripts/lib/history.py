@@ -14,7 +14,7 @@ from lib import partition
 from lib.cluster import Cluster, fields, slot_of, wait_until
 from lib.node import SLOTS, Connection, Node
 
-VALUES_AT_ONCE = 4
+VALUES_PER_PIPELINE = 4
 IDLE_SECONDS = 0.05
 
 
@@ -27,13 +27,14 @@ class Account:
     count: int = 0
     stale: int = 0
     reads: int = 0
-    written_at: dict[int, float] = field(default_factory=dict)  # by port
+    written_at: dict[int, float] = field(default_factory=dict)  # the time of the last acknowledged write, by node port
     write_times: list[float] = field(default_factory=list)
 
-    def judge(self, reply: object, least: int) -> None:
+    def record_read(self, reply: object, minimum: int) -> None:
+        """Records a read of the counter, which is stale if the value is below `minimum`. Ignores error replies."""
         if not isinstance(reply, RuntimeError):
             self.reads += 1
-            self.stale += int(str(reply or 0)) < least
+            self.stale += int(str(reply or 0)) < minimum
 
 
 def work(port: int, accounts: list[Account], pause: float) -> None:
@@ -44,22 +45,22 @@ def work(port: int, accounts: list[Account], pause: float) -> None:
             while True:
                 served = accounts if connection.call("ROLE")[0] == "master" else []
                 for _ in range(10):
-                    served = [one for one in served if visit(connection, port, one, f"{port}:{next(numbers)}")]
+                    served = [one for one in served if read_and_write(connection, port, one, f"{port}:{next(numbers)}")]
                     time.sleep(pause if served else IDLE_SECONDS)
                     if not served:
                         break
         time.sleep(0.1)
 
 
-def visit(connection: Connection, port: int, account: Account, name: str) -> bool:
+def read_and_write(connection: Connection, port: int, account: Account, name: str) -> bool:
     """Reads and writes once. Returns whether the node serves these keys."""
-    least, values = account.count, [f"{name}:{each}" for each in range(VALUES_AT_ONCE)]
+    minimum, values = account.count, [f"{name}:{each}" for each in range(VALUES_PER_PIPELINE)]
     adds = [("SADD", f"{{{account.tag}}}", value) for value in values]
     read, counted, *added = connection.pipeline([("GET", account.tag), ("INCR", account.tag), *adds])
-    account.judge(read, least)
+    account.record_read(read, minimum)
     account.values += [value for value, reply in zip(values, added, strict=True) if reply == 1]
     if isinstance(counted, int):
-        account.judge(counted, least + 1)
+        account.record_read(counted, minimum + 1)
         account.count, account.written_at[port] = max(account.count, counted), time.monotonic()
         account.write_times.append(account.written_at[port])
     return isinstance(counted, int)
@@ -85,17 +86,17 @@ class Trial:
     def settle(self) -> None:
         """Waits until no node is flagged as failing, all replicas are online, and writes succeed for every hash tag."""
 
-        def is_whole() -> bool:
+        def is_healthy() -> bool:
             infos = [fields(node.call("INFO", "replication")) for node in self.nodes]
             linked = sum("state=online" in text for info in infos if info["role"] == "master" for text in info.values())
             is_linked = linked == len(self.nodes) - self.primaries
             return is_linked and not any("fail" in node.call("CLUSTER", "NODES") for node in self.nodes)
 
-        wait_until("a healthy cluster", is_whole)
+        wait_until("a healthy cluster", is_healthy)
         since = time.monotonic() + 0.1
         wait_until("writes", lambda: all(max(one.written_at.values(), default=0) > since for one in self.accounts))
 
-    def strike(self, kind: str, node: Node) -> None:
+    def inject_fault(self, kind: str, node: Node) -> None:
         if kind == "kill":
             node.kill()
         elif kind == "stop":
@@ -109,10 +110,10 @@ class Trial:
         elif kind == "stop":
             # Queue a read, so that it is the first request that the node sees when it resumes.
             with closing(Connection(node.port)) as connection:
-                least = account.count
+                minimum = account.count
                 connection.socket.sendall(f"GET {account.tag}\r\n".encode())
                 node.process.send_signal(signal.SIGCONT)
-                account.judge(connection.exchange(b"", 1)[0], least)
+                account.record_read(connection.exchange(b"", 1)[0], minimum)
         else:
             partition.cut(self.nodes.index(node), is_cut=False)
 
@@ -120,8 +121,8 @@ class Trial:
         """Injects a fault into the primaries of `accounts`, and removes it after the failover."""
         victims, began = [(account, self.owner(account)) for account in accounts], time.monotonic()
         for _, node in victims:
-            self.strike(kind, node)
-        wait_until(f"successors after a {kind}", lambda: all(self.owner(account) is not node for account, node in victims))
+            self.inject_fault(kind, node)
+        wait_until(f"failover after a {kind}", lambda: all(self.owner(account) is not node for account, node in victims))
         self.pauses[kind].append(time.monotonic() - began)
         for account, node in victims:
             self.heal(kind, node, account)
@@ -136,16 +137,16 @@ class Trial:
         node.start()
         self.settle()
 
-    def move(self, kind: str, chance: random.Random) -> None:
+    def move(self, kind: str, rng: random.Random) -> None:
         """Injects a fault into a migration's source or target. The fault may or may not last long enough for a failover."""
-        account = chance.choice(self.accounts)
+        account = rng.choice(self.accounts)
         source, slot = self.owner(account), slot_of(account.tag)
-        target = chance.choice([node for node in self.nodes if node is not source and node.call("ROLE")[0] == "master"])
+        target = rng.choice([node for node in self.nodes if node is not source and node.call("ROLE")[0] == "master"])
         command = ("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.call("CLUSTER", "MYID"))
-        wait_until("a move begins", lambda: source.call(*command))
-        time.sleep(chance.expovariate(100))
-        self.strike(kind, victim := chance.choice([source, target]))
-        time.sleep(chance.choice([0.1, 2.5]))
+        wait_until("the migration to start", lambda: source.call(*command))
+        time.sleep(rng.expovariate(100))
+        self.inject_fault(kind, victim := rng.choice([source, target]))
+        time.sleep(rng.choice([0.1, 2.5]))
         self.heal(kind, victim, account)
         self.settle()
         self.lost[f"{kind} in a move"].append(sum(map(self.audit, self.accounts)))
@@ -154,11 +155,11 @@ class Trial:
         """Returns the number of lost values among those acknowledged since the last audit."""
         values, found = account.values[:], list[int]()
 
-        def look() -> bool:
+        def read_values() -> bool:
             found[:] = self.owner(account).call("SMISMEMBER", f"{{{account.tag}}}", "", *values)[1:]
             return True
 
-        wait_until("the values are read", look)
+        wait_until("a successful read of the values", read_values)
         del account.values[: len(values)]
         self.written += len(values)
         with suppress(RuntimeError):  # best effort: this only keeps the sets small

@@ -54,9 +54,8 @@ def list_threads(node: Node) -> dict[int, str]:
 
 @contextmanager
 def isolate(server: Node, others: Sequence[Node] = ()) -> Iterator[None]:
-    """Gives the first CPU to the threads of `server` that serve clients and to this process, and the rest to all other threads.
-
-    This process has real-time priority, as if it were on another machine."""
+    """Pins this process and the client-serving threads of `server` to the first CPU, and the nodes' other threads to the
+    remaining CPUs. This process gets real-time priority, so that it never waits for the CPU, like a remote client."""
     first, *rest = CPUS
     threads = list_threads(server)
     serving = [thread for thread, name in threads.items() if name.startswith("data")] or [server.process.pid]
@@ -74,7 +73,8 @@ def isolate(server: Node, others: Sequence[Node] = ()) -> Iterator[None]:
 
 @contextmanager
 def keep_cpus_busy() -> Iterator[None]:
-    """Spins on two CPUs at idle priority, for up to a minute. This is a control for hypervisor effects on a busy guest."""
+    """Spins on two CPUs at idle priority, for up to a minute. This is a control experiment: it shows how much latency the
+    hypervisor adds when the guest's CPUs are busy."""
     with ExitStack() as stack:
         for cpu in CPUS[:2]:
             spin = ["chrt", "--idle", "0", "taskset", "-c", str(cpu), "bash", "-c", "while ((SECONDS < 60)); do :; done"]

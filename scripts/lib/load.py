@@ -18,7 +18,7 @@ import time
 from dataclasses import asdict, dataclass
 from typing import Any
 
-# Requests, seconds, latencies and errors of a run.
+# The result of a run: request count, duration in seconds, latencies (p50, p99, p99.9) and error count.
 Timed = tuple[int, float, list[float | None], int]
 
 HOW_TO_GET_MEMTIER = """memtier_benchmark is not installed; redis-benchmark is used instead (no p99.9, and in cluster mode
@@ -50,7 +50,7 @@ class Scenario:
     # A Lua script that creates the data before each run. ARGV[1] is the number of requests, and `number(n)` formats n as the
     # load generator does in key names.
     before: str = ""
-    # The number of requests per nominal second of a run. If None, the run is limited by time instead.
+    # If set, a run sends `rate` times the configured number of seconds in requests. If None, it is limited by time instead.
     rate: int | None = None
     # Overrides for the generator's defaults.
     keys: int | None = None
@@ -112,7 +112,7 @@ class Generator:
             raise SystemExit(f"no load generator: apt-get install redis-tools, or\n{HOW_TO_GET_MEMTIER}")
         self.threads = len(cpus) if cpus else 1
         # Estimated requests per second, used to size runs of redis-benchmark, which has no time limit option.
-        self.guessed: dict[tuple[int, Scenario], float] = {}
+        self.estimated_rates: dict[tuple[int, Scenario], float] = {}
 
     def describe(self) -> str:
         """Returns the generator's name and version for the result file."""
@@ -125,7 +125,7 @@ class Generator:
         filling = Scenario("fill", True, 50, 10)
         if self.memtier:
             self._memtier(node.port, filling, ["--key-pattern", "P:P", "-n", str(-(-self.keys // 10))])
-        else:  # redis-benchmark draws keys at random: enough requests that few are missing
+        else:  # redis-benchmark picks keys at random, so send enough requests to cover most of them
             self._redis_benchmark(node.port, filling, self.keys * 3)
 
     def prepare(self, node: Any, scenario: Scenario) -> None:
@@ -166,12 +166,12 @@ class Generator:
                 raise RuntimeError(f"memtier_benchmark produced no results ({error}): {' '.join(command)}") from error
 
     def _timed_redis_benchmark(self, port: int, scenario: Scenario, count: int | None) -> Timed:
-        known = self.guessed.get((port, scenario), 20_000 * min(scenario.pipeline, 10))
+        known = self.estimated_rates.get((port, scenario), 20_000 * min(scenario.pipeline, 10))
         requests = count or max(1000, int(known * self.seconds))
         started = time.monotonic()
         row = self._redis_benchmark(port, scenario, requests)
         seconds = time.monotonic() - started
-        self.guessed[port, scenario] = requests / seconds
+        self.estimated_rates[port, scenario] = requests / seconds
         return requests, seconds, [float(row["p50_latency_ms"]), float(row["p99_latency_ms"]), None], 0
 
     def _redis_benchmark(self, port: int, scenario: Scenario, requests: int) -> dict[str, str]:
@@ -180,8 +180,8 @@ class Generator:
         command += ["-n", str(requests), "-d", str(size), "-r", str(scenario.keys or self.keys), "--csv"]
         command += ["--cluster"] * self.cluster + (["--threads", str(self.threads)] if self.threads > 1 else [])
         placeholders = {"__key__": f"{scenario.prefix}__rand_int__", "__data__": "x" * size}
-        words = [placeholders.get(word, word) for line in scenario.commands for word in shlex.split(line)]
-        out = self._run(command + (words or ["-t", "set" if scenario.write else "get"]))
+        args = [placeholders.get(arg, arg) for line in scenario.commands for arg in shlex.split(line)]
+        out = self._run(command + (args or ["-t", "set" if scenario.write else "get"]))
         table = out[out.index('"test"') :] if '"test"' in out else ""
         rows = list(csv.DictReader(io.StringIO(table)))
         if not rows:
@@ -209,15 +209,15 @@ class CheapClient(Generator):
         self.program, self.ports, self.cpus, self.keys, self.seconds = program, ports, cpus, keys, 1
 
     def fill(self, node: Any) -> None:
-        self._ask(Scenario("fill", True, 100, 10), 0)
+        self._run_client(Scenario("fill", True, 100, 10), 0)
 
     def run(self, node: Any, scenario: Scenario) -> Sample:
         cpu_before = node.cpu_seconds()
-        requests, seconds = self._ask(scenario, self.seconds)
+        requests, seconds = self._run_client(scenario, self.seconds)
         cpu_us = (node.cpu_seconds() - cpu_before) / requests * 1e6
         return Sample(requests, seconds, requests / seconds, cpu_us, None, None, None)
 
-    def _ask(self, scenario: Scenario, seconds: int) -> tuple[int, float]:
+    def _run_client(self, scenario: Scenario, seconds: int) -> tuple[int, float]:
         options = {"ports": ",".join(map(str, self.ports)), "keys": self.keys, "seconds": seconds}
         options |= {"clients": scenario.clients, "pipeline": scenario.pipeline}
         command = [self.program, "set" if scenario.write else "get", *(f"--{name}={value}" for name, value in options.items())]

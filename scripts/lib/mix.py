@@ -15,12 +15,12 @@ from lib.soaks.administration import Administration
 TYPES = ("str", "num", "bit", "hll", "list", "set", "zset", "hash", "stream", "geo")
 BIG = 3000  # the approximate element count of a large collection
 # The fraction of commands that are administrative, and the fraction that flush or swap databases.
-ADMINISTRATION, EMPTYING = 0.03, 0.0005
+ADMIN_RATE, FLUSH_RATE = 0.03, 0.0005
 
 ADD_TO_ALL = """local n = 0
 for i, key in ipairs(KEYS) do n = n + redis.call('incrby', key, ARGV[1]) end
 return n"""
-REACH = """redis.call('set', ARGV[1], ARGV[3]) redis.call('rpush', ARGV[2], ARGV[3]) return redis.call('llen', ARGV[2])"""
+UNDECLARED = """redis.call('set', ARGV[1], ARGV[3]) redis.call('rpush', ARGV[2], ARGV[3]) return redis.call('llen', ARGV[2])"""
 RECORD = "redis.call('del', KEYS[1]) return redis.call('hset', KEYS[1], unpack(ARGV))"
 WIDE = """local n = 0
 for i = 1, 20 do n = n + redis.call('exists', 'str:' .. i) end
@@ -47,10 +47,10 @@ class Mix:
     def command(self) -> list[str]:
         """Returns the next command as a list of arguments."""
         drawn = self.random.random()
-        if drawn < ADMINISTRATION:
-            return self.administration.emptying() if drawn < EMPTYING else self.administration.command(self.key("num"))
-        words: list[str] = self.random.choice(self.makers)()
-        return words
+        if drawn < ADMIN_RATE:
+            return self.administration.flush_command() if drawn < FLUSH_RATE else self.administration.command(self.key("num"))
+        args: list[str] = self.random.choice(self.makers)()
+        return args
 
     # Argument generators.
 
@@ -59,17 +59,17 @@ class Mix:
             kind = self.random.choice(TYPES)
         return f"{kind}:{self.random.randrange(self.keys)}{self.tag}"
 
-    def some(self, kind: str | None, least: int = 1, most: int = 5) -> list[str]:
-        return [self.key(kind) for _ in range(self.random.randint(least, most))]
+    def some_keys(self, kind: str | None, minimum: int = 1, maximum: int = 5) -> list[str]:
+        return [self.key(kind) for _ in range(self.random.randint(minimum, maximum))]
 
     def member(self) -> str:
         return self.random.choice((f"m{self.random.randrange(40)}", str(self.random.randrange(-50, 500)), f"member-{self.random.randrange(100000)}"))
 
     def members(self) -> list[str]:
-        most = self.random.choice((1, 3, 10, 200))
+        maximum = self.random.choice((1, 3, 10, 200))
         if self.random.random() < 0.01:
-            most = BIG
-        return [self.member() for _ in range(self.random.randint(1, most))]
+            maximum = BIG
+        return [self.member() for _ in range(self.random.randint(1, maximum))]
 
     def value(self) -> str:
         size = self.random.choice((0, 1, 10, 100, 100, 1000, 5000))
@@ -81,47 +81,47 @@ class Mix:
     def score(self) -> object:
         return self.random.choice((self.random.randrange(-20, 20), self.random.random() * 100, "inf", "1e300"))
 
-    def place(self) -> int:
+    def index(self) -> int:
         return self.random.randrange(-30, 300)
 
-    def one(self, *choices: tuple[object, ...]) -> list[str]:
-        return [str(word) for word in self.random.choice(choices)]
+    def pick(self, *choices: tuple[object, ...]) -> list[str]:
+        return [str(arg) for arg in self.random.choice(choices)]
 
     # One method per command family.
 
     def make_string(self) -> list[str]:
         key, r = self.key("str"), self.random
-        return self.one(
+        return self.pick(
             ("SET", key, self.value()), ("SET", key, self.value(), "PX", r.randint(1, 3000)), ("SET", key, self.value(), "KEEPTTL", "GET"),
             ("GET", key), ("APPEND", key, self.value()), ("SETRANGE", key, r.randrange(20000), self.value()), ("GETEX", key, "PX", r.randint(1, 2000)),
             ("GETDEL", key), ("GETSET", key, self.value()), ("SETNX", key, "x"), ("STRLEN", key), ("LCS", key, self.key("num")), ("GETRANGE", key, 0, 50),
         )
 
     def make_many_strings(self) -> list[str]:
-        keys = self.some("str", 1, 8)
-        pairs = [word for key in keys for word in (key, "v" + self.member())]
-        return self.one(("MSET", *pairs), ("MSETNX", *pairs), ("MGET", *keys), ("EXISTS", *keys), ("TOUCH", *keys))
+        keys = self.some_keys("str", 1, 8)
+        pairs = [arg for key in keys for arg in (key, "v" + self.member())]
+        return self.pick(("MSET", *pairs), ("MSETNX", *pairs), ("MGET", *keys), ("EXISTS", *keys), ("TOUCH", *keys))
 
     def make_number(self) -> list[str]:
         key = self.key("num")
-        return self.one(("INCR", key), ("INCRBY", key, self.place()), ("DECR", key), ("INCRBYFLOAT", self.key("num"), "0.5"), ("SET", key, self.place()))
+        return self.pick(("INCR", key), ("INCRBY", key, self.index()), ("DECR", key), ("INCRBYFLOAT", self.key("num"), "0.5"), ("SET", key, self.index()))
 
     def make_bits(self) -> list[str]:
         key, r = self.key("bit"), self.random
-        return self.one(
+        return self.pick(
             ("SETBIT", key, r.randrange(40000), r.randrange(2)), ("BITCOUNT", key), ("BITPOS", key, 1), ("BITFIELD", key, "INCRBY", "u7", r.randrange(500), 3, "SET", "i9", 40, -3),
-            ("BITOP", r.choice(("AND", "OR", "XOR")), key, *self.some("bit")), ("BITOP", "NOT", key, self.key("bit")),
+            ("BITOP", r.choice(("AND", "OR", "XOR")), key, *self.some_keys("bit")), ("BITOP", "NOT", key, self.key("bit")),
         )
 
     def make_sketch(self) -> list[str]:
-        return self.one((*self.pfadd, self.key("hll"), *self.members()), ("PFCOUNT", self.key("hll")), ("PFMERGE", self.key("hll"), *self.some("hll")))
+        return self.pick((*self.pfadd, self.key("hll"), *self.members()), ("PFCOUNT", self.key("hll")), ("PFMERGE", self.key("hll"), *self.some_keys("hll")))
 
     def make_list(self) -> list[str]:
         key, r = self.key("list"), self.random
         ends = [r.choice(("LEFT", "RIGHT")) for _ in range(2)]
-        return self.one(
+        return self.pick(
             ("RPUSH", key, *self.members()), ("LPUSH", key, *self.members()), ("RPUSH", key, self.value()), ("LPOP", key, r.randrange(20)), ("RPOP", key),
-            ("LRANGE", key, self.place(), self.place()), ("LTRIM", key, 0, r.randrange(500)), ("LSET", key, self.place(), self.value()), ("LREM", key, r.randrange(-2, 3), self.member()),
+            ("LRANGE", key, self.index(), self.index()), ("LTRIM", key, 0, r.randrange(500)), ("LSET", key, self.index(), self.value()), ("LREM", key, r.randrange(-2, 3), self.member()),
             ("LINSERT", key, "BEFORE", self.member(), self.member()), ("LMOVE", key, self.key("list"), *ends), ("LPOS", key, self.member()), ("RPOPLPUSH", key, self.key("list")),
             ("LMPOP", 2, key, self.key("list"), ends[0], "COUNT", 3),
         )
@@ -129,28 +129,28 @@ class Mix:
     def make_blocking(self) -> list[str]:
         r = self.random
         wait = round(r.uniform(0.005, 0.05), 3)
-        keys = self.some("list", 1, 4)
-        return self.one(
+        keys = self.some_keys("list", 1, 4)
+        return self.pick(
             ("BLPOP", *keys, wait), ("BRPOP", *keys, wait), ("BLMOVE", keys[0], self.key("list"), "LEFT", "RIGHT", wait), ("BLMPOP", wait, len(keys), *keys, "LEFT", "COUNT", 4),
-            ("BZPOPMIN", *self.some("zset"), wait), ("BZPOPMAX", self.key("zset"), wait), ("BZMPOP", wait, 2, self.key("zset"), self.key("zset"), "MAX"),
+            ("BZPOPMIN", *self.some_keys("zset"), wait), ("BZPOPMAX", self.key("zset"), wait), ("BZMPOP", wait, 2, self.key("zset"), self.key("zset"), "MAX"),
             ("XREAD", "COUNT", 3, "BLOCK", r.randint(1, 40), "STREAMS", self.key("stream"), self.key("stream"), "$", "$"), ("WAIT", r.randrange(3), r.randint(1, 40)),
             ("XREADGROUP", "GROUP", "g", "c1", "BLOCK", r.randint(1, 40), "STREAMS", self.key("stream"), ">"), ("BRPOPLPUSH", keys[0], self.key("list"), wait),
         )
 
     def make_set(self) -> list[str]:
         key, r = self.key("set"), self.random
-        return self.one(
+        return self.pick(
             ("SADD", key, *self.members()), ("SADD", key, *self.members()), ("SREM", key, *self.members()), ("SPOP", key, r.randrange(30)), ("SPOP", key), ("SMOVE", key, self.key("set"), self.member()),
-            (r.choice(("SUNIONSTORE", "SINTERSTORE", "SDIFFSTORE")), key, *self.some("set")), (r.choice(("SUNION", "SINTER", "SDIFF")), *self.some("set")),
+            (r.choice(("SUNIONSTORE", "SINTERSTORE", "SDIFFSTORE")), key, *self.some_keys("set")), (r.choice(("SUNION", "SINTER", "SDIFF")), *self.some_keys("set")),
             ("SMEMBERS", key), ("SRANDMEMBER", key, -5), ("SINTERCARD", 2, key, self.key("set")), ("SMISMEMBER", key, *self.members()), ("SSCAN", key, 0),
         )
 
     def make_zset(self) -> list[str]:
         key, r = self.key("zset"), self.random
-        pairs = [word for member in self.members() for word in (self.score(), member)]
+        pairs = [arg for member in self.members() for arg in (self.score(), member)]
         low, high = sorted((r.randrange(-20, 40), r.randrange(-20, 40)))
-        others = self.some("zset", 1, 4)
-        return self.one(
+        others = self.some_keys("zset", 1, 4)
+        return self.pick(
             ("ZADD", key, *pairs), ("ZADD", key, *pairs), ("ZADD", key, r.choice(("NX", "XX", "GT", "LT")), *pairs), ("ZINCRBY", key, 3, self.member()), ("ZREM", key, *self.members()), ("ZPOPMIN", key, r.randrange(8)), ("ZPOPMAX", key),
             ("ZRANGEBYSCORE", key, low, high), ("ZRANGESTORE", key, self.key("zset"), 0, r.randrange(100)), ("ZREMRANGEBYSCORE", key, low, high), ("ZREMRANGEBYRANK", key, 0, 3),
             (r.choice(("ZUNIONSTORE", "ZINTERSTORE")), key, len(others), *others, "AGGREGATE", r.choice(("MIN", "MAX"))), ("ZDIFFSTORE", key, len(others), *others), ("ZDIFF", len(others), *others),
@@ -159,16 +159,16 @@ class Mix:
 
     def make_hash(self) -> list[str]:
         key, r = self.key("hash"), self.random
-        pairs = [word for member in self.members() for word in (member, self.member())]
-        return self.one(
+        pairs = [arg for member in self.members() for arg in (member, self.member())]
+        return self.pick(
             ("HSET", key, *pairs), ("HSET", key, *pairs), ("HSET", key, self.member(), self.value()), ("HDEL", key, *self.members()), ("HINCRBY", key, "count", r.randrange(9)), ("HINCRBYFLOAT", key, "float", "0.25"),
             ("HGETALL", key), ("HMGET", key, *self.members()), ("HSETNX", key, self.member(), "new"), ("HRANDFIELD", key, 3), ("HSCAN", key, 0), ("HLEN", key),
-            ("EVAL", RECORD, 1, key, *(word for field in range(40) for word in (f"m{field}", self.member()))), ("HSET", key, f"m{r.randrange(40)}", self.member()),
+            ("EVAL", RECORD, 1, key, *(arg for field in range(40) for arg in (f"m{field}", self.member()))), ("HSET", key, f"m{r.randrange(40)}", self.member()),
         )
 
     def make_stream(self) -> list[str]:
         key, r = self.key("stream"), self.random
-        return self.one(
+        return self.pick(
             ("XADD", key, "*", "field", self.member(), "other", self.value()), ("XADD", key, "*", "field", self.member()), ("XADD", key, "MAXLEN", "~", 200, "*", "a", 1), ("XADD", key, "MAXLEN", r.randrange(300), "*", "a", self.member()),
             ("XRANGE", key, "-", "+", "COUNT", 5), ("XLEN", key), ("XTRIM", key, "MAXLEN", r.randrange(500)), ("XGROUP", "CREATE", key, "g", "0", "MKSTREAM"), ("XGROUP", "DESTROY", key, "g"),
             ("XREADGROUP", "GROUP", "g", r.choice(("c1", "c2")), "COUNT", r.randrange(1, 20), "STREAMS", key, ">"), ("XAUTOCLAIM", key, "g", "c2", 0, "0", "COUNT", 5), ("XPENDING", key, "g"),
@@ -178,7 +178,7 @@ class Mix:
     def make_geo(self) -> list[str]:
         key = self.key("geo")
         where = (self.random.uniform(-180, 180), self.random.uniform(-85, 85))
-        return self.one(
+        return self.pick(
             ("GEOADD", key, *where, self.member()), ("GEOSEARCH", key, "FROMLONLAT", *where, "BYRADIUS", 2000, "km"), ("GEOSEARCHSTORE", self.key("zset"), key, "FROMLONLAT", *where, "BYRADIUS", 5000, "km"),
             ("GEORADIUS", key, *where, 4000, "km", "STORE", self.key("zset")), ("GEOPOS", key, self.member()),
         )
@@ -187,7 +187,7 @@ class Mix:
         key, other, r = self.key(), self.key(), self.random
         other = self.key(key.split(":")[0])
         database = r.randrange(self.databases)
-        return self.one(
+        return self.pick(
             ("DEL", key), ("UNLINK", key, other), ("EXPIRE", key, r.randint(1, 2)), ("PEXPIRE", key, r.randint(1, 1500)), ("PERSIST", key), ("TTL", key), ("TYPE", key), ("EXPIREAT", key, 1), ("PEXPIRE", key, 100_000, "NX"),
             ("RENAME", key, other), ("RENAMENX", key, other), ("COPY", key, other, "REPLACE"), ("COPY", key, other, "DB", database), ("MOVE", key, database), ("SELECT", database), ("DUMP", key),
             ("OBJECT", "ENCODING", key), ("SORT", self.key("list"), "ALPHA", "LIMIT", 0, 100, "STORE", self.key("list")), ("SORT", self.key("set"), "ALPHA", "GET", "#", "GET", "str:*", "STORE", self.key("list")),
@@ -196,17 +196,17 @@ class Mix:
 
     def make_script(self) -> list[str]:
         r = self.random
-        keys = self.some("num", 1, 5)
+        keys = self.some_keys("num", 1, 5)
         fresh = f"-- {zlib.crc32(str(r.random()).encode())}\n" if r.random() < 0.1 else ""
-        return self.one(
-            ("EVAL", ADD_TO_ALL, len(keys), *keys, r.randrange(9)), ("EVAL", fresh + REACH, 0, self.key("str"), self.key("list"), self.member()), ("EVAL", fresh + WIDE, 1, self.key("str")),
-            ("EVAL", "return redis.call('sunionstore', KEYS[1], KEYS[2], ARGV[1])", 2, self.key("set"), self.key("set"), self.key("set")), ("EVAL", fresh + REACH, 1, self.key("str"), self.key("str"), self.key("list"), "x"),
+        return self.pick(
+            ("EVAL", ADD_TO_ALL, len(keys), *keys, r.randrange(9)), ("EVAL", fresh + UNDECLARED, 0, self.key("str"), self.key("list"), self.member()), ("EVAL", fresh + WIDE, 1, self.key("str")),
+            ("EVAL", "return redis.call('sunionstore', KEYS[1], KEYS[2], ARGV[1])", 2, self.key("set"), self.key("set"), self.key("set")), ("EVAL", fresh + UNDECLARED, 1, self.key("str"), self.key("str"), self.key("list"), "x"),
             ("EVAL_RO", "return redis.call('get', KEYS[1])", 1, self.key("str")),
         )
 
     def transaction(self) -> list[list[str]]:
         """Returns a transaction, sometimes preceded by WATCH."""
-        before = [["WATCH", *self.some(None)]] if self.random.random() < 0.3 else []
+        before = [["WATCH", *self.some_keys(None)]] if self.random.random() < 0.3 else []
         body = [self.command() for _ in range(self.random.randint(0, 12))]
         body = [command for command in body if command[0] != "WAIT"]
         end = "EXEC" if self.random.random() < 0.9 else "DISCARD"

@@ -29,10 +29,11 @@ def isolate(*nodes: int, verdict: str = "drop") -> list[str]:
 
 
 def fill(trial: Trial) -> tuple[str, list[str]]:
-    """Adds keys to the slot that node 0's client writes, and slows its snapshots to 3 s. Returns the hash tag and the keys."""
+    """Adds keys to the slot that the client writes on node 0, and makes that node's snapshots take 3 s. Returns the hash tag
+    and the keys."""
     tag = next(account.tag for account in trial.accounts if trial.owner(account) is trial.nodes[0])
     keys = [f"{{{tag}}}{number}" for number in range(FILLER_KEYS)]
-    trial.nodes[0].call("MSET", *(word for key in keys for word in (key, "x" * 4096)))
+    trial.nodes[0].call("MSET", *(arg for key in keys for arg in (key, "x" * 4096)))
     trial.nodes[0].call("CONFIG", "SET", "rdb-key-save-delay", 10000, "rdbcompression", "no")
     return tag, keys
 
@@ -70,14 +71,14 @@ def key_migration(trial: Trial) -> Iterator[None]:
 
 @contextmanager
 def atomic_migration(trial: Trial) -> Iterator[None]:
-    """Redis 7.0 has no atomic migration, and moves the keys one by one."""
+    """Runs an atomic slot migration during the fault. Redis 7.0 has none, so its keys are migrated one by one instead."""
     source, target, *_ = trial.nodes
     if not source.call("INFO", "coreslot"):
         with key_migration(trial):
             yield
         return
     tag, _ = fill(trial)
-    # The export waits for this slow snapshot, and then sends its keys into the partition.
+    # The migration waits for this slow snapshot, so it starts to send keys only once the network is partitioned.
     source.call("BGSAVE")
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot_of(tag), slot_of(tag), "NODE", target.call("CLUSTER", "MYID"))
     wait_until("the migration starts", lambda: target.call("CLUSTER", "GETSLOTMIGRATIONS"))
@@ -99,9 +100,9 @@ class Fault:
     rules: list[str]
     durations: tuple[int, ...]
     during: Callable[[Trial], AbstractContextManager[object]] = nullcontext
-    # Seconds for which the rules are alternately on and off; empty: always on.
+    # The lengths in seconds of the periods in which the rules are alternately on and off. If empty, they stay on.
     flaps: tuple[int, ...] = ()
-    # Whether the voters lose node 0 but reach all its replicas.
+    # Whether the other primaries lose contact with node 0, but can still reach all of its replicas.
     silences_primary: bool = False
 
     def apply(self, seconds: int) -> None:

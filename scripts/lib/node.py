@@ -31,7 +31,7 @@ PINNED = {"redis": "redis==8.2.1", "hiredis": "hiredis==3.5.0"}
 
 
 def target_dir() -> Path:
-    """Where cargo puts its output."""
+    """Returns Cargo's target directory."""
     return Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
 
 
@@ -82,9 +82,9 @@ def require(module: str, package: str | None = None) -> Any:
         return importlib.import_module(module)
 
 
-def bulks(words: Iterable[bytes]) -> bytes:
+def bulks(args: Iterable[bytes]) -> bytes:
     """Encodes arguments as RESP bulk strings, without the array header."""
-    return b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+    return b"".join(b"$%d\r\n%s\r\n" % (len(arg), arg) for arg in args)
 
 
 class Connection:
@@ -109,7 +109,7 @@ class Connection:
 
     def call(self, *args: object) -> Any:
         """Sends one command; a reply of type error is raised as RuntimeError."""
-        self.socket.sendall(self._packed(args))
+        self.socket.sendall(self._encode(args))
         return self._reply()
 
     def pipeline(self, commands: Iterable[Sequence[object]]) -> list[Any]:
@@ -118,7 +118,7 @@ class Connection:
         replies: list[Any] = []
         waiting, batch = 0, b""
         for command in commands:
-            batch, waiting = batch + self._packed(command), waiting + 1
+            batch, waiting = batch + self._encode(command), waiting + 1
             if len(batch) > 16384:
                 replies += self.exchange(batch, waiting)
                 waiting, batch = 0, b""
@@ -135,9 +135,9 @@ class Connection:
                 replies.append(error)
         return replies
 
-    def _packed(self, args: Sequence[object]) -> bytes:
-        words = [arg if isinstance(arg, bytes) else str(arg).encode(errors=self.encoding_errors) for arg in args]
-        return b"*%d\r\n" % len(words) + bulks(words)
+    def _encode(self, args: Sequence[object]) -> bytes:
+        encoded = [arg if isinstance(arg, bytes) else str(arg).encode(errors=self.encoding_errors) for arg in args]
+        return b"*%d\r\n" % len(encoded) + bulks(encoded)
 
     def _reply(self) -> Any:
         line = self.file.readline()
@@ -190,7 +190,7 @@ class Node:
             self.command, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=self.log, stderr=self.log
         )
         try:
-            self._wait_until_it_answers()
+            self._wait_until_ready()
         except BaseException:
             self.stop()
             raise
@@ -202,7 +202,7 @@ class Node:
     def __exit__(self, *_: object) -> None:
         self.stop()
 
-    def _wait_until_it_answers(self) -> None:
+    def _wait_until_ready(self) -> None:
         end, loaded_by = time.monotonic() + START_SECONDS, time.monotonic() + LOADING_SECONDS
         while time.monotonic() < end:
             if self.process.poll() is not None:
@@ -235,7 +235,7 @@ class Node:
             time.sleep(0.05)
 
     def cpu_seconds(self) -> float:
-        """CPU time of all threads so far, kernel time included."""
+        """Returns the CPU time that all threads have used so far, including kernel time."""
         total = 0
         for stat in Path(f"/proc/{self.process.pid}/task").glob("*/schedstat"):
             try:
@@ -246,15 +246,15 @@ class Node:
 
     def describe_threads(self) -> str:
         """Returns each thread's state and kernel wait channel, to distinguish a hung disk from a deadlock."""
-        told = []
+        descriptions = []
         for task in Path(f"/proc/{self.process.pid}/task").glob("*"):
             with suppress(OSError):  # the thread has exited
                 name, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
-                told.append(f"{name} {rest.split()[0]} in {(task / 'wchan').read_text()}")
-        return ", ".join(told)
+                descriptions.append(f"{name} {rest.split()[0]} in {(task / 'wchan').read_text()}")
+        return ", ".join(descriptions)
 
     def alive(self) -> bool:
-        """Whether the process still runs."""
+        """Returns whether the process is still running."""
         return self.process.poll() is None
 
     def log_tail(self, lines: int = 20) -> str:

@@ -15,7 +15,7 @@ help_of() {
   awk 'NR > 1 && !/^#/ {exit} NR > 1 {sub(/^# ?/, ""); print}' "$1"
 }
 
-# apt_install PACKAGE...: installs those that are missing, with sudo if necessary, without starting their services.
+# apt_install PACKAGE...: installs any missing packages, with sudo if necessary, without starting their services.
 apt_install() {
   local package missing=() sudo=()
   for package; do
@@ -110,9 +110,9 @@ build_node() {
   )
 }
 
-# ask PORT ARG...: sends one command and prints the raw reply. Fails if it cannot connect. Authenticates with $REDISCLI_AUTH if
+# call PORT ARG...: sends one command and prints the raw reply. Fails if it cannot connect. Authenticates with $REDISCLI_AUTH if
 # set.
-ask() {
+call() {
   local port=$1
   shift
   (
@@ -136,14 +136,14 @@ wait_for() {
   done
 }
 
-# answers PORT: succeeds if a server replies on the port, even with an error such as NOAUTH.
-answers() {
-  [[ $(ask "$1" PING) == [+-]* ]]
+# responds PORT: succeeds if a server replies on the port, even with an error such as NOAUTH.
+responds() {
+  [[ $(call "$1" PING) == [+-]* ]]
 }
 
-# cluster_info PORT FIELD: one field of CLUSTER INFO.
+# cluster_info PORT FIELD: prints one field of CLUSTER INFO.
 cluster_info() {
-  ask "$1" CLUSTER INFO | tr -d '\r' | sed -n "s/^$2://p"
+  call "$1" CLUSTER INFO | tr -d '\r' | sed -n "s/^$2://p"
 }
 
 cluster_is_ok() {

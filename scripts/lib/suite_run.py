@@ -35,7 +35,7 @@ def run_tests(command: list[str], folder: Path, skips: Iterable[str], deliberate
 
 
 def parse_output(text: str) -> Verdicts:
-    """The verdict of each test in the output of `runtest`."""
+    """Returns the verdict of each test in the output of `runtest`."""
     results: Verdicts = {}
     last = None
     for line in text.splitlines():
@@ -60,7 +60,7 @@ def parse_output(text: str) -> Verdicts:
 
 
 def unique(results: Verdicts, name: str) -> str:
-    """`name`, numbered if the unit has several tests with that name."""
+    """Returns `name`, with a number appended if `results` already has a test of that name."""
     number, candidate = 1, name
     while candidate in results:
         number += 1

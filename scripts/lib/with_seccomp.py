@@ -2,7 +2,7 @@
 
 Usage: python3 with_seccomp.py PROFILE default|kill COMMAND...
 
-With `kill`, a call that the profile does not list kills the process, so that no fallback can hide it.
+With `kill`, a system call that the profile does not list kills the process, so that fallback code cannot hide the omission.
 """
 
 import ctypes

@@ -1,4 +1,4 @@
-// Adds jobs to a BullMQ queue while a worker completes them, and prints the seconds that took. Arguments: port, number of jobs.
+// Adds jobs to a BullMQ queue while a worker completes them, and prints the elapsed seconds. Arguments: port, number of jobs.
 const { Queue, Worker } = require("bullmq");
 
 async function main() {

@@ -1,4 +1,4 @@
-"""Starts a Celery worker, and prints the seconds in which it completes the given number of jobs."""
+"""Starts a Celery worker, and prints how many seconds it takes to complete the given number of jobs."""
 
 import subprocess
 import sys

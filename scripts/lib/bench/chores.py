@@ -13,7 +13,7 @@ from lib.cluster import fields, wait_until
 from lib.latency import Client, can_isolate, find_p999_us, isolate, keep_cpus_busy
 from lib.node import Connection, Node
 
-LOADED_KEYS, SAVED_KEYS, WEIGHED_KEYS = 10_000_000, 2_000_000, 2_000_000
+LOADED_KEYS, SAVED_KEYS, MEMORY_KEYS = 10_000_000, 2_000_000, 2_000_000
 MAX_ROUNDS = 3
 DEBUG = ["--enable-debug-command", "yes"]
 
@@ -42,7 +42,7 @@ def measure_loading(contest: Contest) -> None:
         for kind in files:
             for name in contest.list_servers():
                 with contest.start(name, ["--appendonly", "yes" if kind == "AOF" else "no"], files[kind]) as node:
-                    contest.note("loading", f"10 million keys from {kind}, s", node.name, node.start_seconds)
+                    contest.record("loading", f"10 million keys from {kind}, s", node.name, node.start_seconds)
                     if node.call("DBSIZE") != LOADED_KEYS:
                         raise RuntimeError(f"{node.name} has not loaded all keys")
                     node.kill()
@@ -71,8 +71,8 @@ def measure_background(contest: Contest) -> None:
         raise SystemExit("bench: the suite 'background' needs root and two CPUs")
     rest = ",".join(map(str, sorted(os.sched_getaffinity(0))[1:]))
     for name in contest.list_servers():
-        apart = ["--pin-cores", "no"] if name == OWN else ["--bgsave_cpulist", rest, "--aof_rewrite_cpulist", rest]
-        options, times = [*DEBUG, "--repl-diskless-sync-delay", "0", *apart], dict[str, list[float]]()
+        affinity = ["--pin-cores", "no"] if name == OWN else ["--bgsave_cpulist", rest, "--aof_rewrite_cpulist", rest]
+        options, times = [*DEBUG, "--repl-diskless-sync-delay", "0", *affinity], dict[str, list[float]]()
         with contest.start(name, options, pinned=False) as node, contest.start(name, options, pinned=False) as replica:
             node.call("DEBUG", "POPULATE", SAVED_KEYS, "key", 64, timeout=120)
             client = Client(node, [("GET", f"key:{number}") for number in range(0, SAVED_KEYS, 997)])
@@ -83,14 +83,14 @@ def measure_background(contest: Contest) -> None:
                             client.work(0.05)
                         times.setdefault(task, []).extend(client.take_times())
         for task, taken in times.items():
-            contest.note("background", f"p99.9 of GET during {task}, us", node.name, find_p999_us(taken))
+            contest.record("background", f"p99.9 of GET during {task}, us", node.name, find_p999_us(taken))
 
 
 def read_resident(node: Node) -> int:
     return int(Path(f"/proc/{node.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def weigh(contest: Contest, name: str, command: bytes, count: int) -> tuple[str, float]:
+def rss_per_key(contest: Contest, name: str, command: bytes, count: int) -> tuple[str, float]:
     """Runs `count` commands on a new server. Returns its name and RSS growth per command. `command` has a key placeholder."""
     with contest.start(name) as node, closing(Connection(node.port)) as connection:
         before, step = read_resident(node), max(1, 100_000 // len(command))
@@ -105,19 +105,19 @@ def weigh(contest: Contest, name: str, command: bytes, count: int) -> tuple[str,
         return node.name, (read_resident(node) - before) / count
 
 
-def make_command(name: str, words: list[str]) -> bytes:
+def make_command(name: str, args: list[str]) -> bytes:
     """Returns an encoded command with a placeholder for a 16-byte key."""
-    tail = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-    return f"*{len(words) + 2}\r\n${len(name)}\r\n{name}\r\n$16\r\n%016d\r\n{tail}".encode()
+    tail = "".join(f"${len(arg)}\r\n{arg}\r\n" for arg in args)
+    return f"*{len(args) + 2}\r\n${len(name)}\r\n{name}\r\n$16\r\n%016d\r\n{tail}".encode()
 
 
 def measure_memory(contest: Contest) -> None:
     """Measures memory per key from the growth of RSS."""
-    hash_of_100 = make_command("HSET", [word for n in range(100) for word in (f"field:{n}", f"value-{n:04}")])
+    hash_of_100 = make_command("HSET", [arg for n in range(100) for arg in (f"field:{n}", f"value-{n:04}")])
     set_of_100 = make_command("SADD", [f"member:{n}" for n in range(100)])
     for name in contest.list_servers():
         for size in (8, 64, 256):
-            server, grown = weigh(contest, name, make_command("SET", ["x" * size]), WEIGHED_KEYS)
-            contest.note("memory", f"bytes beyond key and value of {size}", server, grown - 16 - size)
+            server, grown = rss_per_key(contest, name, make_command("SET", ["x" * size]), MEMORY_KEYS)
+            contest.record("memory", f"bytes beyond key and value of {size}", server, grown - 16 - size)
         for kind, command in (("hash", hash_of_100), ("set", set_of_100)):
-            contest.note("memory", f"bytes of a {kind} of 100", *weigh(contest, name, command, 30_000))
+            contest.record("memory", f"bytes of a {kind} of 100", *rss_per_key(contest, name, command, 30_000))

@@ -1,4 +1,4 @@
-"""Runs servers in alternating rounds under one load, so that drift of the machine affects them equally."""
+"""Runs servers in alternating rounds under the same load, so that changes in the machine's speed affect them equally."""
 
 import argparse
 import signal
@@ -21,7 +21,7 @@ from lib.record import RESULTS, origin, save
 OWN = "coreslot"
 Row = dict[str, Any]
 
-# Half of the CPUs each, as in scripts/bench.
+# The servers and the load generator each get half of the CPUs, as in scripts/bench.
 SERVER_CPUS, LOAD_CPUS = split_cpus(None, None)
 
 # Results by setup name, then by metric.
@@ -46,10 +46,10 @@ class Contest:
     figures: list[Row] = field(default_factory=list)
 
     def start(self, name: str, extra: Sequence[str] = (), files: Path | None = None, pinned: bool = True) -> Node:
-        """Starts one server. Other servers get one I/O thread per core, and Redis and Valkey are labelled with their
+        """Starts one server. Servers other than coreslot get one I/O thread per core. Redis and Valkey are labelled with their
         version."""
         port, cluster, program = free_port(following=self.cores + 1), self.generator.cluster, self.programs[name]
-        extra = [word.format(next_port=port + 1) for word in extra]
+        extra = [arg.format(next_port=port + 1) for arg in extra]
         if name == OWN:
             command = node_command(program, port, self.cores, cluster, port + 1 if cluster else None, extra)
         else:
@@ -72,7 +72,7 @@ class Contest:
     def list_servers(self) -> list[str]:
         return [name for name in self.programs if name != "floor"]
 
-    def list_rivals(self) -> list[str]:
+    def list_main_servers(self) -> list[str]:
         """Returns the servers for long suites, omitting redis-server if Valkey is available as the baseline."""
         return [name for name in self.list_servers() if name != "redis-server" or "valkey-server" not in self.programs]
 
@@ -104,7 +104,7 @@ class Contest:
                 with profile.record(nodes[0].process.pid) as self.results[-1]["profile"]:
                     self.generator.run(reach(nodes[0]), replace(scenario, before=""))
 
-    def note(self, suite: str, what: str, server: str, figure: float) -> None:
+    def record(self, suite: str, what: str, server: str, figure: float) -> None:
         """Records one measurement."""
         print(f"{suite}: {what:40s} {server:14s} {figure:.2f}", file=sys.stderr)
         self.figures.append({"suite": suite, "what": what, "server": server, "figure": figure})
@@ -145,8 +145,9 @@ def alternate(
     return samples
 
 
-def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int, lone: Sequence[str] = ()) -> Table:
-    """Returns the median CPU cost and throughput of each setup, and the single-client latency of the command `lone`."""
+def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int, latency_command: Sequence[str] = ()) -> Table:
+    """Returns the median CPU cost and throughput of each setup. If `latency_command` is given, also measures its latency with a
+    single client."""
     samples: dict[str, list[dict[str, float]]] = {setup.name: [{} for _ in range(rounds)] for setup in setups}
     for setup in setups:
         setup.load.fill(setup)
@@ -157,8 +158,8 @@ def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int,
                 with suspended(node for other in setups if other.spins and other is not setup for node in other.nodes):
                     sample = setup.load.run(setup, scenario)
                 samples[setup.name][turn] |= {f"{scenario.name} us": sample.cpu_us, f"{scenario.name} k/s": sample.ops / 1000}
-        for setup in setups if lone else ():
-            samples[setup.name][turn]["latency us"] = measure_latency(setup.port, lone)
+        for setup in setups if latency_command else ():
+            samples[setup.name][turn]["latency us"] = measure_latency(setup.port, latency_command)
     return take_medians(samples)
 
 

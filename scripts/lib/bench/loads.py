@@ -35,10 +35,10 @@ def measure_strings(contest: Contest) -> None:
 @contextmanager
 def subscribe(nodes: Sequence[Node]) -> Iterator[None]:
     """Connects subscribers to each server. They discard the messages that they receive."""
-    over = threading.Event()
+    stopping = threading.Event()
 
     def drain() -> None:
-        while not over.is_set():
+        while not stopping.is_set():
             for key, _ in waiting.select(0.1):
                 key.data.recv(1 << 20)
 
@@ -51,12 +51,12 @@ def subscribe(nodes: Sequence[Node]) -> Iterator[None]:
         thread = threading.Thread(target=drain)
         thread.start()
         stack.callback(thread.join)
-        stack.callback(over.set)
+        stack.callback(stopping.set)
         yield
 
 
 def measure_types(contest: Contest) -> None:
-    with contest.start_all(names=contest.list_rivals()) as nodes:
+    with contest.start_all(names=contest.list_main_servers()) as nodes:
         for node in nodes:
             node.call("FUNCTION", "LOAD", scenarios.LIBRARY)
         for scenario in contest.choose(scenarios.TYPE_SCENARIOS):
@@ -65,16 +65,16 @@ def measure_types(contest: Contest) -> None:
 
 
 def measure_values(contest: Contest) -> None:
-    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
-    with contest.start_all(["--maxclients", "11000"], contest.list_rivals()) as nodes:
+    max_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
+    with contest.start_all(["--maxclients", "11000"], contest.list_main_servers()) as nodes:
         fill(contest, nodes)
         for scenario in contest.choose(scenarios.VALUE_SCENARIOS):
             contest.compete("values", nodes, scenario)
 
 
 def measure_durability(contest: Contest) -> None:
-    # A rewrite would hit some rounds and not others.
+    # Disable automatic rewrites, which would slow down some rounds and not others.
     with contest.start_all(["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]) as nodes:
         for scenario in contest.choose(scenarios.DURABLE_SCENARIOS):
             for policy in ("everysec", "always"):
@@ -117,4 +117,4 @@ def measure_tls(contest: Contest) -> None:
         for scenario in contest.choose(scenarios.make_tls_scenarios()):
             contest.compete("tls", nodes, scenario, TlsPort)
         for _ in range(0 if contest.only else contest.rounds):
-            contest.note("tls", "longest turn in a reply of 100 MB by TLS, us", OWN, measure_long_reply(nodes[0]))
+            contest.record("tls", "longest turn in a reply of 100 MB by TLS, us", OWN, measure_long_reply(nodes[0]))

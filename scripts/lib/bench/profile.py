@@ -24,9 +24,9 @@ def record(pid: int) -> Iterator[dict[str, float]]:
             perf.wait()
         data.seek(0)
         script = subprocess.run(["perf", "script", "-i", "-", "-F", "ip,sym"], stdin=data, capture_output=True, text=True)
-    samples = Counter(name_place(*line.split(None, 1)) for line in script.stdout.splitlines())
+    samples = Counter(function_name(*line.split(None, 1)) for line in script.stdout.splitlines())
     shares |= {name: round(count / samples.total(), 3) for name, count in samples.most_common(FUNCTIONS + 1)}
 
 
-def name_place(address: str, symbol: str = "") -> str:
+def function_name(address: str, symbol: str = "") -> str:
     return KERNEL if address.startswith("ffff") else "::".join(re.sub(r"<impl [^>]*>::", "", symbol).split("::")[-2:])

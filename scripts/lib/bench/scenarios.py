@@ -8,7 +8,7 @@ from lib.load import Scenario
 CLIENTS = {1: 50, 16: 20}
 GOALS = {1: 0.75, 16: 0.55}
 SCRIPT_GOALS = {1: 0.70, 16: 0.60}
-# By pipeline depth, the number of the cheapest requests that takes just under a second.
+# For each pipeline depth, the request count at which a run of the cheapest commands takes just under a second.
 RATES = {1: 30_000, 16: 240_000}
 SUBSCRIBERS, CHANNEL = 10, "news"
 LIBRARY = "#!lua name=bench\nredis.register_function('fetch', function(keys) return redis.call('get', keys[1]) end)"
@@ -18,12 +18,12 @@ VALUE = "string.rep('x', 64)"
 
 
 def make_once(mark: str, count: int, body: str) -> str:
-    """Returns a script that does `body` for each n up to `count`, the first time that it runs."""
+    """Returns a script that executes `body` for each n from 0 to `count` on its first run, and does nothing on later runs."""
     return f"if redis.call('setnx', 'made:{mark}', 1) == 1 then for n = 0, {count} do {body} end end"
 
 
 def top_up(length: str, add: str, key: str) -> str:
-    """Returns a script that gives a collection an element for each request."""
+    """Returns a script that adds elements to a collection until it has one for each request of the run."""
     body = f"redis.call('{add}', '{key}', 'element:' .. redis.call('incr', 'made:elements'))"
     return f"for n = redis.call('{length}', '{key}'), tonumber(ARGV[1]) do {body} end"
 

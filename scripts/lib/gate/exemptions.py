@@ -18,11 +18,11 @@ class Exemption:
     reason: str
     kind: str = "differs"
     runs: bool = True
-    # A failure is excused only if it contains one of these.
+    # A failure is excused only if its output contains one of these messages.
     messages: list[str] = field(default_factory=list)
 
     def names(self, test: str) -> bool:
-        # An abort hides the tests after it, so nothing excuses one.
+        # Failures outside a test, such as an abort, start with "(". They never match, because they can hide later tests.
         names = () if test.startswith("(") else (test, re.sub(r" #\d+$", "", test))
         return any(re.search(self.pattern[1:], name) for name in names) if self.pattern[0] == "/" else self.pattern in names
 
@@ -40,7 +40,8 @@ class Exemption:
 
 
 def contains(details: str, message: str) -> bool:
-    """Whether a failure contains `message`. The stack trace is ignored: it quotes the test, whatever went wrong."""
+    """Returns whether a failure's details contain `message`. The stack trace is ignored, because it quotes the test's source
+    and so could match for any failure."""
     text = re.split(r" while executing | invoked from within ", " ".join(details.split()))[0]
     return re.search(".*".join(map(re.escape, message.split(WILDCARD))), text) is not None
 
@@ -50,7 +51,7 @@ def excuse(exemptions: Iterable[Exemption], test: str, verdict: str, details: st
 
 
 def stale(exemptions: Iterable[Exemption], verdicts: Verdicts, must_exist: bool = True) -> dict[str, tuple[str, str]]:
-    """A failure for each stale exemption of one file."""
+    """Returns a failure verdict for each stale exemption of one test file."""
     is_aborted = any(test.startswith("(") and verdict == "err" for test, (verdict, _) in verdicts.items())
     return {
         f"(stale exemption) {exemption.pattern}": ("err", f"{why}: remove it from the list")

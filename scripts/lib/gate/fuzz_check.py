@@ -29,9 +29,9 @@ def cargo_check(*args: str, **env: str) -> dict[str, str]:
 
 def main() -> None:
     shutil.copy(ROOT / "Cargo.lock", FUZZ)
-    # Naming a library stops the build script from compiling one. Nothing is linked.
+    # CUSTOM_LIBFUZZER_PATH stops the build script from compiling libFuzzer. Nothing is linked, so any path works.
     crates = cargo_check(f"--manifest-path={FUZZ}/Cargo.toml", "-plibfuzzer-sys", CUSTOM_LIBFUZZER_PATH="/dev/null")
-    # With an example, the dependencies have the features of `clippy --all-targets`.
+    # Including an example gives the dependencies the same features as in `clippy --all-targets`, so they are not rebuilt.
     wrapper = str(Path(__file__).with_name("rustc-fuzzing"))
     crates |= cargo_check("--locked", "--lib", "--example=floor", RUSTC_WORKSPACE_WRAPPER=wrapper)
 

@@ -14,7 +14,7 @@ install_nextest() {
   fi
 }
 
-# Unpacked rather than installed: Debian 12 ships it in the package of the Prometheus service.
+# Unpacks promtool instead of installing it, because its Debian 12 package also installs the Prometheus service.
 install_promtool() {
   command -v promtool >/dev/null && return
   apt_unpack "$tools/prometheus" '?or(?exact-name(prometheus),?exact-name(promtool))'
@@ -28,10 +28,10 @@ install_pip() { python3 -m pip --version >/dev/null 2>&1 || apt_install python3-
 
 install_redis() { apt_install redis-server redis-tools openssl procps; }
 
-# Whether power cuts can be simulated, on a loop device with Btrfs.
+# Succeeds if power cuts can be simulated, which needs root, Btrfs and a loop device.
 can_cut_power() { ((EUID == 0)) && grep -qw btrfs /proc/filesystems && losetup --find >/dev/null; }
 
-# install_for STEP
+# install_for STEP: installs the tools that the step needs.
 install_for() {
   mkdir -p "$tools/bin"
   case $1 in

@@ -35,14 +35,14 @@ def record(status: str, name: str, reason: str = "") -> None:
 
 
 def read(path: Path) -> list[Result]:
-    """The results of one step. A step that reported nothing has failed."""
+    """Returns the results of one step. A step that recorded no results is treated as failed."""
     results = [Result(*line.split("\t")) for line in path.read_text(encoding="utf-8").splitlines()]
     assert all(result.status in STATUSES for result in results), path
     return results or [Result("failed", path.stem, "the step ran no test")]
 
 
 def parse_nextest(output: str) -> list[Result]:
-    """One result per test. Any status not known to be a success is a failure, and a failure is final."""
+    """Returns one result per test. An unknown status is treated as a failure, and no later line overrides a failure."""
     results: dict[str, Result] = {}
     for label, name in NEXTEST_LINE.findall(output):
         if label != "START" and (name not in results or results[name].status != "failed"):
@@ -52,7 +52,7 @@ def parse_nextest(output: str) -> list[Result]:
 
 
 def summary(results: Sequence[Result]) -> list[str]:
-    """Lists skipped, retried and failed tests, then the totals. A test that another step ran is not skipped."""
+    """Lists skipped, retried and failed tests, then the totals. Ignores a skip if another step ran the same test."""
     ran = {result.name for result in results if result.status != "skipped"}
     results = [result for result in results if result.status != "skipped" or result.name not in ran]
     lines = [

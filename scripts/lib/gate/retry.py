@@ -32,7 +32,7 @@ class Attempt:
     """One run of one upstream file. A failed result's reason is the suite's failure message."""
 
     results: Sequence[Result]
-    # Some tests kill servers on purpose, so this alone is no failure. It only rules out a retry.
+    # Whether a server died or hung. Some tests kill servers on purpose, so this is not a failure. It only prevents a retry.
     lost_server: bool = False
 
     def with_status(self, status: str) -> list[Result]:
@@ -45,12 +45,12 @@ def read_rules() -> list[Rule]:
 
 
 def lost_server(output: str) -> bool:
-    """Whether the suite found a server dead, or had to kill one that hung."""
+    """Returns whether the suite found a server dead, or had to kill one that hung."""
     return SERVER_GONE in output or "Forcing process" in output
 
 
 def crashes(logs: Iterable[Path], deliberate_signals: bool = False) -> list[str]:
-    """The crash reports in server logs."""
+    """Returns the crash reports in the server logs."""
     reports = [report for log in logs for report in CRASH.findall(log.read_text(errors="replace"))]
     return [report for report in reports if not (deliberate_signals and "crashed by signal" in report)]
 
@@ -67,7 +67,7 @@ def may_retry(file: str, attempt: Attempt, rules: Sequence[Rule]) -> bool:
 
 
 def run_with_policy(file: str, label: str, run: Callable[[], Attempt], rules: Sequence[Rule]) -> Attempt:
-    """Runs `file`, again where `rules` allow it, and records its results under `label`. Returns the last attempt."""
+    """Runs `file`, retries it if `rules` allow, and records its results under `label`. Returns the last attempt."""
     for number in range(1, MAX_ATTEMPTS + 1):
         attempt = run()
         if number == MAX_ATTEMPTS or not may_retry(file, attempt, rules):

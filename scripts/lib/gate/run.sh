@@ -19,7 +19,8 @@ check() { check_as "$*" "$@"; }
 
 count_failures() { grep -c '^failed' "$TEST_RESULTS" || true; }
 
-# runner COMMAND...: runs a command that records its own tests. If it fails without recording why, that is one failed test.
+# runner COMMAND...: runs a command that records its own test results. If the command fails without recording a failure, one is
+# recorded for it.
 runner() {
   local before status=0
   before=$(count_failures)
@@ -27,7 +28,7 @@ runner() {
   ((status == 0 || $(count_failures) > before)) || record failed "$*" "exit status $status"
 }
 
-# nextest ARGUMENT...: a command for `runner`.
+# nextest ARGUMENT...: runs cargo-nextest and records its results. Call it through `runner`.
 nextest() {
   local log=$TEST_RESULTS.nextest status=0
   cargo nextest run --locked --config-file "$root/.config/nextest.toml" --no-fail-fast --retries 0 --color never "$@" 2>&1 |
@@ -43,7 +44,7 @@ run_step() {
   [[ ! -e $TEST_RESULTS ]] || return 0
   : >"$TEST_RESULTS"
   printf '\n=== %s\n' "$2"
-  # Not in a condition, where bash would ignore `set -e` inside the step.
+  # The step must not run as part of a condition, because bash would then ignore `set -e` inside it.
   set +e
   (
     set -e
@@ -59,7 +60,7 @@ run_step() {
 run_group() {
   local step
   if [[ $2 == *+* ]]; then
-    # Unlike background jobs, a pipeline stops on Ctrl-C.
+    # A pipeline runs both sides concurrently and, unlike background jobs, stops on Ctrl-C.
     { run_group "$1" "${2%%+*}" >&3 3>&- | run_group "$1" "${2#*+}" </dev/null 3>&-; } 3>&1
   else
     for step in ${2//,/ }; do run_step "$1" "$step"; done

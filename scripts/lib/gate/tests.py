@@ -156,7 +156,7 @@ class Counting(GateTest):
 
 class Retries(GateTest):
     def summary_of(self, *attempts: Attempt, file: str = "unit/expire") -> list[str]:
-        """The summary for a file that passes after these attempts."""
+        """Returns the summary for a file that passes after these attempts."""
         self.results.write_text("")
         retry.run_with_policy(file, "unit", iter([*attempts, Attempt([PASSED])]).__next__, RULES)
         return results.summary(results.read(self.results))

@@ -2,13 +2,13 @@
 # Files that need an optimized build to finish quickly are left to the steps `suite` and `cluster`.
 # shellcheck shell=bash
 
-# units MODE DATA_CORES UNIT...
+# units MODE DATA_CORES UNIT...: runs these files of Redis's test suite.
 units() {
   local names=("${@:3}")
   runner scripts/check/redis-suite --ci --mode "$1" --cores "$2" "${names[@]/#/--unit=}"
 }
 
-# These ports and their bus ports are below 20000, where the concurrent `units` start to look for free ones.
+# Keeps the client and bus ports below 20000, because `units` may run concurrently and picks its ports from 20000 upwards.
 cluster_files() { runner scripts/check/redis-cluster-suite --ci --baseport 8700 "${@/#/--single=}"; }
 
 step_suite_smoke() {

@@ -37,11 +37,11 @@ class Administration:
     def command(self, key: str) -> list[str]:
         """Returns the next command, using `key` if it needs one."""
         family = self.random.choice(
-            (self._look, self._look, self._clients, self._settings, self._acl, self._saving, self._scripts)
+            (self._introspection, self._introspection, self._clients, self._settings, self._acl, self._saving, self._scripts)
         )
-        return [str(word) for word in (family() if self.random.random() < 0.8 else self._functions(key))]
+        return [str(arg) for arg in (family() if self.random.random() < 0.8 else self._functions(key))]
 
-    def emptying(self) -> list[str]:
+    def flush_command(self) -> list[str]:
         """Returns a command that flushes or swaps databases, or DBSIZE if that is not allowed."""
         how = self.random.choice(("ASYNC", "SYNC"))
         some = [
@@ -55,7 +55,7 @@ class Administration:
         choices = (some if self.databases > 1 else []) if self.flushes == "databases" else every + some[:2]
         return ["DBSIZE"] if self.flushes == "nothing" or not choices else self.random.choice(choices)
 
-    def _look(self) -> tuple[object, ...]:
+    def _introspection(self) -> tuple[object, ...]:
         return self.random.choice(
             (
                 ("DBSIZE",),
@@ -78,7 +78,7 @@ class Administration:
         )
 
     def _clients(self) -> tuple[object, ...]:
-        if self.flushes == "all" and self.random.random() < 0.3:  # in other rounds, these could end a pause under test
+        if self.flushes == "all" and self.random.random() < 0.3:  # other rounds test CLIENT PAUSE, so do not interfere
             return self.random.choice(
                 (("CLIENT", "PAUSE", self.random.randint(1, 20), self.random.choice(("ALL", "WRITE"))), ("CLIENT", "UNPAUSE"))
             )

@@ -14,8 +14,8 @@ from lib.soaks.scene import Scene
 from lib.soaks.situations import Situations
 from lib.soaks.starts import start
 
-SAME_SECONDS = 30
-DATASET_BYTES = 3_000_000  # the maximum used_memory_dataset of an empty node
+SYNC_SECONDS = 30
+MAX_EMPTY_DATASET_BYTES = 3_000_000  # the maximum used_memory_dataset of an empty node
 NAMES = ("same", "idle", "disk", "memory", "situations")
 
 
@@ -28,80 +28,80 @@ class Checks:
     def run(self) -> None:
         """Runs the enabled checks, stopping at the first failure."""
         for name in NAMES:
-            if self.scene.runs(name) and not self.scene.problems:
+            if self.scene.is_enabled(name) and not self.scene.problems:
                 getattr(self, name)()
 
     def same(self) -> None:
         """Checks that the replicas have the same data as their primary."""
 
         def same() -> bool:
-            return all(map(self.scene.follows, self.scene.nodes[1:])) and len(set(self._digests())) == 1
+            return all(map(self.scene.is_synced, self.scene.nodes[1:])) and len(set(self._digests())) == 1
 
         try:
-            wait_until("all digests match", same, SAME_SECONDS)
+            wait_until("all digests match", same, SYNC_SECONDS)
         except RuntimeError as error:
             links = [self.scene.info(node, "replication").get("master_link_status") for node in self.scene.nodes[1:]]
-            self.scene.found(f"{error}: {self._digests()}, links {links}")
+            self.scene.report_problem(f"{error}: {self._digests()}, links {links}")
             for replica in self.scene.nodes[1:]:
-                for line in describe_differences(self.scene.primary.port, replica.port, self.scene.count_databases):
-                    self.scene.say(f"  {replica.name}: {line}")
+                for line in describe_differences(self.scene.primary.port, replica.port, self.scene.database_count):
+                    self.scene.log(f"  {replica.name}: {line}")
 
     def _digests(self) -> list[str]:
-        return [str(self.scene.ask(node, "DEBUG", "DIGEST")) for node in self.scene.nodes]
+        return [str(self.scene.call(node, "DEBUG", "DIGEST")) for node in self.scene.nodes]
 
     def idle(self) -> None:
         """Checks that a node uses little CPU when there are no requests and no save is running."""
         for node in self.scene.nodes[:2]:
-            wait_until("nothing is being saved", lambda node=node: not self._saves(node))  # type: ignore[misc]
-            used = [self._cpu_of_a_second(node)]
+            wait_until("nothing is being saved", lambda node=node: not self._is_saving(node))  # type: ignore[misc]
+            used = [self._measure_cpu(node)]
             while used[-1] > 0.3 and len(used) < 4:
-                used.append(self._cpu_of_a_second(node))
+                used.append(self._measure_cpu(node))
             if used[-1] > 0.3:
-                self.scene.found(f"the {node.name} is idle, and uses {used[-1]:.2f} s of CPU a second")
-            self._look_at_info(node)
+                self.scene.report_problem(f"the {node.name} is idle, but uses {used[-1]:.2f} s of CPU time per second")
+            self._check_idle_info(node)
 
-    def _saves(self, node: Node) -> bool:
+    def _is_saving(self, node: Node) -> bool:
         info = self.scene.info(node, "persistence")
         return "1" in (info["rdb_bgsave_in_progress"], info["aof_rewrite_in_progress"])
 
-    def _cpu_of_a_second(self, node: Node) -> float:
+    def _measure_cpu(self, node: Node) -> float:
         before = node.cpu_seconds()
         time.sleep(1)
         return node.cpu_seconds() - before
 
-    def _look_at_info(self, node: Node) -> None:
+    def _check_idle_info(self, node: Node) -> None:
         info = self.scene.info(node)
-        for name, most in (
+        for name, maximum in (
             ("blocked_clients", 0),
             ("connected_clients", 5),
             ("used_memory", 1 << 40),
             ("mem_clients_normal", 1 << 40),
         ):
-            if not 0 <= int(info[name]) <= most:
-                self.scene.found(f"INFO of the {node.name}, which is idle: {name} is {info[name]}")
+            if not 0 <= int(info[name]) <= maximum:
+                self.scene.report_problem(f"the {node.name} is idle, but INFO reports {name}:{info[name]}")
 
     def disk(self) -> None:
         """Checks that each node's files hold the primary's data by loading them in isolation. Then restarts the node."""
-        expected = contents(self.scene.primary.port, self.scene.count_databases)
-        told = []
+        expected = contents(self.scene.primary.port, self.scene.database_count)
+        restarts = []
         for node in reversed(self.scene.nodes):
             setup = self.scene.setups[node.name]
-            how = self.scene.random.choice(disks.endings(setup))
+            how = self.scene.random.choice(disks.stop_methods(setup))
             if how == disks.FULL_SYNC:
-                self._synchronise(node)
-            wrong = disks.end(node, how) + disks.look(setup, node, how, expected, self.scene.count_databases)
-            for problem in wrong:
-                self.scene.found(problem)
+                self._force_full_sync(node)
+            problems = disks.stop(node, how) + disks.verify_copy(setup, node, how, expected, self.scene.database_count)
+            for problem in problems:
+                self.scene.report_problem(problem)
             start(self.scene, node)
-            told.append(f"{node.name} by {how}")
-        self.scene.say(f"  restarted: {', '.join(told)}; {len(expected.keys)} keys")
+            restarts.append(f"{node.name} by {how}")
+        self.scene.log(f"  restarted: {', '.join(restarts)}; {len(expected.keys)} keys")
         self.same()
 
-    def _synchronise(self, node: Node) -> None:
+    def _force_full_sync(self, node: Node) -> None:
         """Forces a full sync, after which the received snapshot is on the replica's disk."""
-        again = ["REPLICAOF", "127.0.0.1", self.scene.primary.port]
-        self.scene.ask_all(node, [["REPLICAOF", "NO", "ONE"], ["SET", "astray", 1], again])
-        wait_until(f"the {node.name} has its primary's data", lambda: self.scene.follows(node), SAME_SECONDS)
+        replicaof = ["REPLICAOF", "127.0.0.1", self.scene.primary.port]
+        self.scene.pipeline(node, [["REPLICAOF", "NO", "ONE"], ["SET", "astray", 1], replicaof])
+        wait_until(f"the {node.name} has its primary's data", lambda: self.scene.is_synced(node), SYNC_SECONDS)
 
     def situations(self) -> None:
         """Runs this round's share of the fixed scenarios, so that each runs once per seed."""
@@ -111,19 +111,19 @@ class Checks:
             try:
                 every[name]()
             except (OSError, RuntimeError, CheckFailed) as error:
-                self.scene.found(f"situation {name}: {error!r}")
+                self.scene.report_problem(f"situation {name}: {error!r}")
 
     def memory(self) -> None:
         """Checks, in a quarter of the rounds, that FLUSHALL frees the dataset's memory."""
         if self.scene.random.random() > 0.25:
             return
-        self.scene.ask(self.scene.primary, "FLUSHALL")
+        self.scene.call(self.scene.primary, "FLUSHALL")
         try:
-            wait_until("memory is freed after FLUSHALL", lambda: self._dataset() < DATASET_BYTES)
+            wait_until("memory is freed after FLUSHALL", lambda: self._dataset() < MAX_EMPTY_DATASET_BYTES)
         except RuntimeError as error:
-            self.scene.found(f"{error}: {self.scene.primary.call('INFO', 'memory')}")
-        if size := self.scene.ask(self.scene.primary, "DBSIZE"):
-            self.scene.found(f"DBSIZE after FLUSHALL: {size}")
+            self.scene.report_problem(f"{error}: {self.scene.primary.call('INFO', 'memory')}")
+        if size := self.scene.call(self.scene.primary, "DBSIZE"):
+            self.scene.report_problem(f"DBSIZE after FLUSHALL: {size}")
 
     def _dataset(self) -> int:
         return int(self.scene.info(self.scene.primary, "memory")["used_memory_dataset"])

@@ -19,7 +19,7 @@ ReplyError: type[Exception] = hiredis.ReplyError
 Command = Sequence[Any]  # arguments: strings, bytes or numbers
 
 REPLY_SECONDS = 30.0  # the reply timeout, long enough for a busy machine
-LEAVING = ("close", "reset", "half-close")
+DISCONNECT_MODES = ("close", "reset", "half-close")
 LOGGED_COMMANDS = 60
 # The prefixes of acceptable error replies.
 EXPECTED = tuple(
@@ -46,7 +46,7 @@ EXPECTED = tuple(
         "NOTBUSY", "UNKILLABLE",
     ]
 )
-WORRYING = ("internal", "panic", "unexpected", "Protocol error")
+BUG_MARKERS = ("internal", "panic", "unexpected", "Protocol error")
 
 
 class CheckFailed(Exception):
@@ -57,13 +57,13 @@ class ReplyTimeout(CheckFailed):
     """A reply timed out."""
 
 
-def shown(command: Command) -> str:
+def abbreviate(command: Command) -> str:
     """Abbreviates a command for the log."""
-    return " ".join(text if len(text := str(word)) < 40 else f"{text[:30]!r}...({len(text)})" for word in command[:12])
+    return " ".join(text if len(text := str(arg)) < 40 else f"{text[:30]!r}...({len(text)})" for arg in command[:12])
 
 
 class Client:
-    """One connection to a node of this machine."""
+    """A connection to a local node."""
 
     def __init__(self, port: int, reply_timeout: float = REPLY_SECONDS) -> None:
         self.port, self.reply_timeout = port, reply_timeout
@@ -92,9 +92,9 @@ class Client:
             self.socket.close()
             self.socket = None
 
-    def ask(self, *words: object) -> Any:
+    def call(self, *args: object) -> Any:
         """Sends one command and returns its reply. Error replies are returned, not raised."""
-        return self.pipeline([words])[0]
+        return self.pipeline([args])[0]
 
     def pipeline(self, commands: Iterable[Command]) -> list[Any]:
         """Sends the commands and returns their replies. Raises OSError on a disconnect, and ReplyTimeout on a timeout."""
@@ -105,14 +105,14 @@ class Client:
             for _ in commands:
                 replies.append(self._next())
         except TimeoutError:
-            raise ReplyTimeout(self._silence(commands, len(replies))) from None
+            raise ReplyTimeout(self._describe_timeout(commands, len(replies))) from None
         return replies
 
     def send(self, commands: Iterable[Command]) -> None:
         """Starts sending the commands. Read their replies with `receive`."""
         commands = list(commands)
         connection = self.socket or self.connect()
-        self.unsent = memoryview(packed(commands))
+        self.unsent = memoryview(encode_commands(commands))
         self.sent += len(commands)
         try:
             self._push(connection)
@@ -134,7 +134,7 @@ class Client:
         except BaseException:
             self.close()
             raise
-        self._note(reply)
+        self._record_error(reply)
         return reply
 
     def _push(self, connection: socket.socket) -> None:
@@ -156,45 +156,45 @@ class Client:
                 raise ConnectionError("closed")
             self.reader.feed(data)
 
-    def _silence(self, commands: list[Command], answered: int) -> str:
+    def _describe_timeout(self, commands: list[Command], answered: int) -> str:
         """Describes a timeout, including the commands around the unanswered one."""
         first = max(0, answered - LOGGED_COMMANDS // 2)
-        told = [f"[{n}] {shown(command)}" for n, command in enumerate(commands[first : first + LOGGED_COMMANDS], first)]
+        context = [f"[{n}] {abbreviate(command)}" for n, command in enumerate(commands[first : first + LOGGED_COMMANDS], first)]
         return (
-            f"no reply in {self.reply_timeout:.0f} s to [{answered}] {shown(commands[answered])}, one of {len(commands)} "
-            f"in a pipeline on port {self.port}: {' | '.join(told)}"
+            f"no reply in {self.reply_timeout:.0f} s to [{answered}] {abbreviate(commands[answered])}, one of {len(commands)} "
+            f"in a pipeline on port {self.port}: {' | '.join(context)}"
         )
 
-    def _note(self, reply: Any) -> None:
+    def _record_error(self, reply: Any) -> None:
         if isinstance(reply, ReplyError):
             text = str(reply)
             self.errors[text[:60]] += 1
-            if not text.startswith(EXPECTED) or any(word in text for word in WORRYING):
+            if not text.startswith(EXPECTED) or any(marker in text for marker in BUG_MARKERS):
                 self.unexpected[text] += 1
 
-    def leave(self, commands: Iterable[Command], how: str, after: float = 0) -> None:
+    def send_and_disconnect(self, commands: Iterable[Command], how: str, after: float = 0) -> None:
         """Sends the commands and disconnects, ignoring replies. `how` is `close`, `reset` or `half-close` (waits for EOF)."""
         commands = list(commands)
         connection = self.socket or self.connect()
-        connection.sendall(packed(commands))
+        connection.sendall(encode_commands(commands))
         self.sent += len(commands)
         time.sleep(after)
         if how == "reset":
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         elif how == "half-close":
             connection.shutdown(socket.SHUT_WR)
-            self._read_to_the_end(connection, commands)
+            self._read_until_eof(connection, commands)
         self.close()
 
-    def _read_to_the_end(self, connection: socket.socket, commands: list[Command]) -> None:
+    def _read_until_eof(self, connection: socket.socket, commands: list[Command]) -> None:
         try:
             while connection.recv(1 << 18):
                 pass
         except TimeoutError:
             self.close()
-            raise CheckFailed(f"the node did not close a half-closed connection: {self._silence(commands, 0)}") from None
+            raise CheckFailed(f"the node kept a half-closed connection open: {self._describe_timeout(commands, 0)}") from None
 
 
-def packed(commands: Iterable[Command]) -> bytes:
+def encode_commands(commands: Iterable[Command]) -> bytes:
     """Encodes the commands as RESP."""
     return b"".join(hiredis.pack_command(tuple(command)) for command in commands)

@@ -10,7 +10,7 @@ from typing import Any
 
 from lib.soaks.client import Client
 
-SOON_MS = 3000  # a key with a shorter TTL may have expired on only one of the nodes
+EXPIRY_MARGIN_MS = 3000  # a key with a shorter TTL may have expired on only one of the nodes
 READ_COMMANDS = {
     b"string": "GET",
     b"list": "LRANGE 0 -1",
@@ -24,7 +24,7 @@ READ_COMMANDS = {
 
 @dataclass
 class Contents:
-    """The digest and expiry time of each key, by database and name, and the function libraries."""
+    """A node's data: its function libraries, and the digest and expiry time of each key, indexed by database and key name."""
 
     keys: dict[tuple[int, str], tuple[str, int]]
     functions: str
@@ -34,34 +34,34 @@ def contents(port: int, databases: int) -> Contents:
     """Reads all keys and functions of the node on this port."""
     keys = {}
     with Client(port) as client:
-        client.ask("READONLY")  # otherwise a cluster replica replies with MOVED
+        client.call("READONLY")  # otherwise a cluster replica replies with MOVED
         for database in range(databases):
             names = client.pipeline([["SELECT", database], ["KEYS", "*"]])[1]
-            questions = [command for name in names for command in (["DEBUG", "DIGEST-VALUE", name], ["PEXPIRETIME", name])]
-            replies = client.pipeline(questions)
-            for name, digest, deadline in zip(names, replies[::2], replies[1::2], strict=True):
-                if deadline != -2:  # -2 means that the key no longer exists
-                    keys[database, name.decode()] = (str(digest), deadline)
-        libraries = client.ask("FUNCTION", "LIST", "WITHCODE")
+            commands = [command for name in names for command in (["DEBUG", "DIGEST-VALUE", name], ["PEXPIRETIME", name])]
+            replies = client.pipeline(commands)
+            for name, digest, expires_at in zip(names, replies[::2], replies[1::2], strict=True):
+                if expires_at != -2:  # -2 means that the key no longer exists
+                    keys[database, name.decode()] = (str(digest), expires_at)
+        libraries = client.call("FUNCTION", "LIST", "WITHCODE")
     return Contents(keys, "; ".join(sorted(map(str, libraries))) if isinstance(libraries, list) else str(libraries))
 
 
 def differences(expected: Contents, found: Contents) -> list[str]:
     """Describes how `found` differs from `expected`, ignoring keys that are about to expire."""
-    soon = time.time() * 1000 + SOON_MS
+    soon = time.time() * 1000 + EXPIRY_MARGIN_MS
 
-    def lasting(all_keys: dict[tuple[int, str], tuple[str, int]]) -> dict[tuple[int, str], tuple[str, int]]:
+    def long_lived(all_keys: dict[tuple[int, str], tuple[str, int]]) -> dict[tuple[int, str], tuple[str, int]]:
         return {key: value for key, value in all_keys.items() if value[1] == -1 or value[1] > soon}
 
-    wanted, there = lasting(expected.keys), lasting(found.keys)
-    told = [f"{len(each)} keys {what}: {sorted(each)[:5]}" for what, each in (
-        ("are missing", wanted.keys() - there.keys()),
-        ("should not be there", there.keys() - wanted.keys()),
-        ("differ in value or expiry time", {key for key in wanted.keys() & there.keys() if wanted[key] != there[key]}),
+    wanted, actual = long_lived(expected.keys), long_lived(found.keys)
+    messages = [f"{len(each)} keys {what}: {sorted(each)[:5]}" for what, each in (
+        ("are missing", wanted.keys() - actual.keys()),
+        ("should not be there", actual.keys() - wanted.keys()),
+        ("differ in value or expiry time", {key for key in wanted.keys() & actual.keys() if wanted[key] != actual[key]}),
     ) if each]  # fmt: skip
     if expected.functions != found.functions:
-        told.append(f"functions are {found.functions[:300] or 'none'} instead of {expected.functions[:300] or 'none'}")
-    return told
+        messages.append(f"functions are {found.functions[:300] or 'none'} instead of {expected.functions[:300] or 'none'}")
+    return messages
 
 
 def describe_differences(primary: int, replica: int, databases: int) -> Iterator[str]:
@@ -82,7 +82,7 @@ def value_of(port: int, database: int, name: str) -> Any:
     with Client(port) as client:
         kind = client.pipeline([["READONLY"], ["SELECT", database], ["TYPE", name]])[2]
         command, *arguments = READ_COMMANDS.get(kind, "DUMP").split()
-        value = client.ask(command, name, *arguments)
+        value = client.call(command, name, *arguments)
     if kind == b"hash":
         return sorted(zip(value[::2], value[1::2], strict=True))
     return sorted(value) if kind == b"set" else value

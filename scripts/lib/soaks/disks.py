@@ -1,4 +1,5 @@
-"""Stops nodes and starts each in isolation from a copy of its files. No key may be missing, and no deleted key may return."""
+"""Checks persistence by stopping a node and starting an isolated one from a copy of its files. No key may be missing, and no
+deleted key may reappear."""
 
 from __future__ import annotations
 
@@ -15,51 +16,51 @@ from lib.soaks.client import Client
 from lib.soaks.contents import Contents, contents, differences
 from lib.soaks.setups import Setup
 
-END_SECONDS = 30
+EXIT_SECONDS = 30
 FULL_SYNC = "a full synchronisation, then kill"
 # The settings to remove so that the copy runs standalone and without eviction.
-ALONE: dict[str, str | None] = dict.fromkeys(
+ISOLATED: dict[str, str | None] = dict.fromkeys(
     ("replicaof", "cluster_enabled", "cluster_replica_no_failover", "cluster_node_timeout", "maxmemory", "maxmemory_policy")
 )
 
 
-def endings(setup: Setup) -> list[str]:
+def stop_methods(setup: Setup) -> list[str]:
     """Returns the ways to stop a node that leave all its data on disk."""
-    ways = ["SIGTERM", "SHUTDOWN", "SHUTDOWN SAVE"] if setup.appends or setup.saves else ["SHUTDOWN SAVE"]
-    if setup.appends:
-        return [*ways, "kill", "kill", "kill"]
-    return [*ways, "SAVE, then kill", *([FULL_SYNC] * 2 if "replicaof" in setup.settings else [])]
+    methods = ["SIGTERM", "SHUTDOWN", "SHUTDOWN SAVE"] if setup.has_aof or setup.has_save_points else ["SHUTDOWN SAVE"]
+    if setup.has_aof:
+        return [*methods, "kill", "kill", "kill"]
+    return [*methods, "SAVE, then kill", *([FULL_SYNC] * 2 if "replicaof" in setup.settings else [])]
 
 
-def end(node: Node, how: str) -> list[str]:
+def stop(node: Node, how: str) -> list[str]:
     """Stops a node. Returns the problems found."""
     if how == "SIGTERM":
         node.process.send_signal(signal.SIGTERM)
     elif how.startswith("SHUTDOWN"):
         with Client(node.port) as client, suppress(OSError):
-            client.ask(*how.split())
+            client.call(*how.split())
     else:
         if how.startswith("SAVE"):
-            wait_until("SAVE works", lambda: node.call("SAVE", timeout=END_SECONDS) == "OK", END_SECONDS)
+            wait_until("SAVE succeeds", lambda: node.call("SAVE", timeout=EXIT_SECONDS) == "OK", EXIT_SECONDS)
         node.kill()
     try:
-        node.process.wait(END_SECONDS)
+        node.process.wait(EXIT_SECONDS)
     except subprocess.TimeoutExpired:
         node.kill()
-        return [f"the {node.name} did not exit within {END_SECONDS} s after {how}"]
+        return [f"the {node.name} did not exit within {EXIT_SECONDS} s after {how}"]
     # Check only this process's temporary files: an earlier, killed process may have left others.
     own = [path.name for path in node.folder.glob("temp-*") if str(node.process.pid) in re.split("[-.]", path.name)]
     left = own if how.startswith(("SIG", "SHUT")) else []
     return [f"the {node.name} was stopped by {how} and left {left} behind"] if left else []
 
 
-def look(setup: Setup, node: Node, how: str, expected: Contents, databases: int) -> list[str]:
+def verify_copy(setup: Setup, node: Node, how: str, expected: Contents, databases: int) -> list[str]:
     """Starts a copy of a stopped node. Returns its differences from `expected`."""
     port = free_port()
-    with Node(setup.command(port=str(port), **ALONE), port, name=f"{node.name}-alone", copy_of=node.folder):
+    with Node(setup.command(port=str(port), **ISOLATED), port, name=f"{node.name}-alone", copy_of=node.folder):
         found = contents(port, databases)
-    told = f"the {node.name}, stopped by {how} and restarted in isolation"
-    return [f"{told}: {difference}" for difference in differences(expected, found)]
+    context = f"the {node.name}, stopped by {how} and restarted in isolation"
+    return [f"{context}: {difference}" for difference in differences(expected, found)]
 
 
 def keep(node: Node, place: Path) -> None:

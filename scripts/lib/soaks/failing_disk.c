@@ -17,16 +17,16 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-enum trouble { NONE, FAILS_ONCE, FAILS, STALLS, KILLS, SYNCS_NO_FOLDER };
+enum fault { NONE, FAILS_ONCE, FAILS, STALLS, KILLS, SYNCS_NO_FOLDER };
 enum { STALL_MICROSECONDS = 250000 };
 
 // Shared with the controlling process through the memory-mapped file $FAILING_DISK.
 static volatile struct {
-    int trouble;
+    int fault;
     int at;             // the 1-based number of the call at which the fault starts
     int counts_appends; // whether to count AOF writes and syncs, which outnumber all other calls
     int calls;
-    char met[240]; // a description of the call at which the fault started
+    char faulted_call[240]; // a description of the call at which the fault started
 } *plan;
 static char folder[PATH_MAX];
 
@@ -43,23 +43,24 @@ __attribute__((constructor)) static void read_plan(void) {
 
 // Returns whether this call should fail, and sets errno if so.
 static bool fails(const char *call, const char *path, bool is_append) {
-    if (!plan || plan->trouble == NONE) return false;
+    if (!plan || plan->fault == NONE) return false;
     if (path[0] == '/' && strncmp(path, folder, strlen(folder))) return false;
     bool counts = !is_append || plan->counts_appends;
     int number = counts ? __sync_add_and_fetch(&plan->calls, 1) : plan->calls;
     bool begins = counts && number == plan->at;
     if (begins) {
-        snprintf((char *)plan->met, sizeof plan->met, "%s %s", call, path[0] == '/' ? path + strlen(folder) : path);
-        if (plan->trouble == KILLS) kill(getpid(), SIGKILL);
-        if (plan->trouble == STALLS) usleep(STALL_MICROSECONDS);
+        snprintf((char *)plan->faulted_call, sizeof plan->faulted_call, "%s %s", call,
+                 path[0] == '/' ? path + strlen(folder) : path);
+        if (plan->fault == KILLS) kill(getpid(), SIGKILL);
+        if (plan->fault == STALLS) usleep(STALL_MICROSECONDS);
     }
-    bool failed = plan->trouble == FAILS_ONCE ? begins : plan->trouble == FAILS && number >= plan->at;
+    bool failed = plan->fault == FAILS_ONCE ? begins : plan->fault == FAILS && number >= plan->at;
     if (failed) errno = EIO;
     return failed;
 }
 
 static bool fails_for(const char *call, int file) {
-    if (!plan || plan->trouble == NONE || file <= STDERR_FILENO) return false;
+    if (!plan || plan->fault == NONE || file <= STDERR_FILENO) return false;
     char link[32], path[PATH_MAX] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     return readlink(link, path, sizeof path - 1) > 0 && path[0] == '/' && fails(call, path, strstr(path, ".incr"));
@@ -93,7 +94,7 @@ int open64(const char *path, int flags, ...) {
 
 int fsync(int file) {
     struct stat status;
-    if (plan && plan->trouble == SYNCS_NO_FOLDER && !fstat(file, &status) && S_ISDIR(status.st_mode)) {
+    if (plan && plan->fault == SYNCS_NO_FOLDER && !fstat(file, &status) && S_ISDIR(status.st_mode)) {
         errno = EINVAL;
         return -1;
     }

@@ -9,16 +9,16 @@ from collections.abc import Callable
 from lib.cluster import wait_until
 from lib.node import Node
 from lib.soaks import disks
-from lib.soaks.client import LEAVING, CheckFailed, Client, Command, ReplyError
+from lib.soaks.client import DISCONNECT_MODES, CheckFailed, Client, Command, ReplyError
 from lib.soaks.scene import Scene
 from lib.soaks.starts import start
 from lib.soaks.workers import PASSWORD, USER
 
 PAUSE_MS = 500
 # Possible growth of the replication offset without writes: periodic PINGs (14 bytes), and a GETACK (37 bytes) per WAIT.
-NO_WRITES = {14 * pings + 37 * questions for pings in range(2) for questions in range(20)}
-LEFT = 10
-SENTINEL_PROMOTES = (
+NO_WRITES = {14 * pings + 37 * getacks for pings in range(2) for getacks in range(20)}
+TRANSACTIONS = 10
+SENTINEL_PROMOTION = (
     ["MULTI"],
     ["REPLICAOF", "NO", "ONE"],
     ["CLIENT", "KILL", "TYPE", "normal"],
@@ -42,65 +42,65 @@ class Events:
             impossible |= {"full_sync", "promote", "swap", "flush"}
         if self.scene.options.redis:
             impossible.add("resize")
-        if not setup.appends:
+        if not setup.has_aof:
             impossible |= {"kill_primary", "append_off_and_on", "debug_loadaof"}
         if setup.settings.get("appendfsync") != "always":
             impossible.add("kill_primary")
         if self.scene.flushes == "all":
             impossible |= {"leave", "pause", "pause_replica"}
-        return {name: event for name, event in every.items() if name not in impossible and self.scene.runs(name)}
+        return {name: event for name, event in every.items() if name not in impossible and self.scene.is_enabled(name)}
 
     # On the primary.
 
     def save(self) -> None:
         """Takes a blocking or background snapshot."""
-        self.scene.ask(self.primary, self.random.choice(("BGSAVE", "BGSAVE", "SAVE")))
+        self.scene.call(self.primary, self.random.choice(("BGSAVE", "BGSAVE", "SAVE")))
 
     def rewrite(self) -> None:
         """Starts an AOF rewrite."""
-        self.scene.ask(self.primary, "BGREWRITEAOF")
+        self.scene.call(self.primary, "BGREWRITEAOF")
 
     def kill_client(self) -> None:
         """Kills a few random clients, then all clients of one type."""
         for _ in range(5):
-            lines = self.scene.ask(self.primary, "CLIENT", "LIST", "TYPE", "normal")
+            lines = self.scene.call(self.primary, "CLIENT", "LIST", "TYPE", "normal")
             if isinstance(lines, bytes):
-                who = self.random.choice(lines.decode().splitlines()).split()[0][3:]
-                self.scene.ask(self.primary, "CLIENT", "KILL", "ID", who)
+                client_id = self.random.choice(lines.decode().splitlines()).split()[0][3:]
+                self.scene.call(self.primary, "CLIENT", "KILL", "ID", client_id)
             time.sleep(0.1)
-        self.scene.ask(self.primary, "CLIENT", "KILL", "TYPE", self.random.choice(("replica", "pubsub", "normal")))
+        self.scene.call(self.primary, "CLIENT", "KILL", "TYPE", self.random.choice(("replica", "pubsub", "normal")))
 
     def limit(self) -> None:
         """Lowers maxmemory temporarily. Keys without a TTL are never evicted."""
         policy = self.random.choice(("noeviction", "volatile-ttl", "volatile-lru"))
-        most = self.random.choice(("1mb", "5mb", "20mb"))
-        self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", most)
+        maximum = self.random.choice(("1mb", "5mb", "20mb"))
+        self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", maximum)
         time.sleep(2)
         self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "maxmemory", "0")
 
     def debug_reload(self) -> None:
         """Saves and reloads the data, sometimes inside a transaction."""
-        self._transaction_or_not("DEBUG", "RELOAD")
+        self._maybe_in_transaction("DEBUG", "RELOAD")
 
     def debug_loadaof(self) -> None:
-        """Loads the append-only file."""
-        wait_until("the append-only file is in use", lambda: not self._rewrites())
-        self._transaction_or_not("DEBUG", "LOADAOF")
+        """Reloads the data from the AOF, sometimes inside a transaction."""
+        wait_until("the append-only file is in use", lambda: not self._is_rewriting())
+        self._maybe_in_transaction("DEBUG", "LOADAOF")
 
-    def _transaction_or_not(self, *words: str) -> None:
-        """Runs a command, sometimes inside a transaction, except on Redis 7.0, which would crash."""
+    def _maybe_in_transaction(self, *args: str) -> None:
+        """Runs a command, sometimes inside a transaction. Never uses a transaction on Redis 7.0, which would crash."""
         in_transaction = self.random.random() < 0.5 and not self.scene.options.redis
-        self.scene.ask_all(self.primary, [["MULTI"], words, ["EXEC"]] if in_transaction else [words])
+        self.scene.pipeline(self.primary, [["MULTI"], args, ["EXEC"]] if in_transaction else [args])
 
     def swap(self) -> None:
         """Swaps two databases."""
-        self.scene.ask(self.primary, "SWAPDB", "0", "1")
+        self.scene.call(self.primary, "SWAPDB", "0", "1")
 
     def flush(self) -> None:
         """Flushes the databases that hold no verified counters."""
         how = self.random.choice(("ASYNC", "SYNC"))
-        words = [command for database in range(self.scene.databases) for command in (["SELECT", database], ["FLUSHDB", how])]
-        self.scene.ask_all(self.primary, words)
+        commands = [command for database in range(self.scene.databases) for command in (["SELECT", database], ["FLUSHDB", how])]
+        self.scene.pipeline(self.primary, commands)
 
     def subscribe(self) -> None:
         """Connects a subscriber that never reads its messages."""
@@ -120,16 +120,16 @@ class Events:
 
     def sleep(self) -> None:
         """Blocks the primary briefly with DEBUG SLEEP."""
-        self.scene.ask(self.primary, "DEBUG", "SLEEP", "0.3")
+        self.scene.call(self.primary, "DEBUG", "SLEEP", "0.3")
 
     def few_clients(self) -> None:
         """Lowers maxclients so that new connections are rejected, then restores it over an existing connection."""
         with Client(self.primary.port) as client:
             try:
-                client.ask("CONFIG", "SET", "maxclients", 12)
+                client.call("CONFIG", "SET", "maxclients", 12)
                 time.sleep(1)
             finally:
-                client.ask("CONFIG", "SET", "maxclients", 10000)
+                client.call("CONFIG", "SET", "maxclients", 10000)
 
     def resize(self) -> None:
         """Changes the number of data cores, without waiting for slots to be reassigned."""
@@ -146,25 +146,25 @@ class Events:
         for change in (["on", f">{PASSWORD}", "~*", "&*", "+@all"], ["-incr"], ["+incr"], ["-incr"], ["+incr"]):
             self.scene.retry_until_ok(self.primary, "ACL", "SETUSER", USER, *change)
             time.sleep(self.random.uniform(0.02, 0.2))
-        self.scene.ask(self.primary, "ACL", "DELUSER", USER)
+        self.scene.call(self.primary, "ACL", "DELUSER", USER)
 
     def pause(self) -> None:
         """Checks that nothing is written after CLIENT PAUSE WRITE is acknowledged."""
         began = time.monotonic()
-        if self.scene.ask(self.primary, "CLIENT", "PAUSE", PAUSE_MS, "WRITE") != b"OK":
+        if self.scene.call(self.primary, "CLIENT", "PAUSE", PAUSE_MS, "WRITE") != b"OK":
             return
         before = self._offset()
         time.sleep(0.2)
         after = self._offset()
-        is_over = time.monotonic() > began + PAUSE_MS / 1000
-        if after - before not in NO_WRITES and not is_over:
-            self.scene.found(f"{after - before} bytes were written after CLIENT PAUSE was acknowledged")
+        pause_expired = time.monotonic() > began + PAUSE_MS / 1000
+        if after - before not in NO_WRITES and not pause_expired:
+            self.scene.report_problem(f"{after - before} bytes were written after CLIENT PAUSE was acknowledged")
 
     def pause_replica(self) -> None:
         """Checks that SAVE completes on a replica that is paused for longer than the reply timeout."""
-        self.scene.ask(self.replica, "CLIENT", "PAUSE", 3_600_000, "WRITE")
+        self.scene.call(self.replica, "CLIENT", "PAUSE", 3_600_000, "WRITE")
         time.sleep(0.2)
-        self.scene.ask(self.replica, "SAVE")
+        self.scene.call(self.replica, "SAVE")
         self.scene.retry_until_ok(self.replica, "CLIENT", "UNPAUSE")
 
     def _offset(self) -> int:
@@ -172,50 +172,53 @@ class Events:
 
     def leave(self) -> None:
         """Checks that all commands are executed even if their client disconnects without reading the replies."""
-        how = self.random.choice(LEAVING[::2])
+        how = self.random.choice(DISCONNECT_MODES[::2])
         pairs = [(f"left:{number}", f"too:{number}") for number in range(5)]
         if self.scene.cluster:
             pairs = [(f"left:{{{number}}}", f"too:{{{number}}}") for number in range(5)]
-        select: list[Command] = [["SELECT", self.scene.kept]]
+        select: list[Command] = [["SELECT", self.scene.verified_db]]
         keys = [key for each in pairs for key in each]
-        before = self.scene.ask_all(self.primary, [*select, *(["GET", key] for key in keys)])[1:]
+        before = self.scene.pipeline(self.primary, [*select, *(["GET", key] for key in keys)])[1:]
         if any(isinstance(value, ReplyError) for value in before):
             return  # A cluster node rejects commands for a short time after startup.
         for one, other in pairs:
             with Client(self.primary.port) as client:
-                client.leave([*select, *([["MULTI"], ["INCR", one], ["INCR", other], ["EXEC"]] * LEFT)], how)
-        wanted = [int(value or 0) + LEFT for value in before]
+                transaction = [["MULTI"], ["INCR", one], ["INCR", other], ["EXEC"]]
+                client.send_and_disconnect([*select, *(transaction * TRANSACTIONS)], how)
+        wanted = [int(value or 0) + TRANSACTIONS for value in before]
 
         def done() -> bool:
-            values = self.scene.ask_all(self.primary, [*select, *(["GET", key] for key in keys)])[1:]
+            values = self.scene.pipeline(self.primary, [*select, *(["GET", key] for key in keys)])[1:]
             return [int(value or 0) for value in values] == wanted
 
         try:
             wait_until("all transactions are executed", done, 10)
         except RuntimeError:
-            values = self.scene.ask_all(self.primary, [*select, *(["GET", key] for key in keys)])[1:]
-            self.scene.found(f"{LEFT} transactions were sent, then {how} without reading: {keys} are {values}, not {wanted}")
+            values = self.scene.pipeline(self.primary, [*select, *(["GET", key] for key in keys)])[1:]
+            self.scene.report_problem(
+                f"{TRANSACTIONS} transactions were sent, then {how} without reading: {keys} are {values}, not {wanted}"
+            )
 
     # Role changes and restarts.
 
     def full_sync(self) -> None:
         """Promotes a replica, directly or as Sentinel does, and demotes it again to force a full sync."""
         node = self.random.choice((self.replica, self.peer))
-        commands = self.random.choice(([["REPLICAOF", "NO", "ONE"]], list(SENTINEL_PROMOTES)))
+        commands = self.random.choice(([["REPLICAOF", "NO", "ONE"]], list(SENTINEL_PROMOTION)))
         with Client(node.port) as client:
             try:
                 client.pipeline(commands)
             except OSError:
                 pass
-            except CheckFailed as wrong:
-                self.scene.found(str(wrong))
-        self.scene.ask(node, "SET", "astray", "1")
+            except CheckFailed as error:
+                self.scene.report_problem(str(error))
+        self.scene.call(node, "SET", "astray", "1")
         time.sleep(self.random.random() * 0.3)
-        self.scene.ask(node, "REPLICAOF", "127.0.0.1", self.primary.port)
+        self.scene.call(node, "REPLICAOF", "127.0.0.1", self.primary.port)
 
     def promote(self) -> None:
         """Sends REPLICAOF NO ONE to the primary, which should have no effect."""
-        self.scene.ask(self.primary, "REPLICAOF", "NO", "ONE")
+        self.scene.call(self.primary, "REPLICAOF", "NO", "ONE")
 
     def kill_replica(self) -> None:
         """Kills a replica with SIGKILL and restarts it."""
@@ -227,12 +230,12 @@ class Events:
 
     def restart_primary(self) -> None:
         """Restarts the primary gracefully, as in an upgrade."""
-        ways = [how for how in disks.endings(self.scene.setups["primary"]) if "kill" not in how]
-        self._restart(self.primary, self.random.choice(ways))
+        methods = [how for how in disks.stop_methods(self.scene.setups["primary"]) if "kill" not in how]
+        self._restart(self.primary, self.random.choice(methods))
 
     def _restart(self, node: Node, how: str) -> None:
-        for problem in disks.end(node, how):
-            self.scene.found(problem)
+        for problem in disks.stop(node, how):
+            self.scene.report_problem(problem)
         start(self.scene, node)
 
     def append_off_and_on(self) -> None:
@@ -240,9 +243,9 @@ class Events:
         self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "appendonly", "no")
         time.sleep(0.5)
         self.scene.retry_until_ok(self.primary, "CONFIG", "SET", "appendonly", "yes")
-        wait_until("the first rewrite is done", lambda: not self._rewrites())
+        wait_until("the first rewrite is done", lambda: not self._is_rewriting())
 
-    def _rewrites(self) -> bool:
+    def _is_rewriting(self) -> bool:
         info = self.scene.info(self.primary, "persistence")
         return "1" in (info["aof_rewrite_in_progress"], info["aof_rewrite_scheduled"])
 

@@ -14,7 +14,7 @@ from typing import Any
 from lib.cluster import Cluster, fields, wait_until
 from lib.node import Node, binary, free_port
 from lib.soaks.client import CheckFailed, Client
-from lib.soaks.setups import Setup, draw_persistence
+from lib.soaks.setups import Setup, random_persistence
 
 DATABASES = 3
 TAGS = 8
@@ -47,11 +47,12 @@ class Scene:
         self.problems: list[str] = []
         self.errors: Counter[str] = Counter()
         self.cluster = options.cluster
-        self.round, self.stopping, self.over, self.flushes = 0, False, False, "nothing"
-        # Clients may do anything to the first `databases` databases. Databases `kept` and `kept + 1` hold verified data, and
-        # are not targets of FLUSHDB or SWAPDB.
-        self.databases, self.kept, self.tags = (1, 0, range(TAGS)) if options.cluster else (DATABASES, DATABASES, range(0))
-        self.count_databases = 1 if options.cluster else DATABASES + 2
+        self.round, self.stopping, self.finished, self.flushes = 0, False, False, "nothing"
+        # Clients may do anything to the first `databases` databases. Databases `verified_db` and `verified_db + 1` hold
+        # verified data, and are not targets of FLUSHDB or SWAPDB.
+        self.databases, self.verified_db = (1, 0) if options.cluster else (DATABASES, DATABASES)
+        self.tags = range(TAGS if options.cluster else 0)
+        self.database_count = 1 if options.cluster else DATABASES + 2
         self.setups: dict[str, Setup] = {}
         self.primary = self._start("primary", 0, self._cores(), running)
         self.replica = self._start("replica", 1, self._cores(), running)
@@ -61,7 +62,7 @@ class Scene:
             Cluster(self.nodes, 1)
         threading.Thread(target=self._watch_memory, daemon=True).start()
         for name, setup in self.setups.items():
-            self.say(f"seed {seed}: {name} on {setup.port}: {' '.join(setup.command()[1:])}")
+            self.log(f"seed {seed}: {name} on {setup.port}: {' '.join(setup.command()[1:])}")
 
     def _cores(self) -> int:
         return self.random.choice(self.options.cores)
@@ -69,7 +70,7 @@ class Scene:
     def _start(self, name: str, number: int, cores: int, running: ExitStack) -> Node:
         port = self.options.port + number if self.options.port else free_port()
         settings = {"enable-debug-command": "yes", "enable-protected-configs": "yes", "repl-diskless-sync-delay": "0"}
-        settings |= draw_persistence(self.random)
+        settings |= random_persistence(self.random)
         ours = cores and not self.options.redis
         if ours:
             settings |= {"data-cores": str(cores), "pin-cores": "no"}
@@ -87,73 +88,73 @@ class Scene:
 
     def _watch_memory(self) -> None:
         """Kills a node with runaway memory use before it exhausts the machine's memory."""
-        while not self.over:
+        while not self.finished:
             for node in self.nodes:
-                if node.alive() and resident(node) > MAX_RSS:
+                if node.alive() and rss_bytes(node) > MAX_RSS:
                     node.process.kill()
-                    self.found(f"the {node.name} exceeded {MAX_RSS >> 20} MB, and was killed")
+                    self.report_problem(f"the {node.name} exceeded {MAX_RSS >> 20} MB, and was killed")
             time.sleep(0.1)
 
-    def ended(self) -> None:
+    def check_exits(self) -> None:
         """Reports nodes that exited unexpectedly or panicked."""
-        self.over = True
+        self.finished = True
         for node in self.nodes:
             if not node.alive():
-                self.found(f"the {node.name} exited with status {node.process.returncode}: {node.log_tail(5)}")
+                self.report_problem(f"the {node.name} exited with status {node.process.returncode}: {node.log_tail(5)}")
             if "panicked" in node.log_tail(100_000):
-                self.found(f"the {node.name} has panicked")
+                self.report_problem(f"the {node.name} has panicked")
 
-    def say(self, text: str) -> None:
-        """Prints a line."""
+    def log(self, text: str) -> None:
+        """Prints a line with a timestamp."""
         print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)
 
-    def found(self, problem: str) -> None:
+    def report_problem(self, problem: str) -> None:
         """Records and prints a problem."""
         self.problems.append(problem)
-        self.say(f"WRONG (seed {self.seed}, round {self.round}): {problem}")
+        self.log(f"WRONG (seed {self.seed}, round {self.round}): {problem}")
 
-    def runs(self, name: str) -> bool:
+    def is_enabled(self, name: str) -> bool:
         """Returns whether the named event, check or client is enabled."""
         return name not in self.options.skip
 
-    def ask(self, node: Node, *words: object) -> Any:
+    def call(self, node: Node, *args: object) -> Any:
         """Runs one command on a new connection. Error replies and connection errors are returned, not raised."""
-        return self.ask_all(node, [words])[0]
+        return self.pipeline(node, [args])[0]
 
-    def retry_until_ok(self, node: Node, *words: object) -> None:
+    def retry_until_ok(self, node: Node, *args: object) -> None:
         """Retries a command until it returns OK. Other clients may exhaust maxclients or kill the connection."""
-        wait_until(f"{' '.join(map(str, words))} on the {node.name} is OK", lambda: self.ask(node, *words) == b"OK", 30)
+        wait_until(f"{' '.join(map(str, args))} on the {node.name} is OK", lambda: self.call(node, *args) == b"OK", 30)
 
-    def ask_all(self, node: Node, commands: list[Any]) -> list[Any]:
-        """Like `ask`, for a pipeline."""
+    def pipeline(self, node: Node, commands: list[Any]) -> list[Any]:
+        """Like `call`, for a pipeline."""
         with Client(node.port) as client:
             try:
-                return client.pipeline([[str(word) for word in command] for command in commands])
+                return client.pipeline([[str(arg) for arg in command] for command in commands])
             except OSError as error:
                 return [error] * len(commands)
-            except CheckFailed as wrong:
-                self.found(str(wrong))
-                return [wrong] * len(commands)
+            except CheckFailed as failure:
+                self.report_problem(str(failure))
+                return [failure] * len(commands)
             finally:
-                self.note_errors(client)
+                self.record_errors(client)
 
-    def note_errors(self, client: Client) -> None:
+    def record_errors(self, client: Client) -> None:
         """Adds a client's errors to the totals, and reports the unexpected ones."""
         self.errors += client.errors
         for text, count in client.unexpected.items():
-            self.found(f"{count} times {text}")
+            self.report_problem(f"{count} times {text}")
 
     def info(self, node: Node, section: str = "everything") -> dict[str, str]:
-        """The fields of INFO."""
+        """Returns the fields of an INFO section."""
         return fields(node.call("INFO", section, timeout=60))
 
-    def follows(self, node: Node) -> bool:
+    def is_synced(self, node: Node) -> bool:
         """Returns whether a replica is connected and has finished syncing."""
         info = self.info(node, "replication")
         return info.get("master_link_status") == "up" and info["master_sync_in_progress"] == "0"
 
 
-def resident(node: Node) -> int:
+def rss_bytes(node: Node) -> int:
     """Returns a node's RSS in bytes."""
     try:
         return int(Path(f"/proc/{node.process.pid}/statm").read_text().split()[1]) * 4096

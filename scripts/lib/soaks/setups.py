@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 @dataclass
 class Setup:
-    """How a node is started."""
+    """The program, port and settings that a node is started with."""
 
     program: str
     port: int
@@ -19,21 +19,21 @@ class Setup:
         """Returns the command line. `changes` overrides settings, and a value of None removes one."""
         settings: dict[str, str | None] = {"port": str(self.port), **self.settings}
         settings |= {name.replace("_", "-"): value for name, value in changes.items()}
-        words = [word for name, value in settings.items() if value is not None for word in (f"--{name}", value)]
-        return [*shlex.split(self.program), *words]
+        args = [arg for name, value in settings.items() if value is not None for arg in (f"--{name}", value)]
+        return [*shlex.split(self.program), *args]
 
     @property
-    def appends(self) -> bool:
-        """Whether it has an append-only file."""
+    def has_aof(self) -> bool:
+        """Whether the node has the AOF enabled."""
         return self.settings.get("appendonly") == "yes"
 
     @property
-    def saves(self) -> bool:
+    def has_save_points(self) -> bool:
         """Whether the node has save points, and therefore saves on shutdown."""
         return self.settings.get("save") != ""
 
 
-def draw_persistence(random: random.Random) -> dict[str, str]:
+def random_persistence(random: random.Random) -> dict[str, str]:
     """Picks random persistence settings: an AOF in 60% of cases, and usually the default save points."""
     drawn = {}
     if random.random() < 0.6:

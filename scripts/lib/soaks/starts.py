@@ -6,20 +6,20 @@ import threading
 import time
 
 from lib.node import Node
-from lib.soaks.client import CheckFailed, Client, Command, packed
+from lib.soaks.client import CheckFailed, Client, Command, encode_commands
 from lib.soaks.scene import Scene
 
 CLIENTS = 3
-AT_FIRST_SECONDS = 0.3  # how long a client keeps running once the node is reachable
-BEFORE_SECONDS = 30.0
+RUN_SECONDS = 0.3  # how long a client keeps running once the node is reachable
+CONNECT_SECONDS = 30.0
 
 
 def start(scene: Scene, node: Node) -> None:
     """Restarts a stopped node while clients are already trying to connect."""
-    early: list[Early] = [EagerWriter(scene, node, number) for number in range(CLIENTS)]
+    early: list[EagerClient] = [EagerWriter(scene, node, number) for number in range(CLIENTS)]
     early.append(EagerReplica(scene, node, CLIENTS))
     for one in early:
-        if scene.runs(one.kind):
+        if scene.is_enabled(one.kind):
             one.start()
     node.start()
     for one in early:
@@ -27,7 +27,7 @@ def start(scene: Scene, node: Node) -> None:
             one.join()
 
 
-class Early(threading.Thread):
+class EagerClient(threading.Thread):
     """A client that retries connecting until the node listens."""
 
     kind = ""
@@ -37,56 +37,56 @@ class Early(threading.Thread):
         self.scene, self.node, self.number, self.client = scene, node, number, Client(node.port)
 
     def run(self) -> None:
-        end = time.monotonic() + BEFORE_SECONDS
+        end = time.monotonic() + CONNECT_SECONDS
         while time.monotonic() < end:
             try:
                 self.client.connect()
-                self.at_first()
+                self.on_connect()
                 break
             except OSError:
                 time.sleep(0.0005)
-            except CheckFailed as wrong:
-                self.scene.found(f"during startup of the {self.node.name}: {wrong}")
+            except CheckFailed as error:
+                self.scene.report_problem(f"during startup of the {self.node.name}: {error}")
                 break
         self.client.close()
 
-    def at_first(self) -> None:
+    def on_connect(self) -> None:
         """Runs the client's workload directly after connecting."""
         raise NotImplementedError
 
 
-class EagerWriter(Early):
+class EagerWriter(EagerClient):
     """Increments a key. A replica must reject the write, and every node must report its correct role."""
 
     kind = "early_writer"
 
-    def at_first(self) -> None:
-        follows = self.node is not self.scene.primary
+    def on_connect(self) -> None:
+        is_replica = self.node is not self.scene.primary
         # In a cluster, redis-server starts serving shortly before it learns its role.
         knows_role = self.node.name != "redis"
-        commands: list[Command] = [["SELECT", self.scene.kept], ["ROLE"], ["INCR", f"early:{self.number}"]]
-        end = time.monotonic() + AT_FIRST_SECONDS
+        commands: list[Command] = [["SELECT", self.scene.verified_db], ["ROLE"], ["INCR", f"early:{self.number}"]]
+        end = time.monotonic() + RUN_SECONDS
         while time.monotonic() < end:
             _, role, value = self.client.pipeline(commands)
-            if follows and isinstance(value, int):
+            if is_replica and isinstance(value, int):
                 raise CheckFailed("a replica accepted a write")
-            if knows_role and isinstance(role, list) and (role[0] == b"master") == follows:
+            if knows_role and isinstance(role, list) and (role[0] == b"master") == is_replica:
                 raise CheckFailed(f"ROLE wrongly reports {role[0].decode()}")
 
 
-class EagerReplica(Early):
+class EagerReplica(EagerClient):
     """A mock replica that requests a full sync immediately, and disconnects during the transfer."""
 
     kind = "early_replica"
 
-    def at_first(self) -> None:
+    def on_connect(self) -> None:
         connection = self.client.connect()
-        while self.client.ask("PING") != b"PONG":
+        while self.client.call("PING") != b"PONG":
             pass  # the node is still loading
-        greeting = (["REPLCONF", "listening-port", 1, "capa", "psync2"], ["PSYNC", "?", -1])
+        handshake = (["REPLCONF", "listening-port", 1, "capa", "psync2"], ["PSYNC", "?", -1])
         connection.settimeout(1)
-        end = time.monotonic() + AT_FIRST_SECONDS
-        connection.sendall(packed(greeting))
+        end = time.monotonic() + RUN_SECONDS
+        connection.sendall(encode_commands(handshake))
         try:
             while time.monotonic() < end and connection.recv(1 << 18):
                 pass

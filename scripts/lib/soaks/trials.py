@@ -34,27 +34,27 @@ def parser(description: str | None) -> argparse.ArgumentParser:
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--seed", type=int, default=1, help="seed of the first trial (1)")
     options.add_argument("--trials", type=int, default=25, help="number of trials, with consecutive seeds (25)")
-    options.add_argument("--keep", type=Path, default=target_dir() / "soak-failed", help="where failed nodes are kept")
+    options.add_argument("--keep", type=Path, default=target_dir() / "soak-failed", help="where to save files on failure")
     return options
 
 
-def play_all(args: argparse.Namespace, begin: Callable[[int, FailingDisk, ExitStack], Trial]) -> None:
-    """Runs the trial that `begin` creates for each seed, then exits."""
+def run_trials(args: argparse.Namespace, create_trial: Callable[[int, FailingDisk, ExitStack], Trial]) -> None:
+    """Runs the trial that `create_trial` creates for each seed, then exits."""
     end_on_sigterm()
     kinds: Counter[str] = Counter()
     with tempfile.TemporaryDirectory() as scratch:
         disk = FailingDisk(Path(scratch))
         for number, seed in enumerate(range(args.seed, args.seed + args.trials), 1):
             with ExitStack() as running:
-                kinds[play(begin(seed, disk, running), seed, args.keep)] += 1
+                kinds[run_trial(create_trial(seed, disk, running), seed, args.keep)] += 1
             disk.heal()
             if number % REPORT_EVERY == 0 or number == args.trials:
-                told = ", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items()))
-                print(f"{time.strftime('%H:%M:%S')} {number} trials: {told}", flush=True)
+                summary = ", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items()))
+                print(f"{time.strftime('%H:%M:%S')} {number} trials: {summary}", flush=True)
     sys.exit("WRONG" in kinds)
 
 
-def play(trial: Trial, seed: int, keep: Path) -> str:
+def run_trial(trial: Trial, seed: int, keep: Path) -> str:
     """Runs one trial, and saves its files if it fails. Returns its category, or "WRONG"."""
     try:
         return trial.run()

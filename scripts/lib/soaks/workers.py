@@ -10,7 +10,7 @@ from typing import Any
 
 from lib.mix import Mix
 from lib.node import Node
-from lib.soaks.client import LEAVING, CheckFailed, Client, Command, ReplyError, ReplyTimeout
+from lib.soaks.client import DISCONNECT_MODES, CheckFailed, Client, Command, ReplyError, ReplyTimeout
 from lib.soaks.scene import Scene
 
 CONSTANTS = 2000
@@ -47,30 +47,30 @@ class Worker(threading.Thread):
         """Runs the workload, reconnecting after each disconnect."""
         try:
             while not self.scene.stopping:
-                self._unless_cut_off()
-            self.check_in_step()
+                self._try_work()
+            self.check_reply_order()
         except ReplyTimeout as error:
-            self.scene.found(f"{type(self).__name__}: {error}; threads of the node: {self.node.describe_threads()}")
+            self.scene.report_problem(f"{type(self).__name__}: {error}; threads of the node: {self.node.describe_threads()}")
         except Exception as error:  # report every exception, or a dead thread would look like a pass
-            self.scene.found(f"{type(self).__name__}: {error if isinstance(error, CheckFailed) else repr(error)}")
+            self.scene.report_problem(f"{type(self).__name__}: {error if isinstance(error, CheckFailed) else repr(error)}")
         self.client.close()
 
-    def _unless_cut_off(self) -> None:
+    def _try_work(self) -> None:
         try:
             self.work()
         except OSError:
             self.client.close()
-            time.sleep(0.005)  # killed by an event, or the node is down
+            time.sleep(0.005)  # an event killed the connection, or the node is down
 
     def work(self) -> None:
         """Performs one unit of work."""
         raise NotImplementedError
 
-    def check_in_step(self) -> None:
+    def check_reply_order(self) -> None:
         """Checks that the connection's replies still line up with its requests."""
         try:
             if self.client.pipeline([["DISCARD"], ["UNWATCH"], ["ECHO", "end"]])[-1] != b"end":
-                raise CheckFailed("a connection gives a wrong reply at the end of a round")
+                raise CheckFailed("a connection's replies do not match its requests at the end of the round")
         except OSError:
             pass
 
@@ -91,16 +91,16 @@ class Mixer(Worker):
         if self.node is not self.scene.primary:  # PFCOUNT caches its result in the value, so a replica would diverge
             commands = [command for command in commands if command[0] != "PFCOUNT"]
         if self.random.random() < 0.03:
-            self.client.leave(commands, self.random.choice(LEAVING), self.random.uniform(0, 0.01))
+            self.client.send_and_disconnect(commands, self.random.choice(DISCONNECT_MODES), self.random.uniform(0, 0.01))
         else:
             self._check(commands, self.client.pipeline(commands))
 
     def _check(self, commands: list[list[str]], replies: list[Any]) -> None:
-        good = {"STRLEN": int, "EXISTS": int, "DBSIZE": int, "LRANGE": list, "MGET": list, "LASTSAVE": int}
+        reply_types = {"STRLEN": int, "EXISTS": int, "DBSIZE": int, "LRANGE": list, "MGET": list, "LASTSAVE": int}
         for command, reply in zip(commands, replies, strict=True):
-            kind = good.get(command[0])
+            kind = reply_types.get(command[0])
             if kind and not isinstance(reply, (kind, ReplyError)) and reply != b"QUEUED":
-                raise CheckFailed(f"{command[0]} is answered by {reply!r:.100}")
+                raise CheckFailed(f"{command[0]} returned {reply!r:.100}")
 
 
 class Ledger(Worker):
@@ -110,16 +110,16 @@ class Ledger(Worker):
         super().__init__(scene, node, number)
         self.turn = 0
         self.acknowledged: dict[str, int] = {}
-        self.unsure: Counter[str] = Counter()
+        self.unacknowledged: Counter[str] = Counter()
 
     def work(self) -> None:
         """Increments ten keys."""
         self.turn += 1
         keys = [f"ledger:{self.number}:{(self.turn * 7 + n) % 50}" for n in range(10)]
         try:
-            replies = self.client.pipeline([["SELECT", self.scene.kept], *(["INCR", key] for key in keys)])[1:]
+            replies = self.client.pipeline([["SELECT", self.scene.verified_db], *(["INCR", key] for key in keys)])[1:]
         except OSError:
-            self.unsure.update(keys)
+            self.unacknowledged.update(keys)
             raise
         for key, reply in zip(keys, replies, strict=True):
             if isinstance(reply, int):
@@ -128,18 +128,18 @@ class Ledger(Worker):
     def _acknowledge(self, key: str, value: int) -> None:
         """Checks that the value grew by one, plus at most the number of unanswered INCRs. No other client writes the key."""
         last = self.acknowledged.get(key)
-        if last is not None and not last < value <= last + 1 + self.unsure[key]:
-            raise CheckFailed(f"{key} is {value} after {last}, with {self.unsure[key]} unanswered INCRs")
-        self.acknowledged[key], self.unsure[key] = value, 0
+        if last is not None and not last < value <= last + 1 + self.unacknowledged[key]:
+            raise CheckFailed(f"{key} is {value} after {last}, with {self.unacknowledged[key]} unanswered INCRs")
+        self.acknowledged[key], self.unacknowledged[key] = value, 0
 
     def verify(self) -> None:
-        """Looks for INCRs that were lost, or done twice."""
+        """Reports INCRs that were lost or executed twice."""
         keys = list(self.acknowledged)
-        values = self.scene.ask_all(self.node, [["SELECT", self.scene.kept], *(["GET", key] for key in keys)])[1:]
+        values = self.scene.pipeline(self.node, [["SELECT", self.scene.verified_db], *(["GET", key] for key in keys)])[1:]
         for key, value in zip(keys, values, strict=True):
-            least, most = self.acknowledged[key], self.acknowledged[key] + self.unsure[key]
-            if not (value is None or isinstance(value, bytes)) or not least <= int(value or 0) <= most:
-                self.scene.found(f"{key} is {value}, expected {least} to {most}")
+            minimum, maximum = self.acknowledged[key], self.acknowledged[key] + self.unacknowledged[key]
+            if not (value is None or isinstance(value, bytes)) or not minimum <= int(value or 0) <= maximum:
+                self.scene.report_problem(f"{key} is {value}, expected {minimum} to {maximum}")
 
 
 def pair(scene: Scene, number: int) -> tuple[str, str]:
@@ -152,7 +152,7 @@ class Pairs(Worker):
 
     def work(self) -> None:
         """Sends a pipeline of transactions and scripts."""
-        commands: list[Command] = [["SELECT", self.scene.kept]]
+        commands: list[Command] = [["SELECT", self.scene.verified_db]]
         if self.random.random() < 0.3:
             commands.append(["AUTH", USER, PASSWORD])
         for _ in range(self.random.randint(1, 4)):
@@ -160,7 +160,7 @@ class Pairs(Worker):
         if self.random.random() < 0.5:
             self.client.pipeline(commands)
         else:
-            self.client.leave(commands, self.random.choice(LEAVING), self.random.uniform(0, 0.03))
+            self.client.send_and_disconnect(commands, self.random.choice(DISCONNECT_MODES), self.random.uniform(0, 0.03))
 
     def _change(self, one: str, other: str) -> list[Command]:
         loops = int(LOOPS_PER_MS * self.random.choice((0, 0, 1, 3, 10, 50)))
@@ -194,7 +194,7 @@ class Auditor(Worker):
         """Checks every pair once."""
         time.sleep(0.02)
         pairs = [pair(self.scene, number) for number in range(PAIRS)]
-        begin: list[Command] = [["READONLY"] if self.scene.cluster else ["SELECT", self.scene.kept]]
+        begin: list[Command] = [["READONLY"] if self.scene.cluster else ["SELECT", self.scene.verified_db]]
         for keys, values in zip(pairs, self.client.pipeline(begin + [["MGET", *keys] for keys in pairs])[1:], strict=True):
             if isinstance(values, list) and values[0] != values[1]:
                 raise CheckFailed(
@@ -215,7 +215,7 @@ class Producer(Worker):
         self.turn += 1
         name = f"job:{self.scene.round}:{self.turn}"
         replies = self.client.pipeline(
-            [["SELECT", self.scene.kept], ["SET", name, "data"], ["RPUSH", f"queue:{self.turn % 3}", name]]
+            [["SELECT", self.scene.verified_db], ["SET", name, "data"], ["RPUSH", f"queue:{self.turn % 3}", name]]
         )
         if replies[1] == b"OK":
             self.stored.add(name.encode())
@@ -231,14 +231,14 @@ class Consumer(Worker):
 
     def work(self) -> None:
         """Consumes one job."""
-        told = self.client.pipeline([["SELECT", self.scene.kept], ["BLPOP", f"queue:{self.number}", 0.2]])[1]
-        if isinstance(told, list) and self.client.ask("GETDEL", told[1]) is None:
-            self.missing.append(told[1])
+        popped = self.client.pipeline([["SELECT", self.scene.verified_db], ["BLPOP", f"queue:{self.number}", 0.2]])[1]
+        if isinstance(popped, list) and self.client.call("GETDEL", popped[1]) is None:
+            self.missing.append(popped[1])
 
     def verify(self) -> None:
         """Reports jobs that were missing although their SET was acknowledged."""
         if lost := [name for name in self.missing if name in self.producer.stored]:
-            self.scene.found(f"{len(lost)} jobs were missing when their names were dequeued: {lost[:3]}")
+            self.scene.report_problem(f"{len(lost)} jobs were missing when their names were dequeued: {lost[:3]}")
 
 
 class Census(Worker):
@@ -247,12 +247,12 @@ class Census(Worker):
     @property
     def database(self) -> int:
         """The database that holds the unmodified keys."""
-        return self.scene.kept + 1
+        return self.scene.verified_db + 1
 
     def prepare(self) -> None:
         """Creates the keys."""
-        words = [word for number in range(CONSTANTS) for word in (f"constant:{number}", number)]
-        self.scene.ask_all(self.node, [["SELECT", self.database], ["MSET", *words]])
+        args = [arg for number in range(CONSTANTS) for arg in (f"constant:{number}", number)]
+        self.scene.pipeline(self.node, [["SELECT", self.database], ["MSET", *args]])
 
     def work(self) -> None:
         """Checks each counting method once."""
@@ -264,10 +264,10 @@ class Census(Worker):
             (*replies[:2], *inner, replies[-1]),
             strict=False,
         ):
-            if (count := self._counted(reply)) not in (None, CONSTANTS):
+            if (count := self._key_count(reply)) not in (None, CONSTANTS):
                 raise CheckFailed(f"{how} reports {count} keys instead of {CONSTANTS}")
 
-    def _counted(self, reply: Any) -> int | None:
+    def _key_count(self, reply: Any) -> int | None:
         """Returns the key count in a reply, or None for an error or while the node is loading (DEBUG LOADAOF)."""
         if not isinstance(reply, bytes):
             return reply if isinstance(reply, int) else None
@@ -280,7 +280,7 @@ class Census(Worker):
 NAMES = tuple(kind.__name__.lower() for kind in (Mixer, Ledger, Pairs, Auditor, Producer, Consumer, Census))
 
 
-def staff(scene: Scene) -> list[Worker]:
+def create_workers(scene: Scene) -> list[Worker]:
     """Creates a round's workers. Those that rely on persistent keys are omitted if FLUSHALL is allowed."""
     primary, replica, _ = scene.nodes
     workers: list[Worker] = [Mixer(scene, primary, number) for number in range(4)]
@@ -294,4 +294,4 @@ def staff(scene: Scene) -> list[Worker]:
             census = Census(scene, primary)
             census.prepare()
             workers.append(census)
-    return [worker for worker in workers if scene.runs(type(worker).__name__.lower())]
+    return [worker for worker in workers if scene.is_enabled(type(worker).__name__.lower())]

@@ -58,14 +58,15 @@ def choose_workloads(part: str, only: Sequence[str]) -> dict[str, list[Scenario]
 
 
 def run(args: argparse.Namespace, build_coreslot: Callable[[], str]) -> Path:
-    """Returns the result file. It is saved after each part, so that a later failure does not lose it."""
+    """Runs the sweep and returns the path of the result file. The file is saved after each part, so that a later failure does
+    not lose earlier results."""
     workloads, address = choose_workloads(args.sweep, args.only), args.address or LOOPBACK
     check_address(address)
     local, load_host = Host(), Host(args.load_prefix or "")
     remote = load_host.topology() if load_host.boot_id() != local.boot_id() else None
     placement = place(local.topology(), remote, args.server_cpus, args.load_cpus)
     log(f"server CPUs {format_cpus(placement.server_cpus)}; load generator CPUs {format_cpus(placement.load_cpus)}")
-    # Servers start in their own directories.
+    # The paths must be absolute, because each server starts in its own directory.
     valkey, coreslot = find_valkey(), shlex.quote(os.path.abspath(str(shutil.which(build_coreslot()))))
     kind = "sweep" if args.sweep == "all" else f"sweep-{args.sweep}"
     with load_host.temporary_directory() as directory:

@@ -1,8 +1,9 @@
 // The built-in load generator of `scripts/bench --sweep`. Sends GET or SET, checks every reply byte, and prints JSON.
 //
-// With RATE > 0 the loop is open: arrivals are a Poisson process, and latency counts from the scheduled send time, so a stalled
-// server cannot hide its queue. With RATE = 0 it is closed: each connection keeps PIPELINE requests in flight.
-// Each PORT:FIRST:LAST assigns a slot range to a port. The keys must exist, with values of SIZE times 'x'.
+// With RATE > 0 the loop is open: arrivals are a Poisson process, and latency is measured from the scheduled send time, so that
+// it includes the queueing caused by a stalled server. With RATE = 0 the loop is closed: each connection keeps PIPELINE
+// requests in flight.
+// Each PORT:FIRST:LAST assigns a slot range to a port. The keys must exist, and each value must be SIZE bytes of 'x'.
 #define _GNU_SOURCE
 #include <err.h>
 #include <errno.h>
@@ -170,7 +171,7 @@ static int poll_connections(Worker *worker, int timeout_ms) {
   return count;
 }
 
-// A short run at a low rate continues until it has a sample.
+// Returns whether to send another request. A short run at a low rate continues past its end until it has one sample.
 static bool has_more(const Worker *worker, double due) { return due < end || !worker->send_delays.tail; }
 
 // Polls instead of sleeping, because timer and wake-up delays would count as latency.

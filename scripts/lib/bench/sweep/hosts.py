@@ -1,4 +1,4 @@
-"""Runs commands on the load generator's host, and divides CPUs between it and the servers."""
+"""Runs commands on the load generator's host, and divides the CPUs between the generator and the servers."""
 
 import shlex
 import subprocess
@@ -23,12 +23,13 @@ def format_cpus(cpus: Sequence[int]) -> str:
 
 @dataclass(frozen=True)
 class Host:
-    """The machine that a command prefix such as `ssh NAME` leads to. Without a prefix, this one."""
+    """A machine that is reached through a command prefix such as `ssh NAME`. An empty prefix means the local machine."""
 
     prefix: str = ""
 
     def shell(self, script: str, advice: str = "the load generator failed", timeout: float = 120) -> str:
-        """Returns the script's output. It is sent on stdin, because ssh reparses its arguments and other prefixes do not."""
+        """Runs a shell script and returns its output. The script is sent on stdin, because ssh reparses its arguments and other
+        prefixes do not."""
         command = [*shlex.split(self.prefix), "sh", "-e"]
         try:
             done = subprocess.run(
@@ -50,7 +51,7 @@ class Host:
                 self.shell(shlex.join(["rm", "-r", path]))
 
     def boot_id(self) -> str:
-        """Identifies the running kernel, which namespaces and containers share along with its CPUs."""
+        """Returns the kernel's boot ID. Namespaces and containers on one machine have the same ID, and share its CPUs."""
         advice = f"--load-prefix: `{self.prefix} sh` must start a shell on a Linux host and forward stdin, without a prompt"
         if not (identity := self.shell("cat /proc/sys/kernel/random/boot_id", advice).split()):
             raise RuntimeError(advice)
@@ -72,7 +73,8 @@ def physical_first(cores: Topology) -> list[int]:
 
 
 def cpus_apart_from(cores: Topology, taken: Sequence[int]) -> list[int]:
-    """Returns the CPUs of the other physical cores; failing that, the other CPUs; failing that, all."""
+    """Returns the CPUs of the physical cores that have no CPU in `taken`. If there are none, returns the CPUs that are not in
+    `taken`, or all CPUs as a last resort."""
     every = physical_first(cores)
     return physical_first([core for core in cores if not {*core} & {*taken}]) or [c for c in every if c not in taken] or every
 
@@ -90,7 +92,8 @@ class Placement:
 
 
 def place(local: Topology, remote: Topology | None, server_list: str | None, load_list: str | None) -> Placement:
-    """By default, servers get one thread of each physical core: of half of the cores, or all if the generator is remote."""
+    """Assigns CPUs to the servers and the generator. By default, servers get half of the physical cores, or all of them if the
+    generator is remote, and use one hardware thread of each."""
     servers, load = select("--server-cpus", server_list, local), select("--load-cpus", load_list, remote or local)
     first_threads = [core[0] for core in local]
     if remote:

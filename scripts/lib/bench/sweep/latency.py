@@ -17,7 +17,8 @@ from lib.node import SLOTS, Node
 
 BASELINE = "Valkey"
 PERCENTS = (5, 10, 20, 40, 60, 80)
-# Compares the primaries alone: where a replica shares a CPU with the generator, its CPU time counts as latency.
+# Gives every primary a Valkey replica, so that only the primaries differ. This matters when the replica shares a CPU with the
+# generator, because the replica's CPU time then adds to the measured latency.
 SAME_REPLICA = Scenario("SET with a Valkey replica and the AOF", True, 1, CONNECTIONS)
 WORKLOADS = (
     Scenario("GET", False, 1, CONNECTIONS),
@@ -25,7 +26,7 @@ WORKLOADS = (
     SAME_REPLICA,
 )
 DURABLE = ("--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0")
-# The divisors of CONNECTIONS that suffice to saturate one core.
+# The possible numbers of generator threads. Each divides CONNECTIONS, and no more are needed to saturate one core.
 THREAD_COUNTS = (1, 2, 5)
 
 
@@ -39,7 +40,8 @@ class Cpus:
 
 
 def choose_cpus(placement: Placement) -> Cpus:
-    """Gives the replica its own CPU if there is one. Otherwise it shares the generator's, to leave the primary a core."""
+    """Gives the replica its own CPU if one is free. Otherwise the replica shares a local generator's CPU, so that the primary
+    keeps a whole core."""
     (primary, *spare), load = placement.server_cpus, placement.load_cpus
     replica = spare[0] if spare else load[-1] if placement.same_machine else primary
     if placement.same_machine:
@@ -75,7 +77,7 @@ class Shard:
 
 
 def sync_aof(node: Node) -> bool:
-    """Returns False while a rewrite is pending, as it is after a full synchronization."""
+    """Fsyncs the node's AOF files. Returns False while a rewrite is scheduled or running, such as after a full sync."""
     info = fields(node.call("INFO", "persistence"))
     for path in node.folder.rglob("*.aof"):
         with path.open("rb") as file:
@@ -100,7 +102,7 @@ def start_shards(stack: ExitStack, testbed: Testbed, cpus: Cpus, workload: Scena
             start_replica, own = servers[BASELINE if workload is SAME_REPLICA else name]
             follow = ["--replicaof", LOOPBACK, str(shard.primary.port)]
             shard.replica = stack.enter_context(start_replica([cpus.replica], own + common + follow))
-        testbed.note_version(shard.primary)
+        testbed.record_version(shard.primary)
         testbed.fill(shard.ranges())
         shards[name] = shard
     for shard in shards.values():
@@ -109,7 +111,7 @@ def start_shards(stack: ExitStack, testbed: Testbed, cpus: Cpus, workload: Scena
 
 
 def measure_workload(testbed: Testbed, cpus: Cpus, workload: Scenario, rounds: int, seconds: float) -> list[dict[str, Any]]:
-    # A polling generator would starve a server on its CPU.
+    # The generator busy-polls, so it must yield if it shares a CPU with a server.
     yields = testbed.placement.same_machine and cpus.primary in cpus.generator
     yields |= workload.write and cpus.replica_shares_with == "generator"
 

@@ -16,7 +16,7 @@ from lib.node import Connection, Node, bulks, free_port, node_command, peer_comm
 LOOPBACK = "127.0.0.1"
 CONNECTIONS = 50
 FILL_BATCH_BYTES = 200_000
-# Above this share of its CPUs, the load generator probably limits the throughput.
+# Above this CPU utilization, the load generator probably limits the throughput.
 GENERATOR_LIMIT = 0.9
 
 # Port, first slot and last slot.
@@ -29,7 +29,8 @@ def log(message: str) -> None:
 
 @dataclass
 class Testbed:
-    """`coreslot` and `valkey` are command lines. `directory` is on `load_host`, which reaches the servers at `address`."""
+    """Starts the servers and runs the load generator. `coreslot` and `valkey` are command lines. `directory` is on `load_host`,
+    which reaches the servers at `address`."""
 
     coreslot: str
     valkey: str
@@ -50,7 +51,7 @@ class Testbed:
     def start_coreslot(self, cpus: list[int], extra: Sequence[str], cluster: bool = False, core_ports: bool = False) -> Node:
         """Starts one data core per CPU. The bus thread and the background threads share those CPUs."""
         port = free_port(following=len(cpus))
-        # By default, a node does not pin its cores to CPUs that another node has claimed, even an idle one.
+        # Force pinning: by default, a node does not pin its cores to CPUs that another node has claimed, even an idle node.
         extra = [*self._network_options(cluster), "--pin-cores", "yes", *extra]
         command = node_command(self.coreslot, port, len(cpus), cluster, port + 1 if core_ports else None, extra)
         return Node(command, port, cpus, "coreslot")
@@ -65,7 +66,7 @@ class Testbed:
         exposed = [] if self.address == LOOPBACK else [self.address, "--protected-mode", "no"]
         return ["--bind", LOOPBACK, *exposed] + ["--cluster-announce-ip", self.address] * cluster
 
-    def note_version(self, node: Node) -> None:
+    def record_version(self, node: Node) -> None:
         info = fields(node.call("INFO"))
         self.versions[node.name] = info.get(f"{node.name}_version") or f"(Redis {info['redis_version']})"
 

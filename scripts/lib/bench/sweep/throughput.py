@@ -21,7 +21,7 @@ from lib.node import Node
 WORKLOADS = tuple(scenario for scenario in SCENARIOS if scenario.pipeline <= 16)
 CORE_PORTS, ONE_PORT = "coreslot, core ports", "coreslot, one port"
 IO_THREADS, PROCESSES = "Valkey, I/O threads", "Valkey, process per core"
-# A pipelined request costs memtier_benchmark several times what it costs the server.
+# Generator threads per server core. A pipelined request costs memtier_benchmark several times as much CPU as the server.
 THREADS_PER_CORE = 10
 
 
@@ -39,7 +39,7 @@ def default_core_counts(cpus: int) -> list[int]:
 
 
 def size_load(cores: int, load_cpus: int) -> tuple[int, int]:
-    """Returns the generator's threads and connections. Each thread has equally many connections to every core."""
+    """Returns the generator's thread and connection counts. Each thread has the same number of connections to every core."""
     threads = min(load_cpus, THREADS_PER_CORE * cores)
     return threads, threads * cores * ceil(CONNECTIONS / threads)
 
@@ -86,13 +86,13 @@ def deploy(testbed: Testbed, nodes: list[Node]) -> Deployment:
         lambda: all(entry[2][0] == testbed.address for node in nodes for entry in node.call("CLUSTER", "SLOTS")),
     )
     ranges = [(primary[1], first, last) for first, last, primary, *_ in nodes[0].call("CLUSTER", "SLOTS")]
-    testbed.note_version(nodes[0])
+    testbed.record_version(nodes[0])
     testbed.fill(ranges)
     return Deployment(nodes, ranges)
 
 
 def start_deployments(stack: ExitStack, testbed: Testbed, cpus: list[int], connections: int) -> dict[str, Deployment]:
-    # The connections of the previous run may still be closing.
+    # Allow twice the connections, because the previous run's connections may still be closing.
     extra = ["--maxclients", str(max(10_000, 2 * connections))]
     groups = {
         CORE_PORTS: [stack.enter_context(testbed.start_coreslot(cpus, extra, cluster=True, core_ports=True))],
@@ -114,7 +114,7 @@ def measure_cores(
     log(f"{cores} core(s): {connections} connections from {threads} thread(s)")
 
     def run(scenario: Scenario, deployment: Deployment) -> dict[str, float]:
-        # Valkey's I/O threads keep spinning after a load.
+        # Valkey's I/O threads keep spinning after a run, so suspend that server while the others are measured.
         with suspended(node for node in deployments[IO_THREADS].nodes if node not in deployment.nodes):
             if memtier:
                 return run_memtier(testbed, memtier, deployment, scenario, load_cpus, seconds)

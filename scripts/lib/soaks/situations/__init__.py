@@ -18,7 +18,7 @@ class Situations(Files, Clients, Replicas, Clusters):
     def all(self) -> dict[str, Callable[[], None]]:
         """Returns the enabled scenarios, by name."""
         impossible = NOT_FOR_REDIS if self.scene.options.redis else ()
-        return {name: getattr(self, name) for name in NAMES if name not in impossible and self.scene.runs(name)}
+        return {name: getattr(self, name) for name in NAMES if name not in impossible and self.scene.is_enabled(name)}
 
 
 NAMES = tuple(name for group in Situations.__bases__ for name in vars(group) if not name.startswith("_"))

@@ -9,12 +9,12 @@ from tempfile import TemporaryDirectory
 from lib.cluster import fields
 from lib.node import free_port, make_certificate
 from lib.soaks.client import CheckFailed, Client
-from lib.soaks.situations.stage import FEW_SECONDS, KEYS, Stage
+from lib.soaks.situations.stage import KEYS, TIMEOUT_SECONDS, ScenarioGroup
 
 SLOW_SCRIPT = "for i = 1, 1e7 do end return 1"
 
 
-class Clients(Stage):
+class Clients(ScenarioGroup):
     """Each public method is one scenario."""
 
     def clock_in_transaction(self) -> None:
@@ -23,7 +23,7 @@ class Clients(Stage):
             replies = client.pipeline(
                 [["MULTI"], ["SET", "a0", "v", "PX", 30], ["EVAL", SLOW_SCRIPT, 0], ["GET", "a0"], ["EXEC"]]
             )
-            self._is("GET in a transaction that has set the key", replies[-1][-1], b"v")
+            self._expect_eq("GET in a transaction that has set the key", replies[-1][-1], b"v")
 
     def stream_expires(self) -> None:
         """A client blocked in XREADGROUP is unblocked when the stream expires."""
@@ -41,14 +41,14 @@ class Clients(Stage):
             script = f"{count} local before = n redis.call('set', KEYS[1], 1) {count} return before - n"
             replies = client.pipeline([["CONFIG", "SET", "maxmemory", used - 300_000], ["EVAL", script, 1, "other"]])
             if isinstance(replies[1], int):
-                self._is("keys that are gone in the middle of a script", replies[1], 0)
+                self._expect_eq("keys evicted while a script was running", replies[1], 0)
 
     def wrong_password(self) -> None:
         """Every command in an unauthenticated pipeline gets a reply."""
         with self._node() as node, self._client(node) as client:
-            client.ask("CONFIG", "SET", "requirepass", "secret")
-            with self._client(node) as stranger:
-                self._is("answers without the password", len(stranger.pipeline([["GET", "x"]] * 100)), 100)
+            client.call("CONFIG", "SET", "requirepass", "secret")
+            with self._client(node) as anonymous:
+                self._expect_eq("replies to an unauthenticated client", len(anonymous.pipeline([["GET", "x"]] * 100)), 100)
 
     def right_taken(self) -> None:
         """Once ACL SETUSER is acknowledged, no command starts with a revoked permission, even after waiting for shard locks."""
@@ -56,16 +56,16 @@ class Clients(Stage):
         with self._node() as node, self._client(node) as admin, ExitStack() as connected:
             users = [connected.enter_context(self._client(node)) for _ in range(6)]
             for _ in range(5):
-                admin.ask("ACL", "SETUSER", "user", "on", "nopass", "~*", "+@all")
+                admin.call("ACL", "SETUSER", "user", "on", "nopass", "~*", "+@all")
                 for user in users:
-                    user.ask("AUTH", "user", "")
+                    user.call("AUTH", "user", "")
                 for user in users:
                     user.send([script])
                 time.sleep(0.005)
-                admin.ask("ACL", "SETUSER", "user", "-eval")
-                told, replies = time.time(), [user.receive() for user in users]
+                admin.call("ACL", "SETUSER", "user", "-eval")
+                revoked_at, replies = time.time(), [user.receive() for user in users]
                 began = [int(reply[0]) + int(reply[1]) / 1e6 for reply in replies if isinstance(reply, list)]
-                self._is("scripts that began after permission was revoked", sum(each > told for each in began), 0)
+                self._expect_eq("scripts that began after permission was revoked", sum(each > revoked_at for each in began), 0)
 
     def right_taken_in_transaction(self) -> None:
         """A running transaction completes even if its user loses a permission or is deleted."""
@@ -76,7 +76,7 @@ class Clients(Stage):
             time.sleep(0.01)
             node.call("ACL", *change)
             first, last = node.call("MGET", "a0", "c1")
-            self._is(f"the last key of a transaction during ACL {change[0]}", last, first)
+            self._expect_eq(f"the last key of a transaction during ACL {change[0]}", last, first)
 
     def tls_only(self) -> None:
         """With `port 0`, no port accepts plaintext connections."""
@@ -87,20 +87,20 @@ class Clients(Stage):
             node.command += ["--tls-port", str(tls), "--core-port-base", str(tls + 1), "--tls-auth-clients", "no"]
             node.command += ["--tls-cert-file", cert, "--tls-key-file", key]
             node.start()
-            self._is("a core port responds while the main port is enabled", self._answers(tls + 1), True)
+            self._expect_eq("a core port responds while the main port is enabled", self._responds(tls + 1), True)
             with self._client(node) as client:
-                self._is("CONFIG SET port 0", client.ask("CONFIG", "SET", "port", 0), b"OK")
-            self._is("a core port accepts plaintext with port 0", self._answers(tls + 1), False)
+                self._expect_eq("CONFIG SET port 0", client.call("CONFIG", "SET", "port", 0), b"OK")
+            self._expect_eq("a core port accepts plaintext with port 0", self._responds(tls + 1), False)
 
-    def _answers(self, port: int) -> bool:
-        with suppress(OSError), Client(port, FEW_SECONDS) as client:
-            return bool(client.ask("PING") == b"PONG")
+    def _responds(self, port: int) -> bool:
+        with suppress(OSError), Client(port, TIMEOUT_SECONDS) as client:
+            return bool(client.call("PING") == b"PONG")
         return False
 
     def monitor_is_idle(self) -> None:
         """The idle `timeout` does not disconnect a MONITOR client."""
         with self._node(timeout="1") as node, self._client(node) as client:
-            client.ask("MONITOR")
+            client.call("MONITOR")
             time.sleep(2.5)
             node.call("PING")
             try:

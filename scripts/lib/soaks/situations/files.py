@@ -12,39 +12,39 @@ from tempfile import TemporaryDirectory
 from lib.cluster import wait_until
 from lib.node import Node
 from lib.soaks.failing_disk import DiskFault, FailingDisk
-from lib.soaks.situations.stage import FEW_SECONDS, KEYS, Stage
+from lib.soaks.situations.stage import KEYS, TIMEOUT_SECONDS, ScenarioGroup
 
 SLOW_DISK = "300000"  # microseconds
 
 
-class Files(Stage):
+class Files(ScenarioGroup):
     """Each public method is one scenario."""
 
     def snapshot_moment(self) -> None:
         """A snapshot contains the data as of the reply to BGSAVE."""
         with self._node() as node, self._client(node) as client:
             client.pipeline([["SET", "a0", "old"], ["SET", "c1", "old"], ["BGSAVE"], ["SET", "a0", "new"], ["DEL", "c1"]])
-            self._saved(node)
+            self._wait_for_save(node)
             self._restart(node)
-            self._is("values in a snapshot that were modified after BGSAVE", node.call("MGET", "a0", "c1"), ["old", "old"])
+            self._expect_eq("saved values of keys modified after BGSAVE", node.call("MGET", "a0", "c1"), ["old", "old"])
 
     def save_beside_flushes(self) -> None:
         """A snapshot completes even if empty databases are flushed or swapped while it runs."""
         with self._node(rdb_key_save_delay="1000") as node, self._client(node) as client:
             client.pipeline([["SET", f"key{n}", n] for n in range(1000)])
-            client.ask("BGSAVE")
+            client.call("BGSAVE")
             time.sleep(0.1)
             client.pipeline([["SELECT", 9], ["FLUSHDB"], ["SWAPDB", 10, 11]])
-            self._saved(node)
-            self._is("BGSAVE during FLUSHDB of an empty database made a file", (node.folder / "dump.rdb").exists(), True)
+            self._wait_for_save(node)
+            self._expect_eq("BGSAVE during FLUSHDB of an empty database made a file", (node.folder / "dump.rdb").exists(), True)
 
     def flush_then_kill(self) -> None:
-        """Like a plain FLUSHALL, one in a transaction or script is durable once acknowledged."""
+        """FLUSHALL in a transaction or script is durable once acknowledged, like a plain FLUSHALL."""
         flush = self.random.choice(([["MULTI"], ["FLUSHALL"], ["EXEC"]], [["EVAL", "return redis.call('FLUSHALL')", 0]]))
         with self._node() as node, self._client(node) as client:
             client.pipeline([["SET", "a0", 1], ["SAVE"], *flush])
             self._restart(node)
-            self._is(f"keys after {flush[0][0]} with FLUSHALL, kill -9 and a start", node.call("KEYS", "*"), [])
+            self._expect_eq(f"keys after {flush[0][0]} with FLUSHALL, kill -9 and a restart", node.call("KEYS", "*"), [])
 
     def folder_moved(self) -> None:
         """Data survives moving the AOF to another `dir`, as when replacing a disk."""
@@ -61,8 +61,8 @@ class Files(Stage):
                 self._wait_for_rewrite(node)
                 client.pipeline([["SET", "c1", 1], ["CONFIG", "REWRITE"]])
             self._restart(node)
-            self._is(
-                "keys after CONFIG SET dir, BGREWRITEAOF, CONFIG REWRITE and a start",
+            self._expect_eq(
+                "keys after CONFIG SET dir, BGREWRITEAOF, CONFIG REWRITE and a restart",
                 sorted(node.call("KEYS", "*")),
                 ["a0", "c1"],
             )
@@ -76,9 +76,9 @@ class Files(Stage):
                 node.serve_all_slots()
                 with self._client(node) as client:
                     replies = client.pipeline([["SAVE"], ["CLUSTER", "SAVECONFIG"], ["SET", "a0", 1]])
-                self._is("replies where folders can't be synced", replies, [b"OK"] * 3)
+                self._expect_eq("replies when directory fsync fails", replies, [b"OK"] * 3)
                 self._restart(node)
-                self._is("keys after kill -9 and a start where folders can't be synced", node.call("KEYS", "*"), ["a0"])
+                self._expect_eq("keys after kill -9 and a restart when directory fsync fails", node.call("KEYS", "*"), ["a0"])
 
     def log_switched_in_rewrite(self) -> None:
         """The AOF has no gap if it is disabled and enabled again while a rewrite is being installed."""
@@ -92,20 +92,20 @@ class Files(Stage):
             self._wait_for_incr_file(node, 2)
             other.send([["SET", "a0", 1]])  # keeps the AOF writer busy while the base file is written
             with suppress(RuntimeError):
-                wait_until("the rewrite finishes", lambda: "rewrite terminated with success" in node.log_tail(), FEW_SECONDS)
+                wait_until("the rewrite ends", lambda: "rewrite terminated with success" in node.log_tail(), TIMEOUT_SECONDS)
             client.pipeline([["CONFIG", "SET", "appendonly", "no"], *(["RPUSH", "list", n] for n in range(100, 200))])
-            client.ask("CONFIG", "SET", "rdb-key-save-delay", 200_000)  # keeps the next rewrite running until the kill
-            client.ask("CONFIG", "SET", "appendonly", "yes")
+            client.call("CONFIG", "SET", "rdb-key-save-delay", 200_000)  # keeps the next rewrite running until the kill
+            client.call("CONFIG", "SET", "appendonly", "yes")
             self._wait_for_incr_file(node, 3)
-            client.ask("DEBUG", "AOF-FLUSH-SLEEP", 0)
+            client.call("DEBUG", "AOF-FLUSH-SLEEP", 0)
             client.pipeline([["RPUSH", "list", n] for n in range(200, 300)])
             self._restart(node)
             found = list(map(int, node.call("LRANGE", "list", 0, -1)))
             holes = [one for one, next_one in pairwise(found) if next_one != one + 1]
-            self._is("elements before a hole after appendonly no and yes in a rewrite, kill -9 and a start", holes, [])
+            self._expect_eq("gaps in the list after toggling appendonly during a rewrite, kill -9 and a restart", holes, [])
 
     def _wait_for_incr_file(self, node: Node, number: int) -> None:
-        wait_until("the AOF has a new file", lambda: node.log_tail(100).count("Creating AOF incr file") >= number, FEW_SECONDS)
+        wait_until("a new AOF file", lambda: node.log_tail(100).count("Creating AOF incr file") >= number, TIMEOUT_SECONDS)
 
     def told_before_saved(self) -> None:
         """With appendfsync always, a transaction is durable before subscribers receive its messages."""
@@ -114,12 +114,12 @@ class Files(Stage):
             self._client(node) as client,
             self._client(node) as subscriber,
         ):
-            subscriber.ask("SUBSCRIBE", "news")
-            client.ask("DEBUG", "AOF-FLUSH-SLEEP", SLOW_DISK)
+            subscriber.call("SUBSCRIBE", "news")
+            client.call("DEBUG", "AOF-FLUSH-SLEEP", SLOW_DISK)
             client.send([["MULTI"], *(["SET", key, 1] for key in KEYS), ["PUBLISH", "news", "x"], ["EXEC"]])
             subscriber.receive()
             self._restart(node)
-            self._is(
+            self._expect_eq(
                 "keys announced to a subscriber, after kill -9 and a restart", sorted(node.call("KEYS", "*")), list(KEYS)
             )
 
@@ -129,6 +129,6 @@ class Files(Stage):
             node.call("SET", "a0", 1)
             file = node.folder / "backup.rdb"
             subprocess.run(
-                ["redis-cli", "-p", str(node.port), "--rdb", file], check=True, capture_output=True, timeout=FEW_SECONDS
+                ["redis-cli", "-p", str(node.port), "--rdb", file], check=True, capture_output=True, timeout=TIMEOUT_SECONDS
             )
-            self._is("redis-cli --rdb gives a checksum", file.read_bytes()[-8:] != bytes(8), True)
+            self._expect_eq("the file from redis-cli --rdb has a checksum", file.read_bytes()[-8:] != bytes(8), True)

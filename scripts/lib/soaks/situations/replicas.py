@@ -11,36 +11,36 @@ from lib.soaks import disks
 from lib.soaks.administration import LIBRARY
 from lib.soaks.client import Command
 from lib.soaks.contents import contents, differences
-from lib.soaks.scene import resident
-from lib.soaks.situations.stage import FEW_SECONDS, KEYS, Stage
+from lib.soaks.scene import rss_bytes
+from lib.soaks.situations.stage import KEYS, TIMEOUT_SECONDS, ScenarioGroup
 from lib.soaks.starts import EagerReplica
 
 MAX_RSS_BYTES = 150 << 20  # the RSS limit for a nearly empty node
 
 
-class Replicas(Stage):
+class Replicas(ScenarioGroup):
     """Each public method is one scenario."""
 
     def replica_at_start(self) -> None:
         """A primary restarted from its snapshot handles an immediate full sync request without runaway memory use."""
         with self._node() as primary, self._node(replicaof=f"127.0.0.1 {primary.port}") as replica:
-            wait_until("the replica's link is up", lambda: self._is_up(replica), FEW_SECONDS)
+            wait_until("the replica's link is up", lambda: self._is_up(replica), TIMEOUT_SECONDS)
             with self._client(primary) as client:
                 client.pipeline([["INCR", "a0"]] * 1000)
             replica.kill()
             for _ in range(4):
-                disks.end(primary, "SIGTERM")
-                self._write_at_first(primary)
+                disks.stop(primary, "SIGTERM")
+                self._write_during_startup(primary)
 
-    def _write_at_first(self, primary: Node) -> None:
+    def _write_during_startup(self, primary: Node) -> None:
         early = EagerReplica(self.scene, primary, 0)
         early.start()
         primary.start()
         end = time.monotonic() + 0.4
         with self._client(primary) as client:
-            while time.monotonic() < end and resident(primary) < MAX_RSS_BYTES:
-                client.ask("INCR", "c1")
-        self._is("150 MB are enough for two keys", resident(primary) < MAX_RSS_BYTES, True)
+            while time.monotonic() < end and rss_bytes(primary) < MAX_RSS_BYTES:
+                client.call("INCR", "c1")
+        self._expect_eq("the RSS of a node with two keys is below 150 MB", rss_bytes(primary) < MAX_RSS_BYTES, True)
         early.join()
 
     def end_in_full_sync(self) -> None:
@@ -48,16 +48,16 @@ class Replicas(Stage):
         with self._node(rdb_key_save_delay="1000") as primary, self._client(primary) as client:
             client.pipeline([["SET", f"key{n}", n] for n in range(300)])
             with self._node(replicaof=f"127.0.0.1 {primary.port}"):
-                wait_until("the transfer begins", lambda: "RDB transfer started" in primary.log_tail(), FEW_SECONDS)
-                wrong = disks.end(primary, self.random.choice(("SIGTERM", "SHUTDOWN")))
-            self._is("problems in a shutdown during a full sync", wrong, [])
+                wait_until("the transfer begins", lambda: "RDB transfer started" in primary.log_tail(), TIMEOUT_SECONDS)
+                problems = disks.stop(primary, self.random.choice(("SIGTERM", "SHUTDOWN")))
+            self._expect_eq("problems in a shutdown during a full sync", problems, [])
 
     def replica_snapshot(self) -> None:
         """A replica persists the data of a full sync, even if it loads the snapshot more slowly than it saves it."""
         with self._node() as primary, self._node(key_load_delay="2000") as replica:
             primary.call("DEBUG", "POPULATE", 100)
             replica.call("REPLICAOF", "127.0.0.1", primary.port)
-            self._compare_after_crash(primary, replica, "a full synchronisation")
+            self._compare_after_crash(primary, replica, "a full sync")
 
     def replica_log(self) -> None:
         """A replica's AOF includes keyless commands."""
@@ -77,20 +77,20 @@ class Replicas(Stage):
         self._wait_until_same(primary, replica)
         self._restart(replica)  # restarts standalone, because its command line has no replicaof
         differing = differences(contents(primary.port, 2), contents(replica.port, 2))
-        self._is(f"what differs on a replica after {after}, kill -9 and a start", differing, [])
+        self._expect_eq(f"differences on the replica after {after}, kill -9 and a restart", differing, [])
 
     def snapshot_unreadable(self) -> None:
         """A replica keeps its data if the primary sends an unsupported RDB version."""
         snapshot = b"REDIS0099 and what is not known yet"
-        greeting = (b"+PONG", b"+OK", b"+OK", b"+FULLRESYNC %s 0" % (b"0" * 40), b"$%d" % len(snapshot), snapshot)
+        handshake = (b"+PONG", b"+OK", b"+OK", b"+FULLRESYNC %s 0" % (b"0" * 40), b"$%d" % len(snapshot), snapshot)
         with self._node() as replica, socket.create_server(("127.0.0.1", 0)) as primary:
-            primary.settimeout(FEW_SECONDS)
+            primary.settimeout(TIMEOUT_SECONDS)
             replica.call("SET", "a0", 1)
             replica.call("REPLICAOF", *primary.getsockname())
             with primary.accept()[0] as link:
-                link.sendall(b"\r\n".join(greeting))
-                wait_until("the snapshot is refused", lambda: "RDB format version 99" in replica.log_tail(), FEW_SECONDS)
-            self._is("keys of a replica that has refused a snapshot", replica.call("KEYS", "*"), ["a0"])
+                link.sendall(b"\r\n".join(handshake))
+                wait_until("the snapshot is refused", lambda: "RDB format version 99" in replica.log_tail(), TIMEOUT_SECONDS)
+            self._expect_eq("keys of a replica that has refused a snapshot", replica.call("KEYS", "*"), ["a0"])
 
     def replica_reads(self) -> None:
         """During a full sync, reads on the replica never miss a key that is in both the old and the new dataset."""
@@ -104,7 +104,7 @@ class Replicas(Stage):
     def _read_while_it_loads(self, primary: Node, replica: Node) -> None:
         replica.call("SET", "astray", 1)
         replica.call("REPLICAOF", "127.0.0.1", primary.port)
-        reader, end = Connection(replica.port), time.monotonic() + FEW_SECONDS
+        reader, end = Connection(replica.port), time.monotonic() + TIMEOUT_SECONDS
         try:
             while fields(replica.call("INFO", "replication")).get("master_link_status") != "up" and time.monotonic() < end:
                 for _ in range(50):
@@ -115,7 +115,7 @@ class Replicas(Stage):
 
     def _read(self, reader: Connection) -> None:
         try:
-            self._is("MGET on a replica during a full sync", reader.call("MGET", *KEYS), ["1"] * len(KEYS))
+            self._expect_eq("MGET on a replica during a full sync", reader.call("MGET", *KEYS), ["1"] * len(KEYS))
         except RuntimeError:
             pass  # LOADING
 
@@ -131,9 +131,9 @@ class Replicas(Stage):
             self._wait_until_same(primary, replica)
 
     def _wait_until_same(self, primary: Node, replica: Node) -> None:
-        wait_until("the replica's link is up", lambda: self._is_up(replica), 2 * FEW_SECONDS)
+        wait_until("the replica's link is up", lambda: self._is_up(replica), 2 * TIMEOUT_SECONDS)
         nodes = (primary, replica)
-        wait_until("the digests match", lambda: len({node.call("DEBUG", "DIGEST") for node in nodes}) == 1, FEW_SECONDS)
+        wait_until("the digests match", lambda: len({node.call("DEBUG", "DIGEST") for node in nodes}) == 1, TIMEOUT_SECONDS)
 
     def _switch(self, primary: Node, replica: Node) -> None:
         script = "redis.call('incr', KEYS[1]) for i = 1, tonumber(ARGV[1]) do end redis.call('incr', KEYS[2])"

@@ -1,4 +1,4 @@
-"""Helpers for the fixed scenarios: starting nodes with a seeded core count, and checking their state."""
+"""Helpers for the fixed scenarios. They start nodes, with a core count that the seed selects, and check their state."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from lib.soaks.client import CheckFailed, Client
 from lib.soaks.scene import Scene
 from lib.soaks.setups import Setup
 
-FEW_SECONDS = 10.0  # the timeout for operations that normally take milliseconds
+TIMEOUT_SECONDS = 10.0  # the timeout for operations that normally take milliseconds
 KEYS = ("a0", "b0", "c1")  # owned by different cores on a three-core node
 
 
-class Stage:
-    """The base of each group of situations."""
+class ScenarioGroup:
+    """The base class of each group of scenarios."""
 
     def __init__(self, scene: Scene) -> None:
         self.scene, self.random = scene, scene.random
@@ -41,26 +41,26 @@ class Stage:
                 raise CheckFailed(f"the node exited with status {node.process.returncode}: {log[-3:]}") from error
 
     def _client(self, node: Node) -> Client:
-        return Client(node.port, FEW_SECONDS)
+        return Client(node.port, TIMEOUT_SECONDS)
 
     def _restart(self, node: Node) -> None:
         """Kills the node with SIGKILL and restarts it."""
         node.kill()
         node.start()
 
-    def _is(self, what: str, found: Any, right: Any) -> None:
-        if found != right:
-            raise CheckFailed(f"{what}: {found!r:.200}, expected {right!r:.200}")
+    def _expect_eq(self, what: str, found: Any, expected: Any) -> None:
+        if found != expected:
+            raise CheckFailed(f"{what}: {found!r:.200}, expected {expected!r:.200}")
 
     def _persistence(self, node: Node) -> dict[str, str]:
         return fields(node.call("INFO", "persistence"))
 
-    def _saved(self, node: Node) -> None:
-        wait_until("BGSAVE ends", lambda: self._persistence(node)["rdb_bgsave_in_progress"] == "0", FEW_SECONDS)
+    def _wait_for_save(self, node: Node) -> None:
+        wait_until("BGSAVE ends", lambda: self._persistence(node)["rdb_bgsave_in_progress"] == "0", TIMEOUT_SECONDS)
 
     def _wait_for_rewrite(self, node: Node) -> None:
         states = ("aof_rewrite_scheduled", "aof_rewrite_in_progress")
-        wait_until("the rewrite ends", lambda: "1" not in map(self._persistence(node).get, states), FEW_SECONDS)
+        wait_until("the rewrite ends", lambda: "1" not in map(self._persistence(node).get, states), TIMEOUT_SECONDS)
 
     def _is_up(self, replica: Node) -> bool:
         return fields(replica.call("INFO", "replication")).get("master_link_status") == "up"

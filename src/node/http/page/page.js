@@ -1,8 +1,8 @@
 // @ts-check
-// The status page: asks the node for what INFO, CLUSTER NODES and SLOWLOG tell, and shows it. Whatever comes from users
-// (names, keys, commands) becomes text nodes only.
+// The status page. Polls the node for INFO, CLUSTER NODES and SLOWLOG, and displays the results. User-supplied data (names,
+// keys, commands) is inserted only as text nodes, never as HTML.
 
-const EVERY_MS = 2000;
+const REFRESH_MS = 2000;
 const TIMEOUT_MS = 8000;
 const HISTORY_MS = 5 * 60 * 1000;
 const SLOTS = 16384;
@@ -34,20 +34,20 @@ function element(id) {
 }
 
 /** @param {string} path @returns {Promise<string>} */
-async function ask(path) {
-  const answer = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
-  const text = await answer.text();
-  if (!answer.ok) throw new Error(text.trim().split("\n").pop() || answer.statusText);
+async function fetchText(path) {
+  const response = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const text = await response.text();
+  if (!response.ok) throw new Error(text.trim().split("\n").pop() || response.statusText);
   return text;
 }
 
-/** Reads `a:b` lines. @param {string} text @returns {Fields} */
+/** Parses `a:b` lines. @param {string} text @returns {Fields} */
 function readInfo(text) {
   const lines = text.split(/\r?\n/).filter((line) => line.includes(":"));
   return new Map(lines.map((line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 1)]));
 }
 
-/** Reads `a=1,b=2`. @param {string | undefined} line @returns {Fields} */
+/** Parses `a=1,b=2`. @param {string | undefined} line @returns {Fields} */
 function readParts(line) {
   const parts = (line ?? "").split(",").filter((part) => part.includes("="));
   return new Map(parts.map((part) => [part.slice(0, part.indexOf("=")), part.slice(part.indexOf("=") + 1)]));
@@ -62,11 +62,11 @@ function number(fields, name) {
 function readNodes(text) {
   return text.split("\n").filter(Boolean).map((line) => {
     const [id, address, flags, primary, , , , link, ...rest] = line.split(" ");
-    const slots = rest.filter((word) => !word.startsWith("[")).map((word) => {
-      const [first, last] = word.split("-").map(Number);
+    const slots = rest.filter((field) => !field.startsWith("[")).map((field) => {
+      const [first, last] = field.split("-").map(Number);
       return [first, last ?? first];
     });
-    const moves = rest.filter((word) => word.startsWith("["));
+    const moves = rest.filter((field) => field.startsWith("["));
     return { id, address: address.split("@")[0], flags: flags.split(","), primary, linked: link === "connected", slots, moves };
   });
 }
@@ -162,7 +162,7 @@ function showFigures(info) {
 }
 
 /**
- * Returns the upper bound of the bucket that holds the p99 of the calls between two histograms.
+ * Returns the p99 latency of the calls made between two snapshots of the histogram, as the upper bound of its bucket.
  * INFO's percentiles cover the whole uptime, so they would hide a spike.
  * @param {Fields} earlier @param {Fields} later @returns {number}
  */
@@ -234,8 +234,8 @@ function showCores(info, at) {
   fillTable("cores", ["core", "CPU", "commands/s", "forwarded/s", "clients", "slots", "keys", "data"], rows, "");
 }
 
-/** Says which slots are on their way, of those that this node knows of. @param {Peer} node @returns {string} */
-function move({ moves }) {
+/** Describes how many slots a node is migrating and importing. @param {Peer} node @returns {string} */
+function describeMigrations({ moves }) {
   const [out, all] = [moves.filter((slot) => slot.includes("->-")).length, moves.length];
   return [out && `${out} slots migrating`, all - out && `${all - out} slots importing`].filter(Boolean).join(", ");
 }
@@ -262,15 +262,15 @@ function showCluster(nodes, health) {
   const place = (/** @type {Peer} */ node) => order.get(shard(node)) ?? primaries.length;
   const rows = [...nodes].sort((a, b) => place(a) - place(b) || a.primary.length - b.primary.length).map((node) => {
     const flags = node.flags.filter((flag) => !["myself", "master", "slave", "nofailover"].includes(flag));
-    const well = flags.length === 0 && (node.linked || node.flags.includes("myself"));
+    const healthy = flags.length === 0 && (node.linked || node.flags.includes("myself"));
     const slots = node.slots.reduce((sum, [first, last]) => sum + last + 1 - first, 0);
     return [
       { text: node.address + (node.flags.includes("myself") ? " (this node)" : ""), color: colors.get(shard(node)) },
       { text: node.primary === "-" ? "primary" : "replica" },
       { text: zones.get(node.id) ?? "–" },
-      { text: well ? "ok" : flags.join(", ") || "not connected", kind: well ? "good" : "bad" },
+      { text: healthy ? "ok" : flags.join(", ") || "not connected", kind: healthy ? "good" : "bad" },
       { text: node.primary === "-" ? count(slots) : "", kind: "number" },
-      { text: move(node) },
+      { text: describeMigrations(node) },
     ];
   });
   fillTable("nodes", ["node", "role", "zone", "state", "slots", ""], rows, "");
@@ -377,15 +377,15 @@ function showSummary(info, nodes, { status, findings, not_checked }) {
 
 async function show() {
   try {
-    const info = readInfo(await ask("info"));
+    const info = readInfo(await fetchText("info"));
     const at = performance.now();
     const [health, nodes, slow, events, latency] = await Promise.all([
-      ask("findings").then(JSON.parse),
-      info.get("cluster_enabled") === "1" ? ask("nodes").then(readNodes) : [],
-      // A user who may see INFO only sees the rest of the page.
-      ask("slowlog").catch(() => ""),
-      ask("events").catch(() => ""),
-      ask("latency").then(readInfo, () => null),
+      fetchText("findings").then(JSON.parse),
+      info.get("cluster_enabled") === "1" ? fetchText("nodes").then(readNodes) : [],
+      // Ignore failures here, so that a user with permission only for INFO still sees the rest of the page.
+      fetchText("slowlog").catch(() => ""),
+      fetchText("events").catch(() => ""),
+      fetchText("latency").then(readInfo, () => null),
     ]);
     showSummary(info, nodes, health);
     showFindings(health.findings);
@@ -404,7 +404,7 @@ async function show() {
     summary.textContent = `Update failed: ${error instanceof Error ? error.message : error}. The values below are stale.`;
     summary.className = "bad";
   }
-  setTimeout(show, EVERY_MS);
+  setTimeout(show, REFRESH_MS);
 }
 
 show();
