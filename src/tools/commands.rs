@@ -4,19 +4,19 @@ use super::Result;
 use crate::data::command::spec::{self, Spec};
 use crate::resp::parse::{Args, Limits, ParseState, Parsed, parse};
 
-/// One command.
+/// A command parsed from an AOF or a replication stream.
 pub struct Logged<'a> {
     pub args: Vec<&'a [u8]>,
     /// The RESP encoding of the command.
     pub bytes: &'a [u8],
     /// The offset of the command's end in the input.
     pub end: usize,
-    /// `None` if coreslot lacks the command.
+    /// The command table entry. `None` if the command is unknown or has the wrong number of arguments.
     pub spec: Option<&'static Spec>,
 }
 
 impl<'a> Logged<'a> {
-    /// Returns a name such as `function|load`, which is empty for an unknown command.
+    /// Returns the command's full name, such as `function|load`, or an empty string if `spec` is `None`.
     pub fn name(&self) -> &'static str {
         self.spec.map_or("", Spec::full_name)
     }
@@ -29,7 +29,8 @@ impl<'a> Logged<'a> {
         str::from_utf8(self.args.get(index)?).ok()?.parse().ok()
     }
 
-    /// Splits the arguments by key, if the command sets or deletes each key regardless of any old value.
+    /// Returns one chunk of arguments per key, if the command sets or deletes each key regardless of its old value. Returns
+    /// `None` for other commands.
     pub fn independent_keys(&self) -> Option<std::slice::Chunks<'_, &'a [u8]>> {
         let size = match (self.name(), &self.args[1..]) {
             ("del" | "unlink", _) => 1,
@@ -47,7 +48,7 @@ impl<'a> Logged<'a> {
     }
 }
 
-/// Visits the complete commands at the start of `input`, and returns their size.
+/// Calls `visit` for each complete command at the start of `input`. Returns the number of bytes consumed.
 pub fn for_each<'a>(input: &'a [u8], mut visit: impl FnMut(Logged<'a>) -> Result) -> Result<usize> {
     let (mut end, mut spans) = (0, Args::new());
     loop {

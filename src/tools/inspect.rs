@@ -97,7 +97,7 @@ impl Inspection {
         }
     }
 
-    /// Adds a line about a file, named relative to `root`.
+    /// Adds a file's result to the report. The path is shown relative to `root`.
     fn report(&mut self, root: &Path, path: &Path, finding: Finding) {
         let name = path.strip_prefix(root).unwrap_or(path).display().to_string();
         self.add_line(&name, path.metadata().map_or(0, |found| found.len()), finding);
@@ -114,7 +114,7 @@ impl Inspection {
         }
     }
 
-    /// Checks all data files in a directory, and up to three levels down.
+    /// Checks all data files in `directory` and its subdirectories, at most three levels below `root`.
     fn add_directory(&mut self, root: &Path, directory: &Path) {
         let paths = match list(directory) {
             Ok(paths) => paths,
@@ -169,10 +169,10 @@ impl Inspection {
 
     fn add_line(&mut self, name: &str, size: u64, finding: Finding) {
         self.is_whole &= finding.is_ok();
-        let text = finding.unwrap_or_else(|fault| {
-            let is_damaged = !reports_unsupported(&fault);
+        let text = finding.unwrap_or_else(|error| {
+            let is_damaged = !reports_unsupported(&error);
             self.is_damaged |= is_damaged;
-            format!("{}: {fault}", if is_damaged { "DAMAGED" } else { "UNSUPPORTED" })
+            format!("{}: {error}", if is_damaged { "DAMAGED" } else { "UNSUPPORTED" })
         });
         self.lines.push(format!("  {name:<44} {size:>13} bytes   {text}"));
     }
@@ -181,7 +181,7 @@ impl Inspection {
     fn add_log(&mut self, names: Names) {
         let directory = match Directory::open(names.clone()) {
             Ok(directory) => directory,
-            Err(fault) => return self.add_line(&names.folder, 0, Err(fault)),
+            Err(error) => return self.add_line(&names.folder, 0, Err(error)),
         };
 
         // Redis before 7.0 used a single file, which a node adopts on its first startup.
@@ -202,7 +202,7 @@ struct Contents {
     version: String,
     created: String,
     functions: usize,
-    /// For each database, the number of keys and the number with a TTL.
+    /// For each database, the total number of keys and the number of keys with a TTL.
     databases: BTreeMap<u32, (u64, u64)>,
     /// The number of keys of unsupported types.
     skipped: u64,
@@ -271,7 +271,7 @@ fn read_snapshot(file: &DataFile) -> Result<(Contents, u64), String> {
     Ok((contents, end))
 }
 
-/// Checks a file of the AOF, which may start with a snapshot. Only the last one may end inside a command.
+/// Checks one file of an AOF, which may start with a snapshot. An incomplete final command is accepted only if `is_last`.
 fn log_file(path: &Path, is_last: bool) -> Finding {
     let (file, mut units) = (DataFile::open(path)?, 0);
     let (preamble, start) = match file.starts_with_snapshot().then(|| read_snapshot(&file)).transpose()? {

@@ -8,5 +8,5 @@ pub mod inspect;
 mod progress;
 pub mod top;
 
-/// The error is a message for the operator.
+/// The result type of the tools. An error is a message for the operator.
 type Result<T = ()> = std::result::Result<T, String>;

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// How long a step may go without progress.
+/// A step of an operation fails if it makes no progress for this long.
 pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_secs(3);
@@ -44,10 +44,11 @@ impl Progress {
     }
 }
 
-/// Polls until `obstacle` returns `None`. The timeout restarts whenever its text changes.
-pub fn wait_while(mut obstacle: impl FnMut() -> Result<Option<String>>) -> Result {
+/// Polls `pending`, which describes what is still pending, until it returns `None`. Fails if the description stays the same for
+/// `STEP_TIMEOUT`.
+pub fn wait_while(mut pending: impl FnMut() -> Result<Option<String>>) -> Result {
     let (mut progress, mut since, mut previous) = (Progress::start(), Instant::now(), String::new());
-    while let Some(status) = obstacle()? {
+    while let Some(status) = pending()? {
         progress.report(&status);
         if status != previous {
             (since, previous) = (Instant::now(), status);

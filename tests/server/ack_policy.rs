@@ -8,11 +8,11 @@ const UNCONFIRMED: &str =
     "-UNCONFIRMED The write was made here but is not confirmed: 0 of 1 replicas had it within ack-timeout\r\n";
 const ARGS: [&str; 6] = ["--data-cores", "3", "--repl-diskless-sync-delay", "0", "--ack-timeout", "20000"];
 
-fn start(more: &[&str]) -> Node {
-    Node::start(&[&ARGS, more].concat())
+fn start(extra_args: &[&str]) -> Node {
+    Node::start(&[&ARGS, extra_args].concat())
 }
 
-fn follow(replica: &Node, primary: &Node) {
+fn replicate(replica: &Node, primary: &Node) {
     assert_eq!(replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port())), OK);
     eventually("the replica is online", || primary.connect().run("INFO replication").contains("state=online"));
 }
@@ -55,16 +55,16 @@ fn ack_timeout_fails_only_writes_and_keeps_reply_order() {
 #[test]
 fn confirmed_write_is_on_replica() {
     let (primary, replica) = (start(&[]), start(&["--appendonly", "yes"]));
-    follow(&replica, &primary);
+    replicate(&replica, &primary);
     let (mut client, mut reader) = (primary.connect(), replica.connect());
-    for (policy, wait, agreed) in
+    for (policy, wait, expected) in
         [("replicas", "WAIT 0 0", ":1\r\n"), ("replicas-disk", "WAITAOF 0 0 0", "*2\r\n:0\r\n:1\r\n")]
     {
         assert_eq!(client.run(&format!("CLIENT ACK-POLICY {policy} 1")), OK);
         for key in 0..50 {
             assert_eq!(client.run(&format!("SET {key} {policy}")), OK);
             assert_eq!(reader.run(&format!("GET {key}")).strings(), [policy]);
-            assert_eq!(client.run(wait), agreed);
+            assert_eq!(client.run(wait), expected);
         }
     }
 }
@@ -94,7 +94,7 @@ fn demotion_fails_pending_confirmations() {
     assert_eq!(client.run("CLIENT ACK-POLICY").strings(), ["replicas 1"]);
     client.begin("SET key value");
     eventually("other clients see the write", || other.run("EXISTS key").int() == 1);
-    follow(&node, &successor);
+    replicate(&node, &successor);
     assert!(client.reply().contains("not confirmed: another node has taken this one's place"));
 }
 

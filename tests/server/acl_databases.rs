@@ -1,4 +1,4 @@
-//! Database permissions hold on every execution path, and survive saving and loading.
+//! ACL database permissions are enforced on every execution path, and survive ACL SAVE and ACL LOAD.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};

@@ -63,9 +63,9 @@ fn acl_denials_come_before_moved() {
     assert!(!alice.run("SPUBLISH news x").starts_with(b"-NOPERM "));
 
     // Both NOPERM and MOVED abort a transaction.
-    for (line, word) in [(format!("GET {forbidden}"), "-NOPERM "), (format!("GET {there}"), "-MOVED ")] {
+    for (line, prefix) in [(format!("GET {forbidden}"), "-NOPERM "), (format!("GET {there}"), "-MOVED ")] {
         assert_eq!(alice.run("MULTI"), "+OK\r\n");
-        assert!(alice.run(&line).starts_with(word.as_bytes()), "{line}");
+        assert!(alice.run(&line).starts_with(prefix.as_bytes()), "{line}");
         assert_eq!(alice.run("EXEC"), "-EXECABORT Transaction discarded because of previous errors.\r\n");
     }
 

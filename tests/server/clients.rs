@@ -46,14 +46,14 @@ fn a_pipeline_over_all_cores_keeps_its_order() -> RedisResult<()> {
 #[test]
 fn watched_transactions_retry_on_conflict() -> RedisResult<()> {
     const THREADS: usize = 4;
-    const EACH: usize = 50;
+    const INCREMENTS_PER_THREAD: usize = 50;
     for cores in CORES {
         let node = Node::start(&["--data-cores", cores]);
         std::thread::scope(|scope| {
             for _ in 0..THREADS {
                 scope.spawn(|| {
                     let mut connection = plain(&node);
-                    for _ in 0..EACH {
+                    for _ in 0..INCREMENTS_PER_THREAD {
                         let _: Vec<usize> =
                             redis::transaction(&mut connection, &["counter"], |connection, pipeline| {
                                 let value: Option<usize> = connection.get("counter")?;
@@ -68,7 +68,7 @@ fn watched_transactions_retry_on_conflict() -> RedisResult<()> {
                 });
             }
         });
-        assert_eq!(plain(&node).get::<_, usize>("counter")?, THREADS * EACH);
+        assert_eq!(plain(&node).get::<_, usize>("counter")?, THREADS * INCREMENTS_PER_THREAD);
     }
     Ok(())
 }
@@ -105,8 +105,8 @@ fn a_cluster_client_finds_every_slot() -> RedisResult<()> {
         for i in 0..2000 {
             assert_eq!(connection.get::<_, i32>(format!("key:{i}"))?, i);
         }
-        let everything: usize = node.connect().call(&["DBSIZE"]).text()[1..].trim_end().parse().expect("a number");
-        assert_eq!(everything, 2000);
+        let key_count: usize = node.connect().call(&["DBSIZE"]).text()[1..].trim_end().parse().expect("a number");
+        assert_eq!(key_count, 2000);
     }
     Ok(())
 }

@@ -33,8 +33,8 @@ fn forced_disconnects_are_logged() {
             publisher.call(&["PUBLISH", "news", &message]);
             !publisher.run("CLIENT LIST TYPE pubsub").contains("deaf")
         });
-        let is_logged = |words: &str| {
-            node.log().lines().any(|line| line.contains(" name=deaf ") && line.contains(words) && line.contains(" # "))
+        let is_logged = |text: &str| {
+            node.log().lines().any(|line| line.contains(" name=deaf ") && line.contains(text) && line.contains(" # "))
         };
         eventually("the reason is logged", || {
             is_logged("scheduled to be closed ASAP for overcoming of output buffer limits.")
@@ -55,7 +55,7 @@ fn forced_disconnects_are_logged() {
         eventually("the reason is logged", || {
             node.log().lines().any(|line| line.contains("Protocol error (expected '$', got 'f') from client: "))
         });
-        assert!(!node.log().contains('\x1b'), "bytes of a client are escaped");
+        assert!(!node.log().contains('\x1b'), "client input is escaped in the log");
     }
 }
 
@@ -180,7 +180,7 @@ fn expire_and_set_refuse_times_out_of_range() {
     );
 }
 
-/// If closing waited for the idle core's next tick, each connection would take a second.
+/// With `hz 1`, each connection would take a second to close if the idle core closed it only on its next tick.
 #[test]
 fn an_idle_node_closes_a_connection_without_sleeping_first() {
     let node = Node::start(&["--data-cores", "1", "--hz", "1"]);

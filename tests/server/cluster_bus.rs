@@ -14,10 +14,10 @@ use std::time::Duration;
 
 const CLUSTER: [&str; 4] = ["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"];
 
-/// Returns the line that describes `of` in the CLUSTER NODES reply of `node`.
-fn line(node: &Node, of: &Node) -> String {
+/// Returns the line that describes `peer` in the CLUSTER NODES reply of `node`.
+fn line(node: &Node, peer: &Node) -> String {
     let text = node.connect().run("CLUSTER NODES").text();
-    let address = format!("127.0.0.1:{}@", of.port());
+    let address = format!("127.0.0.1:{}@", peer.port());
     text.lines().find(|line| line.contains(&address)).unwrap_or_default().to_owned()
 }
 
@@ -143,9 +143,9 @@ fn packet_format_is_compatible_with_redis() {
     let bus_port = bus_listener.local_addr().unwrap().port();
 
     // Redis replies to MEET with PONG, then opens its own link to the mock node.
-    let mut mine = Link::new(TcpStream::connect(("127.0.0.1", redis.port() + 10000)).unwrap());
-    mine.send(&mock_packet(bus_port, GossipKind::Meet));
-    let pong = mine.receive();
+    let mut outbound = Link::new(TcpStream::connect(("127.0.0.1", redis.port() + 10000)).unwrap());
+    outbound.send(&mock_packet(bus_port, GossipKind::Meet));
+    let pong = outbound.receive();
     let Body::Gossip { kind: GossipKind::Pong, entries, extensions } = &pong.body else { panic!("{pong:?}") };
     let id = redis.id();
     assert!(id.contains(pong.header.sender.as_str()), "{id}");
@@ -153,18 +153,20 @@ fn packet_format_is_compatible_with_redis() {
     assert_eq!((pong.header.slots[0], pong.header.slots[1023], pong.header.slots[1024]), (0xff, 0xff, 0));
     assert_eq!(extensions.hostname.as_deref(), Some("redis.example"));
     assert!(entries.iter().all(|entry| entry.port == other.port()));
-    let mut theirs = Link::new(bus_listener.accept().unwrap().0);
-    assert!(matches!(theirs.receive().body, Body::Gossip { kind: GossipKind::Ping, .. }));
-    theirs.send(&mock_packet(bus_port, GossipKind::Pong));
+    let mut inbound = Link::new(bus_listener.accept().unwrap().0);
+    assert!(matches!(inbound.receive().body, Body::Gossip { kind: GossipKind::Ping, .. }));
+    inbound.send(&mock_packet(bus_port, GossipKind::Pong));
 
     // The mock node is now a cluster member: Redis lists its ID and hostname, and forwards published messages to it.
-    let me = "a".repeat(40);
-    eventually("Redis lists the mock node's ID", || redis.connect().run("CLUSTER NODES").contains(&me));
-    theirs.send(&mock_packet(bus_port, GossipKind::Pong));
-    eventually("our host name is known", || redis.connect().run("CLUSTER NODES").contains("player.example"));
+    let mock_id = "a".repeat(40);
+    eventually("Redis lists the mock node's ID", || redis.connect().run("CLUSTER NODES").contains(&mock_id));
+    inbound.send(&mock_packet(bus_port, GossipKind::Pong));
+    eventually("Redis lists the mock node's hostname", || {
+        redis.connect().run("CLUSTER NODES").contains("player.example")
+    });
     redis.connect().run("PUBLISH news hello");
     let published = loop {
-        match theirs.receive().body {
+        match inbound.receive().body {
             Body::Gossip { .. } => {}
             other => break other,
         }
@@ -174,7 +176,7 @@ fn packet_format_is_compatible_with_redis() {
     // Messages published by the mock node reach Redis's subscribers.
     let mut listener = subscriber(&redis, "SUBSCRIBE news");
     let body = Body::Publish { sharded: false, channel: b"news".into(), message: b"there".into() };
-    mine.send(&Packet { body, ..mock_packet(bus_port, GossipKind::Ping) });
+    outbound.send(&Packet { body, ..mock_packet(bus_port, GossipKind::Ping) });
     assert_eq!(listener.reply().strings(), ["message", "news", "there"]);
 }
 

@@ -1,4 +1,4 @@
-//! `coreslot cluster check` against real nodes. The thresholds are tested in `node::health`.
+//! Tests `coreslot cluster check` against real nodes. The thresholds of the health rules are tested in `node::health`.
 
 use crate::common::writer::CounterWriter;
 use crate::common::{Node, eventually, program};
@@ -7,7 +7,7 @@ use std::process::Command;
 
 const ARGS: [&str; 4] = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0"];
 
-/// Returns the exit status and the report.
+/// Runs `coreslot cluster check` against `node`. Returns the exit status and the standard output.
 fn check(node: &Node, options: &str) -> (i32, String) {
     let mut command = Command::new(program());
     command.args(["cluster", "check", &format!("127.0.0.1:{}", node.port())]).args(options.split_whitespace());
@@ -21,7 +21,7 @@ fn check(node: &Node, options: &str) -> (i32, String) {
     (output.status.code().unwrap(), report)
 }
 
-/// Waits until exactly these rules match, and returns the findings.
+/// Repeats the check until it reports exactly the health rules in `expected`, a space-separated list. Returns the findings.
 fn await_rules(node: &Node, options: &str, expected: &str) -> Vec<Value> {
     let mut findings = Vec::new();
     eventually(&format!("the findings are [{expected}]"), || {

@@ -1,11 +1,12 @@
-//! In a mixed cluster, clients, replicas and the proxy are sent to the port of their transport.
+//! In a mixed cluster, clients, replicas and the proxy are directed to a node's TLS port if they use TLS, and to its plaintext
+//! port otherwise.
 
 use crate::common::client::Client;
 use crate::common::secure::Certificates;
 use crate::common::{Node, eventually};
 
-/// Returns a node's arguments. Either the bus or replication uses TLS, never both. A node's main port has the transport of the
-/// bus, so a replica must connect to its primary's other client port.
+/// Returns command-line arguments that enable TLS for either the cluster bus or replication, never both. A node's main port uses
+/// the same transport as the bus, so this forces a replica to connect to its primary's other client port.
 fn args(files: &Certificates, tls_cluster: bool, tls_port: u16) -> Vec<String> {
     let (bus, replication) = if tls_cluster { ("yes", "no") } else { ("no", "yes") };
     let line = format!(
@@ -57,9 +58,9 @@ fn check(start_peer: impl Fn(&[&str]) -> Node, tls_cluster: bool, announces_both
     for other in [&peer, &replica] {
         ok(other, &format!("CLUSTER MEET 127.0.0.1 {}", ours.port(tls_cluster)));
     }
-    for (asked, owner, key) in [(&ours, &peer, ("foo", 12182)), (&peer, &ours, ("bar", 5061))] {
+    for (queried, owner, key) in [(&ours, &peer, ("foo", 12182)), (&peer, &ours, ("bar", 5061))] {
         for (tls, name) in [(false, "port"), (true, "tls-port")] {
-            let (mut client, port) = (asked.connect(&files, tls), owner.port(tls && announces_both));
+            let (mut client, port) = (queried.connect(&files, tls), owner.port(tls && announces_both));
             assert_redirects(&mut client, key, port);
             let is_listed = client.run("CLUSTER SHARDS").contains(&format!("\n{name}\r\n:{port}\r\n"));
             assert!(is_listed || !announces_both, "{name}");
@@ -82,7 +83,7 @@ fn check(start_peer: impl Fn(&[&str]) -> Node, tls_cluster: bool, announces_both
     eventually("the primary is known", || client.run(&format!("CLUSTER REPLICATE {id}")) == "+OK\r\n");
     eventually("the replica is in sync", || client.run("INFO replication").contains("master_link_status:up"));
 
-    // Start coreslot from the peer's nodes.conf. With no other node running, it can learn their ports only from that file.
+    // Start coreslot from the peer's nodes.conf. The other nodes are stopped first, so their ports can come only from that file.
     let main_port = ours.port(tls_cluster);
     ok(&peer, "CLUSTER SAVECONFIG");
     drop((ours, replica));

@@ -1,4 +1,4 @@
-//! `coreslot cluster`. The wrapper scripts are tested in `moving_in` and `slot_migration`.
+//! Tests of `coreslot cluster`. The scripts that wrap it are tested in `moving_in` and `slot_migration`.
 
 mod backup;
 mod compare;
@@ -13,7 +13,8 @@ use std::process::Command;
 
 pub const ARGS: [&str; 6] = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0", "--data-cores", "2"];
 
-/// Runs the tool outside the checkout. Returns its output, or its error message.
+/// Runs `coreslot cluster` outside the source tree, with the addresses of `nodes` appended to `arguments`. Returns its standard
+/// output on success, and its standard error on failure.
 pub fn tool(arguments: &str, nodes: &[Node]) -> Result<String, String> {
     let mut command = Command::new(program());
     command.current_dir("/").arg("cluster").args(arguments.split(' '));

@@ -140,8 +140,8 @@ fn function_changes_succeed_once_per_shard_port() {
     let (node, mut clients) = shards();
     let load = ["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('one', function() return 1 end)"];
     let delete = ["FUNCTION", "DELETE", "lib"];
-    for (change, answer, libraries) in [(load, "$3\r\nlib\r\n", "*1\r\n"), (delete, "+OK\r\n", "*0\r\n")] {
-        clients.iter_mut().for_each(|client| assert_eq!(client.call(&change), answer));
+    for (change, reply, libraries) in [(load, "$3\r\nlib\r\n", "*1\r\n"), (delete, "+OK\r\n", "*0\r\n")] {
+        clients.iter_mut().for_each(|client| assert_eq!(client.call(&change), reply));
         clients.iter_mut().for_each(|client| assert!(client.call(&change).starts_with(b"-ERR Library")));
         assert!(node.connect().run("FUNCTION LIST").starts_with(libraries.as_bytes()));
     }

@@ -40,7 +40,8 @@ fn crash_log_enabled_controls_the_report() {
     }
 }
 
-/// Runs `body` in a child process that has the node's logger. Returns the child's fatal signal and its log.
+/// Reruns the test named `test` in a child process, which installs the node's logger and then calls `body`. Returns the child's
+/// fatal signal and its log.
 fn crash_in_child(test: &str, body: fn()) -> (Option<i32>, String) {
     const CHILD: &str = "CORESLOT_TEST_CRASH_CHILD";
     if std::env::var_os(CHILD).is_some() {

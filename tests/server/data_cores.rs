@@ -1,5 +1,5 @@
-//! Moving slots and connections between the cores of a running node, and the order of pipelined writes in the AOF and on
-//! replicas.
+//! Tests moving slots and connections between the cores of a running node. Also checks that pipelined writes keep their order in
+//! the AOF and on replicas.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -24,7 +24,7 @@ fn resize(client: &mut Client, cores: usize) {
 }
 
 /// Spawns a thread that increments the counters `name:*` in pipelines until the returned sender is dropped or the node exits. The
-/// thread returns the number of completed rounds.
+/// thread returns the number of completed pipelines.
 fn increment_counters(node: &Node, name: &'static str, pause: Duration) -> (mpsc::Sender<()>, JoinHandle<i64>) {
     let (mut client, (running, stop_signal)) = (node.connect(), mpsc::channel());
     let bytes: Vec<u8> = (0..COUNTERS).flat_map(|key| encode(&["INCR", &format!("{name}:{key}")])).collect();
@@ -68,7 +68,7 @@ fn resize_primary_and_replica_under_writes() {
     worker.begin("BLPOP a b c d 0");
     let mut writers = Vec::new();
     for (cores, name) in [(3, "one"), (2, "two"), (4, "three"), (1, "four")] {
-        // The pause bounds the backlog that the replica and the restart have to replay.
+        // The pause limits the number of writes that the replica must apply, and that the restart must replay from the AOF.
         writers.push(increment_counters(&primary, name, Duration::from_millis(20)));
         for client in [&mut first, &mut second] {
             resize(client, cores);
@@ -139,9 +139,12 @@ fn crash_preserves_pipeline_prefix_in_aof_and_replica() {
         node.restart(&args);
         eventually("loading completes", || node.connect().run("PING") == "+PONG\r\n");
         for (name, acknowledged) in names.into_iter().zip(acknowledged) {
-            let (own, copied) = (counters(&mut node.connect(), name), counters(&mut replica, name));
-            assert!(own[COUNTERS - 1] >= acknowledged, "{acknowledged} rounds were acknowledged: {own:?}");
-            assert!(own.iter().rev().is_sorted() && copied.iter().rev().is_sorted(), "{own:?} {copied:?}");
+            let (from_aof, from_replica) = (counters(&mut node.connect(), name), counters(&mut replica, name));
+            assert!(from_aof[COUNTERS - 1] >= acknowledged, "{acknowledged} rounds were acknowledged: {from_aof:?}");
+            assert!(
+                from_aof.iter().rev().is_sorted() && from_replica.iter().rev().is_sorted(),
+                "{from_aof:?} {from_replica:?}"
+            );
         }
     }
 }
@@ -154,17 +157,17 @@ pub fn connections_migrate_to_core_of_their_keys() {
     let ids: Vec<i64> = clients.iter_mut().map(|client| client.run("CLIENT ID").int()).collect();
     clients.iter_mut().for_each(|client| assert_eq!(client.run("SELECT 3"), "+OK\r\n"));
     let owners = OwnerMap::new(2, false);
-    let elsewhere = |id: &i64| {
+    let key_on_other_core = |id: &i64| {
         let mut keys = (0..).map(|number| format!("{id}:{number}"));
         keys.find(|key| i64::from(owners.of(Slot::of_key(key.as_bytes())).0) != id % 2).unwrap()
     };
-    let (keys, mut counted) = (ids.iter().map(elsewhere).collect::<Vec<_>>(), 0);
+    let (keys, mut increments) = (ids.iter().map(key_on_other_core).collect::<Vec<_>>(), 0);
     let mut increment_counters = |admin: &mut Client| {
         clients.iter_mut().zip(&keys).for_each(|(client, key)| client.send(&encode(&["INCR", key]).repeat(50)));
         assert_eq!(admin.run("CLIENT LIST").text().matches(" db=3 ").count(), 4);
         for _ in 0..50 {
-            counted += 1;
-            clients.iter_mut().for_each(|client| assert_eq!(client.reply().int(), counted));
+            increments += 1;
+            clients.iter_mut().for_each(|client| assert_eq!(client.reply().int(), increments));
         }
     };
     eventually("all connections have migrated", || {

@@ -35,7 +35,7 @@ fn catch_up(replica: &Node, primary: &Node) {
     eventually("the offsets match", || info(replica, "master_repl_offset") == info(primary, "master_repl_offset"));
 }
 
-fn follow(replica: &Node, primary: &Node) {
+fn replicate(replica: &Node, primary: &Node) {
     match info(replica, "cluster_enabled").as_str() {
         "1" => run(replica, &format!("CLUSTER REPLICATE {}", primary.id())),
         _ => run(replica, &format!("REPLICAOF 127.0.0.1 {}", primary.port())),
@@ -43,13 +43,14 @@ fn follow(replica: &Node, primary: &Node) {
     catch_up(replica, primary);
 }
 
-/// Writes a key and lets the replica process the write. Asserts that WAIT counts the replica if and only if `counts` is true.
-fn assert_counts(replica: &Node, primary: &Node, counts: bool) {
+/// Writes a key and waits until the replica has processed the write. If `acknowledges` is true, asserts that WAIT counts the
+/// replica. Otherwise asserts that WAIT does not count it, and that it reports divergence.
+fn assert_acknowledges(replica: &Node, primary: &Node, acknowledges: bool) {
     let mut client = primary.connect();
     assert!(client.run("INCR {bar}probe").int() > 0);
     catch_up(replica, primary);
-    assert_eq!(client.run(if counts { "WAIT 1 20000" } else { "WAIT 1 200" }).int(), i64::from(counts));
-    assert_eq!(info(replica, "replica_diverged"), if counts { "0" } else { "1" });
+    assert_eq!(client.run(if acknowledges { "WAIT 1 20000" } else { "WAIT 1 200" }).int(), i64::from(acknowledges));
+    assert_eq!(info(replica, "replica_diverged"), if acknowledges { "0" } else { "1" });
 }
 
 #[test]
@@ -70,7 +71,7 @@ fn a_slot_import_of_redis_reaches_replicas_and_loads_from_the_aof() {
     let [source_replica, target_replica] = [(); 2].map(|()| start(&logged));
     Node::form_cluster(&[&source, &target, &source_replica, &target_replica], 2);
     let pairs = [(&source_replica, &source), (&target_replica, &target)];
-    pairs.into_iter().for_each(|(replica, primary)| follow(replica, primary));
+    pairs.into_iter().for_each(|(replica, primary)| replicate(replica, primary));
     let large: String = (0..2000).map(|number| format!(" {number}")).collect();
     let writes = format!(
         "SET #a v EX 9999,RPUSH #b 1 2,SADD #c x,ZADD #d 1 x,HSET #e f v,XADD #f 1-1 f v,XGROUP CREATE #f g 0,\
@@ -99,7 +100,7 @@ fn a_slot_import_of_redis_reaches_replicas_and_loads_from_the_aof() {
 #[test]
 fn every_kind_of_failed_write_stops_acknowledgements_until_a_full_resync() {
     let (primary, replica) = (start(&["--ack-timeout 200"]), start(&[WRITABLE, "--databases 2"]));
-    follow(&replica, &primary);
+    replicate(&replica, &primary);
     let cases = [
         ("INCR k", "'INCR' on key 'k'"),
         ("MULTI,MSET a 1 b 2 c 3 d 4,DECR k,EXEC", "'DECR' on key 'k'"),
@@ -111,7 +112,7 @@ fn every_kind_of_failed_write_stops_acknowledgements_until_a_full_resync() {
         run(&replica, "SET k local");
         let mut client = primary.connect();
         lines.split(',').for_each(|line| assert!(!client.run(line).starts_with(b"-"), "{line}"));
-        assert_counts(&replica, &primary, false);
+        assert_acknowledges(&replica, &primary, false);
         assert_eq!(info(&replica, "replica_apply_errors"), (number + 1).to_string());
         assert_eq!(info(&replica, "slave_priority"), "2147483647");
         eventually("the command is logged", || replica.log().contains(logged));
@@ -119,7 +120,7 @@ fn every_kind_of_failed_write_stops_acknowledgements_until_a_full_resync() {
         assert_eq!(strict.run("CLIENT ACK-POLICY replicas 1"), "+OK\r\n");
         assert!(strict.run("SET other 1").starts_with(b"-UNCONFIRMED"));
         run(&replica, "CLIENT KILL TYPE master");
-        assert_counts(&replica, &primary, true);
+        assert_acknowledges(&replica, &primary, true);
         assert_eq!(replica.connect().run("GET k"), primary.connect().run("GET k"));
         assert_eq!(info(&replica, "slave_priority"), "100");
     }
@@ -127,10 +128,10 @@ fn every_kind_of_failed_write_stops_acknowledgements_until_a_full_resync() {
 
 fn diverged_pair() -> (Node, Node) {
     let (primary, replica) = (start(&[]), start(&[WRITABLE]));
-    follow(&replica, &primary);
+    replicate(&replica, &primary);
     run(&replica, "SET k local");
     run(&primary, "INCR k");
-    assert_counts(&replica, &primary, false);
+    assert_acknowledges(&replica, &primary, false);
     (primary, replica)
 }
 
@@ -139,14 +140,14 @@ fn a_partial_resync_or_a_restart_does_not_hide_divergence() {
     let (primary, mut replica) = diverged_pair();
     run(&primary, "CLIENT KILL TYPE replica");
     await_info(&primary, "sync_partial_ok", "1");
-    assert_counts(&replica, &primary, false);
+    assert_acknowledges(&replica, &primary, false);
     run(&replica, "SAVE");
     replica.terminate();
     primary.freeze();
     replica.restart(&args(&[CORES, &format!("--replicaof 127.0.0.1 {}", primary.port())]));
     assert_eq!(info(&replica, "replica_diverged"), "1");
     primary.signal("CONT");
-    assert_counts(&replica, &primary, true);
+    assert_acknowledges(&replica, &primary, true);
     assert_eq!(replica.connect().run("GET k").strings(), ["1"]);
 }
 
@@ -154,7 +155,7 @@ fn a_partial_resync_or_a_restart_does_not_hide_divergence() {
 fn a_read_only_replica_repairs_itself_and_its_sub_replica() {
     let (_primary, replica) = diverged_pair();
     let sub_replica = start(&[]);
-    follow(&sub_replica, &replica);
+    replicate(&sub_replica, &replica);
     assert_eq!(info(&sub_replica, "replica_diverged"), "1");
     run(&replica, "CONFIG SET replica-read-only yes");
     for node in [&replica, &sub_replica] {
@@ -168,7 +169,7 @@ fn a_promoted_diverged_replica_does_not_continue_the_old_history() {
     let (primary, replica) = diverged_pair();
     run(&replica, "REPLICAOF NO ONE");
     assert_eq!(info(&replica, "replica_diverged"), "0");
-    follow(&primary, &replica);
+    replicate(&primary, &replica);
     eventually("both have the same data", || primary.connect().run("GET k") == "$5\r\nlocal\r\n");
 }
 
@@ -177,12 +178,12 @@ fn skipped_keys_count_as_divergence_but_allow_a_manual_failover() {
     let primary = Node::newer("redis-server", &args(&[CLUSTER]));
     let replica = start(&[CLUSTER, "--rdb-skip-unsupported-keys yes"]);
     Node::form_cluster(&[&primary, &replica], 1);
-    follow(&replica, &primary);
-    assert_counts(&replica, &primary, true);
+    replicate(&replica, &primary);
+    assert_acknowledges(&replica, &primary, true);
     run(&primary, "ARSET array 0 x");
-    assert_counts(&replica, &primary, false);
+    assert_acknowledges(&replica, &primary, false);
     run(&replica, "CLIENT KILL TYPE master");
-    assert_counts(&replica, &primary, false);
+    assert_acknowledges(&replica, &primary, false);
     assert_eq!([info(&primary, "sync_full"), info(&replica, "replica_apply_errors")], ["2", "2"]);
     run(&replica, "CLUSTER FAILOVER");
     await_info(&replica, "role", "master");
@@ -195,15 +196,15 @@ fn an_election_prefers_a_complete_replica_and_falls_back_to_a_diverged_one() {
         .map(|databases| start(&[CLUSTER, "--cluster-node-timeout 2500", "--cluster-databases", databases]));
     Node::form_cluster(&nodes.each_ref(), 3);
     let [primary, _, _, complete, diverged] = &nodes;
-    follow(complete, primary);
-    follow(diverged, primary);
+    replicate(complete, primary);
+    replicate(diverged, primary);
     let mut client = primary.connect();
     for line in ["CONFIG SET ack-timeout 20000", "CLIENT ACK-POLICY replicas 1", "SELECT 1", "SET bar kept"] {
         assert_eq!(client.run(line), "+OK\r\n");
     }
     await_info(diverged, "replica_diverged", "1");
     catch_up(diverged, primary);
-    // The diverged replica gets further in the stream than the complete one, which cannot reconnect.
+    // Disconnect the complete replica and keep it from reconnecting, so that the diverged replica reaches a higher offset.
     run(complete, "CONFIG SET masterauth wrong");
     run(complete, "CLIENT KILL TYPE master");
     run(primary, "SET bar later");

@@ -17,7 +17,8 @@ fn cluster() -> [Node; 4] {
     join([(); 4].map(|()| Node::start(&CLUSTER)))
 }
 
-/// Runs `test` on 1 and 3 data cores in parallel. `test` gets the arguments for starting a node, which end with `extra`.
+/// Runs `test` twice in parallel, for nodes with 1 and with 3 data cores. `test` receives the nodes' command-line arguments, with
+/// `extra` appended.
 fn on_one_and_three_cores(extra: &[&str], test: impl Fn(&[&str]) + Sync) {
     std::thread::scope(|scope| {
         for cores in ["1", "3"] {
@@ -27,7 +28,7 @@ fn on_one_and_three_cores(extra: &[&str], test: impl Fn(&[&str]) + Sync) {
     });
 }
 
-/// Forms the topology of [`cluster`] from new nodes.
+/// Joins four new nodes into a cluster. The first three become primaries, and the fourth becomes a replica of the first.
 fn join(nodes: [Node; 4]) -> [Node; 4] {
     Node::form_cluster(&nodes.each_ref(), 3);
     let primary = nodes[0].id();
@@ -59,10 +60,10 @@ struct Writer {
 impl Writer {
     fn start(mut port: u16) -> Writer {
         let (acknowledged, done) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, ended) = (acknowledged.clone(), done.clone());
+        let (count, should_stop) = (acknowledged.clone(), done.clone());
         let thread = std::thread::spawn(move || {
             let mut client = Client::connect(port);
-            while !ended.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 let reply = client.run(&format!("RPUSH bar {}", count.load(Ordering::Relaxed))).text();
                 if reply.starts_with(':') {
                     count.fetch_add(1, Ordering::Relaxed);
@@ -79,8 +80,8 @@ impl Writer {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Waits until more writes were acknowledged.
-    fn progress(&self) {
+    /// Waits until more than 50 further writes have been acknowledged.
+    fn await_progress(&self) {
         let before = self.count();
         eventually("writes are acknowledged", || self.count() > before + 50);
     }
@@ -130,13 +131,13 @@ fn manual_failover_applies_each_write_once() {
     let [first, _second, _third, last] = cluster();
     let writer = Writer::start(first.port());
     for (primary, replica) in [(&first, &last), (&last, &first), (&first, &last)] {
-        writer.progress();
+        writer.await_progress();
         let known = format!(" slave {} ", primary.id());
         eventually("the primary knows its replica", || primary.connect().run("CLUSTER NODES").contains(&known));
         assert_eq!(replica.connect().run("CLUSTER FAILOVER"), "+OK\r\n");
         eventually("the replica takes over", || role(replica) == "master");
         eventually("the old primary replicates the new one", || role(primary) == "slave" && is_in_sync(primary));
-        writer.progress();
+        writer.await_progress();
     }
     let acknowledged = writer.stop();
     assert!(last.connect().run("LRANGE bar 0 -1").strings() == acknowledged, "the list is not what was acknowledged");

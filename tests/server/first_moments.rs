@@ -5,12 +5,12 @@ use crate::common::{Node, eventually};
 
 const SAVES: [&str; 4] = ["--save", "1000 1", "--repl-diskless-sync-delay", "0"];
 
-fn start(cores: &str, more: &[&str]) -> Node {
-    Node::start(&[&SAVES[..], &["--data-cores", cores, "--pin-cores", "no"], more].concat())
+fn start(cores: &str, extra_args: &[&str]) -> Node {
+    Node::start(&[&SAVES[..], &["--data-cores", cores, "--pin-cores", "no"], extra_args].concat())
 }
 
-fn restart_node(node: &mut Node, more: &[&str]) {
-    node.restart(&[&SAVES[..], &["--pin-cores", "no"], more].concat());
+fn restart_node(node: &mut Node, extra_args: &[&str]) {
+    node.restart(&[&SAVES[..], &["--pin-cores", "no"], extra_args].concat());
 }
 
 /// Returns the value of an INFO field.
@@ -75,10 +75,10 @@ fn psync_immediately_after_restart_succeeds() {
 fn replica_is_read_only_from_startup() {
     let primary = start("2", &[]);
     let port = primary.port().to_string();
-    let follows = ["--replicaof", "127.0.0.1", port.as_str()];
+    let replicaof = ["--replicaof", "127.0.0.1", port.as_str()];
     let read_only = "-READONLY You can't write against a read only replica.\r\n";
     for log in ["no", "yes"] {
-        let mut replica = start("2", &[&follows[..], &["--appendonly", log]].concat());
+        let mut replica = start("2", &[&replicaof[..], &["--appendonly", log]].concat());
         assert_eq!(replica.connect().run("SET bad 1"), read_only, "at its first start");
         eventually("the replica is in sync", || is_up(&replica));
         primary.connect().run("SET good 1");
@@ -86,7 +86,7 @@ fn replica_is_read_only_from_startup() {
             ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].iter().all(|field| info(&replica, field) == "0")
         });
         assert!(replica.terminate().success());
-        restart_node(&mut replica, &[&follows[..], &["--data-cores", "2", "--appendonly", log]].concat());
+        restart_node(&mut replica, &[&replicaof[..], &["--data-cores", "2", "--appendonly", log]].concat());
         let mut client = replica.connect();
         assert_eq!(client.run("SET bad 1"), read_only, "at its second start");
         assert_eq!(client.run("ROLE").strings()[0], "slave");
@@ -142,8 +142,8 @@ fn replica_reports_role_while_loading() {
     let (primary, mut node) = (start("1", &[]), start("1", &[]));
     node.connect().call(&["EVAL", "for i=1,50000 do redis.call('set',i,redis.sha1hex(i)..redis.sha1hex(-i)) end", "0"]);
     assert!(node.terminate().success());
-    let slowly = ["--key-load-delay", "200", "--loading-process-events-interval-bytes", "1024"];
-    node.relaunch(&[&slowly[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
+    let slow_loading = ["--key-load-delay", "200", "--loading-process-events-interval-bytes", "1024"];
+    node.relaunch(&[&slow_loading[..], &["--replicaof", "127.0.0.1", &primary.port().to_string()]].concat());
     eventually("the node accepts connections", || std::net::TcpStream::connect(("127.0.0.1", node.port())).is_ok());
     assert_eq!(node.connect().run("ROLE").strings()[0], "slave");
     assert_eq!(["role", "master_link_status", "loading"].map(|field| info(&node, field)), ["slave", "down", "1"]);

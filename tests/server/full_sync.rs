@@ -1,4 +1,5 @@
-//! Full syncs under writes: the spool, the snapshot's memory budget, and loads with another number of cores.
+//! Full syncs while clients write: spooling to disk, the snapshot's memory budget, and loading a snapshot on a node with a
+//! different number of cores.
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
@@ -26,7 +27,8 @@ fn set_all(client: &mut Client, keys: std::ops::Range<usize>, size: usize) {
     }
 }
 
-/// Starts a full sync that lasts until `rdb-key-save-delay` is reset, with an output limit of 16 MiB.
+/// Starts a full sync that lasts until `rdb-key-save-delay` is reset, and limits the replica's output buffer to 16 MiB. Returns a
+/// client of the primary.
 fn begin_slow_sync(primary: &Node, replica: &Node, spool: &str) -> Client {
     let mut client = primary.connect();
     client.run("DEBUG POPULATE 1000 old");
@@ -150,7 +152,7 @@ fn stalled_receiver_is_disconnected() {
         _ = ["DEL key:N", "SETRANGE key:N 100000 y"].map(|line| client.run(&line.replace(":N", &format!(":{key}"))))
     });
     assert!(node.log().contains("it has stopped reading its snapshot"));
-    eventually("its memory is freed", || number(&mut client, "mem_snapshot:") == 0);
+    eventually("the snapshot's memory is freed", || number(&mut client, "mem_snapshot:") == 0);
 }
 
 #[test]
@@ -162,7 +164,7 @@ fn a_large_file_loads_with_any_number_of_cores() {
     let digest = client.run("DEBUG DIGEST").text();
     assert!(client.run("SAVE").contains("OK"));
     let redis = Node::redis(&[&NODE[..], &["--dir", node.folder().to_str().unwrap()]].concat());
-    eventually("Redis loads it", || redis.connect().run("DEBUG DIGEST").text() == digest);
+    eventually("Redis loads the file", || redis.connect().run("DEBUG DIGEST").text() == digest);
     for cores in ["1", "5"] {
         node.terminate();
         node.restart(&[&NODE[..], &["--data-cores", cores]].concat());

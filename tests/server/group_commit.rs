@@ -1,4 +1,4 @@
-//! Writes that data cores commit while snapshots, replicas and settings change.
+//! Writes reach the AOF and replicas once and in order, even during snapshots, replica stalls and configuration changes.
 
 use crate::common::client::encode;
 use crate::common::{Node, eventually};
@@ -7,7 +7,8 @@ mod load;
 
 const WRITERS: usize = 4;
 
-/// Pipelines appends to two lists until the node dies. Returns how many pairs were acknowledged.
+/// Pipelines pairs of RPUSH commands, one to each of the lists `a` and `b`, until the node is killed. Returns the number of
+/// acknowledged pairs.
 fn write(node: &Node, writer: usize) -> usize {
     let (mut client, filler) = (node.connect(), "x".repeat(200_000));
     client.run(&format!("SELECT {writer}"));
@@ -23,7 +24,7 @@ fn write(node: &Node, writer: usize) -> usize {
     panic!("the node was not killed");
 }
 
-/// Returns how many of a writer's pairs the node has, and asserts that they are a prefix of those sent.
+/// Returns how many RPUSH pairs from `writer` the node has applied. Asserts that both lists hold a prefix of the values sent.
 fn pairs_of(node: &Node, writer: usize) -> usize {
     let mut client = node.connect();
     client.run(&format!("SELECT {writer}"));

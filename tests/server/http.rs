@@ -18,9 +18,9 @@ fn start(args: &[&str]) -> (Node, u16) {
 fn request(port: u16, text: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the endpoint listens");
     stream.write_all(text.as_bytes()).expect("a request");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer in UTF-8");
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a UTF-8 response");
+    response
 }
 
 pub fn get(port: u16, path: &str) -> String {
@@ -47,7 +47,7 @@ fn metrics_use_redis_exporter_names() {
     client.call(&["NO\"SUCH\\COMMAND"]);
     let page = get(port, "/metrics");
     assert!(page.starts_with("HTTP/1.1 200 OK\r\nContent-Type: text/plain; version=0.0.4"), "{page}");
-    let figures = [
+    let expected = [
         ("redis_up", 1.0),
         ("redis_memory_max_bytes", 104_857_600.0),
         ("redis_config_maxmemory", 104_857_600.0),
@@ -62,7 +62,7 @@ fn metrics_use_redis_exporter_names() {
         ("redis_latency_percentiles_usec_count{cmd=\"get\"}", 2.0),
         ("coreslot_data_cores", 2.0),
     ];
-    for (name, value) in figures {
+    for (name, value) in expected {
         assert_eq!(metric(&page, name), value, "{name}");
     }
     let latency = |label| metric(&page, &format!("redis_latency_percentiles_usec{{cmd=\"get\",quantile=\"{label}\"}}"));
@@ -130,9 +130,9 @@ fn basic_auth_enforces_acl_permissions() {
     client.run("ACL SETUSER writer on >secret +set +auth ~*");
     client.run("CONFIG SET requirepass pass:word");
     let status = |path: &str, user: &str| {
-        let answer =
+        let response =
             request(port, &format!("GET {path} HTTP/1.1\r\nHost: db.example\r\nAuthorization: Basic {user}\r\n\r\n"));
-        answer.split(' ').nth(1).expect("a status").to_owned()
+        response.split(' ').nth(1).expect("a status").to_owned()
     };
     let refused = get(port, "/");
     assert!(
@@ -234,8 +234,8 @@ fn protected_mode_serves_only_monitoring_routes_to_unknown_host_names() {
     // The default user accepts any password here, so sending credentials must not bypass the host name check.
     assert_eq!(status(port, "/slowlog", "other.example\r\nAuthorization: Basic ZGVmYXVsdDp4"), "403");
     assert_eq!(status(port, "http://other.example/slowlog", "localhost"), "403");
-    let own = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
-    for host in ["LOCALHOST.:1", "a.localhost", "127.0.0.1:1", "[::1]", "[::1]:1", own.trim()] {
+    let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
+    for host in ["LOCALHOST.:1", "a.localhost", "127.0.0.1:1", "[::1]", "[::1]:1", hostname.trim()] {
         assert_eq!(["/info", "/slowlog"].map(|path| status(port, path, host)), ["200"; 2], "{host}");
     }
     assert_eq!(client.call(&["CONFIG", "SET", "http-allowed-hosts", "a.example B.example"]), "+OK\r\n");
@@ -264,7 +264,7 @@ fn idle_connections_do_not_block_a_probe() {
     // Open more connections than the endpoint allows.
     let mut idle: Vec<_> = (0..150).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
     assert_eq!(status(port, "/healthz", "localhost"), "200");
-    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "the oldest was closed");
+    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "the oldest connection was closed");
     // This idle connection is still open, which shows that the probe did not wait for earlier connections to time out.
     idle[100].write_all(b"GET /healthz HTTP/1.0\r\n\r\n").unwrap();
     assert!(std::io::read_to_string(&idle[100]).unwrap().ends_with("ok\n"));
@@ -279,7 +279,7 @@ fn replica_addresses_cannot_forge_or_repeat_series() {
         replica.call(&["REPLCONF", "capa", "eof", "ip-address", "\",offset=x\nmaxmemory:7"]);
         replica.begin("PSYNC ? -1");
     }
-    eventually("both are connected", || node.connect().run("INFO").contains("connected_slaves:2"));
+    eventually("both replicas are connected", || node.connect().run("INFO").contains("connected_slaves:2"));
     let page = get(port, "/metrics");
     assert_eq!(metric(&page, "redis_memory_max_bytes"), 0.0);
     let mut seen = BTreeSet::new();

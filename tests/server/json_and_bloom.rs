@@ -1,4 +1,5 @@
-//! JSON documents and Bloom filters work wherever other types do. `newer_formats` loads the files of other servers.
+//! JSON documents and Bloom filters work with the same features as other types, such as persistence, replication and ACLs.
+//! Loading them from other servers' files is tested in `newer_formats`.
 
 use crate::cluster_tool::{ARGS, tool};
 use crate::common::client::{Client, encode};
@@ -136,7 +137,7 @@ fn replicas_receive_snapshots_and_writes() {
     run(&mut client, CREATE);
     let replica = replica_of(primary.port());
     await_reply(&replica, "INFO replication", "master_link_status:up");
-    // Valkey would remove the TTL here.
+    // Replacing the whole document must keep its TTL, although Valkey would remove it.
     run(&mut client, r#"JSON.SET {b}doc $ {"n":1,"list":[]}"#);
     run(&mut client, UPDATE);
     run(&mut client, "WAIT 1 0 -> :1");
@@ -193,7 +194,7 @@ fn keys_pass_through_the_proxy_migrations_and_a_backup() {
     for key in ["{b}doc", "{b}seen"] {
         run(&mut second, &format!("MIGRATE 127.0.0.1 {} {key} 0 30000 -> +OK", nodes[0].port()));
     }
-    // MIGRATE sends a relative TTL, which drifts.
+    // MIGRATE sends a relative TTL, so the expiry time can shift. Reset it to the exact value that `VERIFY` expects.
     run(&mut first, &format!("CLUSTER SETSLOT 3300 NODE {first_id}; PEXPIREAT {{b}}doc 4000000000000 XX -> :1"));
     run(&mut first, VERIFY);
 }

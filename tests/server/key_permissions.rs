@@ -1,4 +1,4 @@
-//! ACL key permissions hold for the key that a command really uses, at the time it uses it.
+//! ACL key permissions are checked against the keys that a command actually accesses, at the time of the access.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};

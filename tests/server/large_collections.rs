@@ -28,14 +28,14 @@ impl Commands {
         all[self.below(all.len() as u64) as usize]
     }
 
-    fn draw(&mut self, patterns: &[&str]) -> Vec<String> {
-        self.one_of(patterns).split(' ').flat_map(|word| self.fill_in(word)).collect()
+    fn generate(&mut self, patterns: &[&str]) -> Vec<String> {
+        self.one_of(patterns).split(' ').flat_map(|token| self.expand(token)).collect()
     }
 
-    fn fill_in(&mut self, word: &str) -> Vec<String> {
+    fn expand(&mut self, token: &str) -> Vec<String> {
         let (number, few) = (self.below(ELEMENTS), self.one_of(&[1, 1, 3, 20, 150]));
         let (run, id) = (number..number + few, self.below(self.last_id + 2));
-        match word {
+        match token {
             "$element" => vec![element(number)],
             "$elements" => run.map(element).collect(),
             "$numbers" => run.map(|number| number.to_string()).collect(),
@@ -53,19 +53,20 @@ impl Commands {
                 self.last_id += 1;
                 vec![format!("{}-0", self.last_id)]
             }
-            _ => vec![self.one_of(&word.split('|').collect::<Vec<_>>()).to_owned()],
+            _ => vec![self.one_of(&token.split('|').collect::<Vec<_>>()).to_owned()],
         }
     }
 }
 
-/// Returns an element. One in eight is too long for a listpack, and one in a hundred fills an entire list node.
+/// Returns the element for `number`. One element in eight is too long for a listpack, and one in a hundred fills a list node.
 fn element(number: u64) -> String {
     let padding =
         [(100, 9000), (8, 80)].iter().find(|(each, _)| number.is_multiple_of(*each)).map_or(0, |(_, bytes)| *bytes);
     format!("{number:05}{}", "x".repeat(padding))
 }
 
-/// Sends the same commands to both servers under each of the `settings`, and compares the replies and, in the end, the data.
+/// Sends the same commands to redis-server and coreslot under each of the `settings`, and compares the replies and the final
+/// data. `adding` holds the templates of commands that add elements, and `others` the remaining templates.
 fn compare(settings: &[&str], adding: &[&str], others: &[&str]) {
     let args = ["--enable-debug-command", "yes", "--data-cores", "2", "--pin-cores", "no"];
     let servers = [Node::redis(&args[..2]), Node::start(&args)];
@@ -73,22 +74,22 @@ fn compare(settings: &[&str], adding: &[&str], others: &[&str]) {
     let all = [adding, others].concat();
     for (seed, setting) in (0..).zip(settings) {
         let mut commands = Commands { random: Xoshiro256PlusPlus::seed_from_u64(seed), last_id: 0 };
-        let same = |clients: &mut [Client; 2], line: &str| {
+        let assert_same = |clients: &mut [Client; 2], line: &str| {
             assert_eq!(clients[0].run(line), clients[1].run(line), "{setting}: {line}")
         };
-        same(&mut clients, "FLUSHALL");
-        same(&mut clients, &format!("CONFIG SET {setting}"));
+        assert_same(&mut clients, "FLUSHALL");
+        assert_same(&mut clients, &format!("CONFIG SET {setting}"));
         for round in 0..ROUNDS {
             let patterns = if round % 10 < 4 { adding } else { &all };
-            let pipeline: Vec<_> = (0..PIPELINE).map(|_| commands.draw(patterns)).collect();
+            let pipeline: Vec<_> = (0..PIPELINE).map(|_| commands.generate(patterns)).collect();
             if round % 5 == 0 {
                 clients[1].run("BGSAVE");
             }
             compare_replies(&mut clients, &pipeline, &format!("{setting}, round {round}"));
         }
-        same(&mut clients, "DEBUG DIGEST");
-        same(&mut clients, "DEBUG RELOAD");
-        same(&mut clients, "DEBUG DIGEST");
+        assert_same(&mut clients, "DEBUG DIGEST");
+        assert_same(&mut clients, "DEBUG RELOAD");
+        assert_same(&mut clients, "DEBUG DIGEST");
     }
 }
 

@@ -57,12 +57,12 @@ fn replies_stay_ordered_under_backpressure() {
             assert!(*client.run(&format!("GET {key}")) == make_bulk(value), "key {key} alone");
         }
         // The replies far exceed the socket buffer, so it is already full when the second pipeline arrives.
-        let keys = || (0..300).map(|turn| turn * turn % 11 % values.len()).chain([2; 500]);
+        let keys = || (0..300).map(|index| index * index % 11 % values.len()).chain([2; 500]);
         let pipeline: Vec<u8> = keys().flat_map(|key| encode(&["GET", &key.to_string()])).collect();
         client.send(&pipeline);
-        for (turn, key) in keys().chain(keys()).enumerate() {
-            assert!(*client.reply() == make_bulk(&values[key]), "key {key} in turn {turn}");
-            if turn == 0 {
+        for (index, key) in keys().chain(keys()).enumerate() {
+            assert!(*client.reply() == make_bulk(&values[key]), "key {key} in reply {index}");
+            if index == 0 {
                 client.send(&pipeline);
             }
         }
@@ -168,7 +168,7 @@ fn large_arguments_match_redis() {
 #[test]
 pub fn split_commands_run_in_order_until_quit() {
     let value = make_value(0);
-    let lengths = || (0..400).map(|turn| 500 + turn * 397 % 30_000);
+    let lengths = || (0..400).map(|index| 500 + index * 397 % 30_000);
     let append = |length: usize| encode(&[b"APPEND", &b"a"[..], &value[..length]]);
     let pipeline = [lengths().flat_map(append).collect(), encode(&["QUIT"]), append(5000)].concat();
     for cores in ["1", "3"] {
@@ -191,11 +191,11 @@ pub fn partial_large_arguments_are_isolated_and_discarded_on_disconnect() {
         .collect();
     let mut admin = node.connect();
     const HEAD: &str = "*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$3000000\r\n";
-    // Wait until the node has read each piece before sending the next, so that every client has a partially received value.
-    for piece in [0..100_000, 100_000..100_001, 100_001..2_000_000] {
-        clients.iter_mut().for_each(|(client, command)| client.send(&command[piece.clone()]));
-        let has_all = |line: &&str| line.contains(&format!("qbuf={} ", piece.end - HEAD.len()));
-        eventually("the node has read all pieces", || {
+    // Wait until the node has read each chunk before sending the next, so that every client has a partially received value.
+    for chunk in [0..100_000, 100_000..100_001, 100_001..2_000_000] {
+        clients.iter_mut().for_each(|(client, command)| client.send(&command[chunk.clone()]));
+        let has_all = |line: &&str| line.contains(&format!("qbuf={} ", chunk.end - HEAD.len()));
+        eventually("the node has read all chunks", || {
             admin.run("CLIENT LIST").text().lines().filter(has_all).count() == 12
         });
     }

@@ -10,7 +10,7 @@ use std::process::Command;
 
 const MIB: usize = 1024 * 1024;
 
-/// Runs `test` with the arguments for 1 and 3 data cores on each I/O backend.
+/// Runs `test` in parallel for 1 and 3 data cores on each I/O backend, passing the node's command-line arguments.
 fn on_each_setup(test: impl Fn(&[&str]) + Sync) {
     std::thread::scope(|scope| {
         for (cores, backend) in [("1", "auto"), ("3", "auto"), ("1", "epoll"), ("3", "epoll")] {
@@ -27,7 +27,7 @@ fn info(client: &mut Client, name: &str) -> u64 {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect(name)
 }
 
-/// Changes a resource limit of the client's node.
+/// Changes a resource limit of the node that `client` is connected to. `limit` is a `prlimit` option.
 fn set_limit(client: &mut Client, limit: &str) {
     let pid = info(client, "process_id").to_string();
     assert!(Command::new("prlimit").args(["--pid", &pid, limit]).status().unwrap().success());
@@ -56,11 +56,11 @@ fn maxclients_rejects_excess_connections() {
 #[test]
 fn timeout_closes_idle_clients_except_subscribers() {
     let node = Node::start(&["--data-cores", "2"]);
-    let silent: Vec<_> = (0..4).map(|_| node.connect()).collect();
+    let idle: Vec<_> = (0..4).map(|_| node.connect()).collect();
     let mut subscriber = node.connect();
     subscriber.run("SUBSCRIBE news");
     assert_eq!(node.connect().run("CONFIG SET timeout 1"), "+OK\r\n");
-    silent.into_iter().for_each(|client| assert_eq!(client.read_to_end(), ""));
+    idle.into_iter().for_each(|client| assert_eq!(client.read_to_end(), ""));
     assert_eq!(node.connect().run("PUBLISH news hello"), ":1\r\n");
     assert_eq!(subscriber.reply(), "*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$5\r\nhello\r\n");
 }
@@ -146,9 +146,9 @@ fn values_of_a_hundred_megabytes_are_stored_and_read() {
 fn repeated_append_preserves_value() {
     let node = Node::start(&["--data-cores", "3"]);
     let mut client = node.connect();
-    let piece = "0123456789abcdef".repeat(4096);
+    let chunk = "0123456789abcdef".repeat(4096);
     for count in 1..=300 {
-        assert_eq!(client.run(&format!("APPEND grown {piece}")).int() as usize, count * piece.len());
+        assert_eq!(client.run(&format!("APPEND grown {chunk}")).int() as usize, count * chunk.len());
     }
     assert_eq!(client.run("GETRANGE grown 19660784 -1").strings(), ["0123456789abcdef"]);
 }

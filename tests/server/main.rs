@@ -1,6 +1,7 @@
 //! Integration tests: real nodes, real clients and real reference servers, over sockets.
 //!
-//! They are modules of one binary, which is linked once. `cargo nextest run --test server tls::` runs one module.
+//! All tests are modules of one binary, so that linking happens only once. To run one module, use for example `cargo nextest run
+//! --test server tls::`.
 
 mod common;
 

@@ -1,6 +1,6 @@
-//! The manual: the tutorial runs, links resolve, and the generated references are current.
+//! Tests of the manual: the tutorial runs, links resolve, and the generated reference pages are up to date.
 //!
-//! `UPDATE_DOCS=1 cargo test --test server manual::reference` regenerates the references.
+//! `UPDATE_DOCS=1 cargo test --test server manual::reference` regenerates the reference pages.
 
 use crate::cluster_tool::{ARGS, tool};
 use crate::common::{Node, Ports, eventually, program};

@@ -266,7 +266,7 @@ fn disconnect_releases_shard_locks() {
             // Disconnect without reading the replies.
             drop(dying);
         }
-        eventually("their connections are closed", || client.run("CLIENT LIST").text().lines().count() == 3);
+        eventually("the dropped connections are closed", || client.run("CLIENT LIST").text().lines().count() == 3);
         assert_eq!(client.run(&format!("MSET {} 2", KEYS.join(" 2 "))), "+OK\r\n");
         assert_eq!(client.run(&format!("MGET {}", KEYS.join(" "))).strings(), ["2"; 8]);
     }

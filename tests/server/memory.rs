@@ -78,7 +78,7 @@ fn every_policy_keeps_the_node_within_its_limit() {
         let (used, evicted) = (info(&node, "used_memory"), info(&node, "evicted_keys"));
         assert!(used < 25 * MIB && evicted > 2000, "{policy}: {used} bytes used, {evicted} evicted");
         // The last write may still cause an eviction between reading the two counts, so retry.
-        eventually("every key is there or was evicted", || {
+        eventually("every key exists or was evicted", || {
             info(&node, "evicted_keys") + client.run("DBSIZE").int() as u64 == 5000
         });
     }
@@ -134,7 +134,7 @@ fn expired_keys_are_hidden_without_active_expiry() {
     (0..50).for_each(|i| drop(client.run(&format!("SET key:{i} {i} PX 1"))));
     eventually("the last key expires", || client.run("EXISTS key:49") == ":0\r\n");
     assert_eq!(client.run("KEYS *"), "*0\r\n");
-    assert!(client.run("DBSIZE").int() > 0, "DBSIZE counts what was not deleted yet");
+    assert!(client.run("DBSIZE").int() > 0, "DBSIZE includes expired keys that are not yet deleted");
     assert_eq!(client.run("RANDOMKEY"), "$-1\r\n");
 }
 

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// How long a node may take for a reply.
+/// The timeout for each reply from a node.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of slots and of clients listed for the selected node.
 const MAX_ROWS: usize = 20;
@@ -17,7 +17,7 @@ const MAX_ROWS: usize = 20;
 /// The state of all nodes at one moment, with details of the selected node.
 #[derive(Default)]
 pub struct Sample {
-    /// Primaries in slot order, each before its replicas.
+    /// All nodes: the primaries in slot order, each followed by its replicas.
     pub nodes: Vec<Node>,
     /// Commands per second and data core CPU utilization since the previous sample, by node address.
     pub rates: HashMap<String, [f64; 2]>,
@@ -81,10 +81,9 @@ fn hot_slots(client: &mut SimpleClient) -> io::Result<Vec<[String; 3]>> {
     let by_time = ask(b"CPU-USEC")?;
     let reply = if by_time.list().is_empty() { ask(b"KEY-COUNT")? } else { by_time };
     let slots = reply.list().iter().filter_map(|entry| {
-        let [slot, figures] = entry.list() else { return None };
-        let figure =
-            |name| figures.list().chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| pair[1].text());
-        Some([slot.text(), figure("key-count")?, figure("cpu-usec").unwrap_or_default()])
+        let [slot, stats] = entry.list() else { return None };
+        let stat = |name| stats.list().chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| pair[1].text());
+        Some([slot.text(), stat("key-count")?, stat("cpu-usec").unwrap_or_default()])
     });
     Ok(slots.filter(|[_, keys, time]| keys != "0" || !matches!(time.as_str(), "" | "0")).collect())
 }
@@ -92,7 +91,7 @@ fn hot_slots(client: &mut SimpleClient) -> io::Result<Vec<[String; 3]>> {
 fn large_clients(client: &mut SimpleClient) -> io::Result<Vec<[String; 4]>> {
     let text = client.ask(&[b"CLIENT", b"LIST"])?.text();
     let field = |line: &str, name: &str| {
-        let found = line.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+        let found = line.split(' ').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
         found.unwrap_or_default().to_owned()
     };
     let mut clients: Vec<[String; 4]> =

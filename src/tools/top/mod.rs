@@ -26,12 +26,12 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let address = text("address").unwrap_or_else(|| "localhost:6379".into());
     let address = if address.contains(':') { address } else { format!("{address}:6379") };
     let mut watcher = Watcher::new(address, Access::from_options(&matches));
-    let shown = if matches.get_flag("once") || !io::stdout().is_terminal() {
+    let result = if matches.get_flag("once") || !io::stdout().is_terminal() {
         print_once(&mut watcher)
     } else {
         show(&mut watcher)
     };
-    match shown {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("coreslot top: {}", escape::line(&error));
@@ -68,7 +68,7 @@ fn show(watcher: &mut Watcher) -> Result<(), String> {
     let mut sample = watcher.sample(0)?;
     let mut terminal = ratatui::try_init().map_err(|error| error.to_string())?;
     let (mut selected, mut refresh_error) = (0, None);
-    let shown = loop {
+    let result = loop {
         if let Err(error) = terminal.draw(|frame| view::draw(frame, &sample, selected, refresh_error.as_deref())) {
             break Err(error.to_string());
         }
@@ -83,13 +83,13 @@ fn show(watcher: &mut Watcher) -> Result<(), String> {
         }
     };
     ratatui::restore();
-    shown
+    result
 }
 
 /// Waits until the next refresh is due or the selection changes. Returns true if the user quits.
 fn wait_for_key(sample: &Sample, selected: &mut usize) -> io::Result<bool> {
-    let end = Instant::now() + REFRESH_INTERVAL;
-    while event::poll(end.saturating_duration_since(Instant::now()))? {
+    let deadline = Instant::now() + REFRESH_INTERVAL;
+    while event::poll(deadline.saturating_duration_since(Instant::now()))? {
         let Event::Key(key) = event::read()? else { continue };
         if key.kind != KeyEventKind::Press {
             continue;

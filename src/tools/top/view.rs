@@ -13,7 +13,7 @@ use ratatui::widgets::{Block, Paragraph, Row, Table, TableState};
 const COLUMNS: usize = 12;
 const HEADERS: [&str; COLUMNS] =
     ["node", "role", "commands/s", "CPU", "memory", "keys", "clients", "slots", "replicas", "version", "zone", "state"];
-/// The columns that a narrow terminal omits, in this order. Addresses are never shortened.
+/// The columns that are dropped, in this order, until the table fits the terminal. Addresses are never shortened.
 const OPTIONAL: [&str; 10] =
     ["replicas", "clients", "slots", "keys", "CPU", "memory", "commands/s", "version", "zone", "role"];
 /// The minimum width of the last column, which also gets any remaining space.
@@ -100,9 +100,9 @@ fn node_lines(sample: &Sample, width: usize) -> Vec<String> {
     rows.extend(sample.nodes.iter().map(|node| cells(sample, node)));
     let widest = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let mut columns = Vec::from_iter((0..COLUMNS - 1).map(|column| (column, widest(column))));
-    for head in OPTIONAL {
+    for header in OPTIONAL {
         if columns.iter().map(|(_, width)| width + GAP.len()).sum::<usize>() + STATE_WIDTH > width {
-            columns.retain(|(column, _)| HEADERS[*column] != head);
+            columns.retain(|(column, _)| HEADERS[*column] != header);
         }
     }
     let line = |row: &[String; COLUMNS]| {
@@ -115,15 +115,15 @@ fn node_lines(sample: &Sample, width: usize) -> Vec<String> {
 
 fn summary(sample: &Sample) -> String {
     let nodes = &sample.nodes;
-    let silent = nodes.iter().filter(|node| node.report().is_none()).count();
+    let unreachable = nodes.iter().filter(|node| node.report().is_none()).count();
     let slots: usize = nodes.iter().map(|node| node.slots.len()).sum();
     let commands = sample.rates.values().fold(0.0, |sum, [commands, _]| sum + commands);
     let mut line = format!("coreslot top: {} nodes, {} commands/s", nodes.len(), round(commands));
     if sample.findings.iter().any(|finding| finding.rule == "cluster-down") {
         line += ", CLUSTER DOWN";
     }
-    if silent > 0 {
-        line += &format!(", {silent} unreachable");
+    if unreachable > 0 {
+        line += &format!(", {unreachable} unreachable");
     }
     if slots > 0 && slots < crate::base::limits::SLOTS {
         line += &format!(", {} slots not served", crate::base::limits::SLOTS - slots);
@@ -135,18 +135,18 @@ fn cells(sample: &Sample, node: &Node) -> [String; COLUMNS] {
     let [commands, busy] = sample.rates.get(&node.address).copied().unwrap_or_default();
     let empty = Report::default();
     let report = node.report().unwrap_or(&empty);
-    let figure = |text: String| if node.report().is_some() { text } else { String::new() };
+    let if_reachable = |text: String| if node.report().is_some() { text } else { String::new() };
     let cells = [
         node.address.clone(),
-        figure(if report.is_replica() { "replica" } else { "primary" }.into()),
-        figure(round(commands)),
-        figure(format!("{:.0} %", busy * 100.0)),
-        figure(size(report.info.number("used_memory"))),
-        figure(round(report.info.sum("db", "keys"))),
-        figure(round(report.info.number("connected_clients"))),
+        if_reachable(if report.is_replica() { "replica" } else { "primary" }.into()),
+        if_reachable(round(commands)),
+        if_reachable(format!("{:.0} %", busy * 100.0)),
+        if_reachable(size(report.info.number("used_memory"))),
+        if_reachable(round(report.info.sum("db", "keys"))),
+        if_reachable(round(report.info.number("connected_clients"))),
         if report.is_replica() { String::new() } else { node.slots.len().to_string() },
-        figure(round(report.info.number("connected_slaves"))),
-        figure(report.version().trim_start_matches("coreslot ").into()),
+        if_reachable(round(report.info.number("connected_slaves"))),
+        if_reachable(report.version().trim_start_matches("coreslot ").into()),
         node.place().zone,
         state(sample, node),
     ];

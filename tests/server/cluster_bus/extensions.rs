@@ -1,4 +1,5 @@
-//! Cluster behaviour of Redis 7.2 and Valkey, in pure and mixed clusters. Announced client addresses are never dialed.
+//! Cluster features introduced by Redis 7.2 and Valkey, tested among coreslot nodes and in mixed clusters. The tests never
+//! connect to the client addresses that the nodes announce.
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};
@@ -53,7 +54,7 @@ fn check_forget(peer: Node) {
     for (first, second, id) in [(&node, &peer, leaving[0].id()), (&peer, &node, leaving[1].id())] {
         ok(first, &format!("CLUSTER FORGET {id}"));
         let mut client = second.connect();
-        eventually("the ban arrives", || !client.run("CLUSTER NODES").contains(&id));
+        eventually("the other node also forgets the ID", || !client.run("CLUSTER NODES").contains(&id));
         ok(second, &format!("CLUSTER FORGET {id}"));
     }
 }
@@ -139,11 +140,11 @@ fn replicate_no_one_leaves_an_empty_primary() {
 const ANNOUNCE: &str = "CONFIG SET cluster-announce-client-ipv4 192.0.2.1 cluster-announce-client-ipv6 2001:db8::1 \
                         cluster-announce-client-port 81 availability-zone north";
 
-fn check_client_address(asked: Node, owner: Node) {
+fn check_client_address(queried: Node, owner: Node) {
     ok(&owner, ANNOUNCE);
-    Node::form_cluster(&[&asked, &owner], 2);
-    await_reply(&asked, "GET foo", "-MOVED 12182 192.0.2.1:81\r\n");
-    for mut client in [asked.connect(), owner.connect()] {
+    Node::form_cluster(&[&queried, &owner], 2);
+    await_reply(&queried, "GET foo", "-MOVED 12182 192.0.2.1:81\r\n");
+    for mut client in [queried.connect(), owner.connect()] {
         assert!(client.run("CLUSTER NODES").contains(" 192.0.2.1:81@"));
         assert!(client.run("CLUSTER SLOTS").contains("availability-zone\r\n$5\r\nnorth"));
         for reply in [client.run("CLUSTER SLOTS"), client.run("CLUSTER SHARDS")] {
@@ -151,14 +152,14 @@ fn check_client_address(asked: Node, owner: Node) {
             assert!(fields.iter().all(|field| reply.contains(field)), "{reply:?}");
         }
     }
-    ok(&asked, &format!("CLUSTER SETSLOT 5061 MIGRATING {} TIMEOUT 1000", owner.id()));
-    let mut ipv6 = Client::over(TcpStream::connect(("::1", asked.port())).expect("IPv6 is enabled on loopback"));
+    ok(&queried, &format!("CLUSTER SETSLOT 5061 MIGRATING {} TIMEOUT 1000", owner.id()));
+    let mut ipv6 = Client::over(TcpStream::connect(("::1", queried.port())).expect("IPv6 is enabled on loopback"));
     assert_eq!(ipv6.run("GET bar"), "-ASK 5061 2001:db8::1:81\r\n");
     assert_eq!(ipv6.run("GET foo"), "-MOVED 12182 2001:db8::1:81\r\n");
     assert!(ipv6.run("CLUSTER SLOTS").contains("2001:db8::1"));
     assert!(owner.connect().run("CONFIG SET cluster-announce-client-ipv4 ::1").contains("Invalid IPv4 address"));
     owner.connect().call(&["CONFIG", "SET", "cluster-announce-client-ipv4", "", "cluster-announce-client-port", "0"]);
-    await_reply(&asked, "GET foo", &format!(" 127.0.0.1:{}\r\n", owner.port()));
+    await_reply(&queried, "GET foo", &format!(" 127.0.0.1:{}\r\n", owner.port()));
 }
 
 #[test]

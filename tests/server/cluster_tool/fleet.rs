@@ -1,4 +1,5 @@
-//! Nodes with TLS and ACLs. Applications use the plaintext port and the default user, which may not administer anything.
+//! Helpers for running `coreslot cluster` against nodes with TLS and ACLs. The tool connects over TLS as the user `ops`. Ordinary
+//! clients use the plaintext port and the default user, who cannot run `@admin` commands.
 
 use super::ARGS;
 use crate::common::client::Client;
@@ -23,8 +24,8 @@ impl Fleet {
     }
 
     pub fn start(&self, args: &[&str]) -> Node {
-        let own = ["--user default on nopass ~* &* +@all -@admin", "--enable-debug-command yes", "--pin-cores no"];
-        Node::start_secure(&self.0, &[&ARGS[..], &SECURE, &own, args].concat())
+        let defaults = ["--user default on nopass ~* &* +@all -@admin", "--enable-debug-command yes", "--pin-cores no"];
+        Node::start_secure(&self.0, &[&ARGS[..], &SECURE, &defaults, args].concat())
     }
 
     pub fn cluster(&self, shards: usize, replicas: usize, args: &[&str]) -> Vec<Node> {
@@ -47,7 +48,7 @@ impl Fleet {
         command
     }
 
-    /// Runs `coreslot cluster`. Returns all its output, as an error if it fails.
+    /// Runs `coreslot cluster`. Returns its standard output followed by its standard error, in `Err` if it fails.
     pub fn run(&self, arguments: &str) -> Result<String, String> {
         outcome(&mut self.command(arguments))
     }
@@ -105,7 +106,7 @@ pub fn await_dead(node: &Node, count: usize) {
     });
 }
 
-/// Writes `6 * count` keys of all types, named `old:*`, some with TTLs, and a function library.
+/// Writes `count` keys of each of six types, and loads a function library. The keys are named `old:*`, and some have a TTL.
 pub fn fill(nodes: &[Node], count: usize) {
     let script = "for i = 1, ARGV[1] do local call = redis.pcall
         call('set', 'old:{' .. i % 50 .. '}' .. i, 'v\\r\\n\\255' .. i) call('rpush', 'old:l' .. i, i, 'x') call('sadd', 'old:s' .. i, i, 'x')

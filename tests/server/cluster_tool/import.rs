@@ -9,13 +9,13 @@ use std::sync::mpsc::{TryRecvError, channel};
 
 const SOURCE: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes"];
 
-/// Runs the import tool, and calls `meanwhile` with the tool's process ID once the target is in sync. Returns the tool's output,
+/// Runs the import tool, and calls `on_synced` with the tool's process ID once the target is in sync. Returns the tool's output,
 /// or its error message if it fails.
-fn import(fleet: &Fleet, arguments: &str, meanwhile: impl FnOnce(u32)) -> Result<String, String> {
+fn import(fleet: &Fleet, arguments: &str, on_synced: impl FnOnce(u32)) -> Result<String, String> {
     let mut tool =
         fleet.command(&format!("import {arguments}")).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     if BufReader::new(tool.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap().contains("type done")) {
-        meanwhile(tool.id());
+        on_synced(tool.id());
         // Ignore write errors: the tool may already have exited.
         _ = tool.stdin.as_mut().unwrap().write_all(b"Done\r\n");
     }
@@ -38,7 +38,7 @@ fn redis_8_is_imported_with_every_acknowledged_write() {
     let (nodes, source) = (fleet.cluster(3, 0, &["--cluster-databases 2"]), &redis[0]);
     fill(&redis, 200);
     run_all(source, "SELECT 1,SET flushed 1");
-    let (counting, (stop, stopped)) = (CounterWriter::paced(source), channel::<()>());
+    let (counter_writer, (stop, stopped)) = (CounterWriter::paced(source), channel::<()>());
     std::thread::scope(|scope| {
         let writer = scope.spawn(move || {
             let lines = "RPUSH q % %,LMOVE q taken LEFT RIGHT,MSET a% 1 b% 2,RENAME a% c,APPEND c x,DEL b% old:z%,\
@@ -47,12 +47,12 @@ fn redis_8_is_imported_with_every_acknowledged_write() {
                 run_all(source, &lines.replace('%', &(number % 300).to_string()));
             }
         });
-        let meanwhile = |tool| {
+        let on_synced = |tool| {
             run_all(source, "CLIENT KILL TYPE replica,SELECT 1,FLUSHDB,SET own 1,SELECT 0,MOVE old:s1 1");
             fleet.run(&format!("rebalance {} --by keys --threshold 0", at(&nodes[0]))).unwrap();
             drop(stop);
             writer.join().unwrap();
-            counting.finish(source);
+            counter_writer.finish(source);
             // Pause the tool, so that a key expires on the target before the source's later writes to that key arrive.
             run_all(source, "SET {b}late 5 EX 9000");
             eventually("the key arrives", || nodes[0].connect().run("EXISTS {b}late").int() == 1);
@@ -61,7 +61,7 @@ fn redis_8_is_imported_with_every_acknowledged_write() {
             run_all(source, "INCR {b}late,PERSIST {b}late");
             signal("-CONT", tool);
         };
-        prints(import(&fleet, &format!("{} --from {}", at(&nodes[0]), plain(source)), meanwhile), "Switch the clients");
+        prints(import(&fleet, &format!("{} --from {}", at(&nodes[0]), plain(source)), on_synced), "Switch the clients");
     });
     assert!(contents(&nodes, "*") == contents(&redis, "*"));
     let keys = |node: &Node| {
@@ -78,12 +78,12 @@ fn a_cluster_is_imported_unless_it_is_resharded() {
     fill(&old, 50);
     let from = format!("--from {} {}", at(&old[1]), fleet.login("from-"));
     fails(fleet.run(&format!("import {} {from} --erase-target", at(&old[0]))), "belongs to the target");
-    let (arguments, counting) = (format!("{} {from}", at(&new[0])), CounterWriter::paced(&old[0]));
-    let meanwhile = |_| {
-        counting.finish(&old[0]);
+    let (arguments, counter_writer) = (format!("{} {from}", at(&new[0])), CounterWriter::paced(&old[0]));
+    let on_synced = |_| {
+        counter_writer.finish(&old[0]);
         run_all(&old[0], "FLUSHALL,SET b 1");
     };
-    prints(import(&fleet, &arguments, meanwhile), "Switch the clients");
+    prints(import(&fleet, &arguments, on_synced), "Switch the clients");
     assert!(contents(&new, "*") == contents(&old, "*"));
     fails(import(&fleet, &arguments, drop), "--erase-target");
     let reshard = |_| prints(fleet.run(&format!("rebalance {} --by keys", at(&old[0]))), "slots moved");

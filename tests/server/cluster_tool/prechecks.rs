@@ -1,4 +1,4 @@
-//! Unsafe plans that `move-in` and `rebalance` reject, and rolling back a `move-in`.
+//! `move-in`, `rebalance` and the other subcommands reject unsafe plans, and a `move-in` can be rolled back.
 
 use super::fleet::*;
 use super::{ARGS, tool};

@@ -33,8 +33,8 @@ impl Raw {
     pub fn strings(&self) -> Vec<String> {
         let text = self.text();
         let lines: Vec<&str> = text.split("\r\n").collect();
-        let headed = lines.windows(2).filter(|pair| pair[0].starts_with('$') && pair[0] != "$-1");
-        headed.map(|pair| pair[1].to_owned()).collect()
+        let bulk_strings = lines.windows(2).filter(|pair| pair[0].starts_with('$') && pair[0] != "$-1");
+        bulk_strings.map(|pair| pair[1].to_owned()).collect()
     }
 }
 
@@ -63,13 +63,13 @@ impl fmt::Debug for Raw {
 /// A client's transport: TCP or TLS.
 trait Transport: Read + Write + Send {
     /// Shuts down the write half of the connection.
-    fn end(&mut self);
+    fn shutdown_write(&mut self);
 
     fn socket(&self) -> &TcpStream;
 }
 
 impl Transport for TcpStream {
-    fn end(&mut self) {
+    fn shutdown_write(&mut self) {
         // This fails harmlessly if the server has already reset the connection.
         let _ = TcpStream::shutdown(self, Shutdown::Write);
     }
@@ -80,7 +80,7 @@ impl Transport for TcpStream {
 }
 
 impl Transport for SslStream<TcpStream> {
-    fn end(&mut self) {
+    fn shutdown_write(&mut self) {
         let _ = SslStream::shutdown(self);
     }
 
@@ -105,13 +105,13 @@ impl Client {
 
     /// Wraps a TCP stream, and sets timeouts so that a stalled read fails the test instead of hanging it.
     pub fn over(stream: TcpStream) -> Client {
-        prepare(&stream);
+        set_socket_options(&stream);
         Client { stream: Box::new(stream), buffered: Vec::new() }
     }
 
     /// Like `over`, for a TLS stream.
     pub fn over_tls(stream: SslStream<TcpStream>) -> Client {
-        prepare(stream.get_ref());
+        set_socket_options(stream.get_ref());
         Client { stream: Box::new(stream), buffered: Vec::new() }
     }
 
@@ -200,7 +200,7 @@ impl Client {
 
     /// Shuts down the write half of the connection. Replies can still be read.
     pub fn half_close(&mut self) {
-        self.stream.end();
+        self.stream.shutdown_write();
     }
 
     fn read_more(&mut self) -> io::Result<usize> {
@@ -217,7 +217,7 @@ impl Client {
     }
 }
 
-fn prepare(stream: &TcpStream) {
+fn set_socket_options(stream: &TcpStream) {
     stream.set_read_timeout(Some(Duration::from_secs(30))).expect("a read timeout");
     stream.set_write_timeout(Some(Duration::from_secs(30))).expect("a write timeout");
     stream.set_nodelay(true).expect("TCP_NODELAY");
@@ -243,13 +243,13 @@ fn reply_length(bytes: &[u8]) -> Option<usize> {
             length @ 0.. => Some(line + length as usize + 2).filter(|&end| end <= bytes.len()),
             _ => Some(line),
         },
-        b'*' | b'~' | b'>' => elements(bytes, line, count()?),
-        b'%' => elements(bytes, line, count()? * 2),
+        b'*' | b'~' | b'>' => elements_end(bytes, line, count()?),
+        b'%' => elements_end(bytes, line, count()? * 2),
         _ => Some(line),
     }
 }
 
-/// Returns the end offset of `count` consecutive replies that start at offset `from`.
-fn elements(bytes: &[u8], from: usize, count: i64) -> Option<usize> {
-    (0..count).try_fold(from, |at, _| Some(at + reply_length(&bytes[at..])?))
+/// Returns the end offset of `count` consecutive replies that start at offset `start`.
+fn elements_end(bytes: &[u8], start: usize, count: i64) -> Option<usize> {
+    (0..count).try_fold(start, |at, _| Some(at + reply_length(&bytes[at..])?))
 }

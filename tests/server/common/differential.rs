@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 /// Runs `script` on redis-server and on nodes with 1 and 3 data cores. Panics with a list of the replies that differ.
 ///
-/// Each line is a command in redis-cli syntax (quotes, `\xff`). `2> GET k` uses a second connection, a leading `!` skips the
-/// comparison, and `#` starts a comment.
+/// Each line is a command in redis-cli syntax (quotes, `\xff`). A prefix selects another connection, as in `2> GET k`. The reply
+/// to a command that starts with `!` is not compared. A line that starts with `#` is a comment.
 pub fn assert_same(script: &str) {
     let oracle = run(&Node::redis(&[]), script);
     for cores in ["1", "3"] {
@@ -25,20 +25,20 @@ pub fn assert_same_in_cluster(script: &str) {
     }
 }
 
-/// A script line and its reply, or `None` if the reply is not compared.
+/// A script line and its reply. The reply is `None` if it is excluded from the comparison.
 type Exchange = (String, Option<Raw>);
 
 fn run(node: &Node, script: &str) -> Vec<Exchange> {
     let mut clients: BTreeMap<String, Client> = BTreeMap::new();
     let lines = script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let answer = |line: &str| {
+    let execute = |line: &str| {
         let (connection, command) = line.split_once("> ").filter(|(id, _)| is_number(id)).unwrap_or(("1", line));
         let (compared, command) = command.strip_prefix('!').map_or((true, command), |rest| (false, rest));
         let client = clients.entry(connection.to_string()).or_insert_with(|| node.connect());
         let reply = client.call(&words(command));
         (line.to_string(), compared.then_some(reply))
     };
-    lines.map(answer).collect()
+    lines.map(execute).collect()
 }
 
 fn is_number(text: &str) -> bool {
@@ -57,8 +57,8 @@ fn fail_on_differences(what: &str, oracle: &[Exchange], replies: &[Exchange]) {
 
 /// Sends `input` to both servers on new connections, and asserts that their output is identical.
 ///
-/// QUIT and a half-close follow the input, so the connection closes however the input is parsed. The servers must still reply to
-/// the earlier commands.
+/// After `input`, the client sends QUIT and half-closes, so that the server closes the connection no matter how it parses
+/// `input`. Both servers must still reply to the commands that they received before that.
 pub fn assert_same_bytes(redis: &Node, node: &Node, input: &[u8]) {
     let [expected, found] = [redis, node].map(|server| {
         let mut client = server.connect();
@@ -73,41 +73,41 @@ pub fn assert_same_bytes(redis: &Node, node: &Node, input: &[u8]) {
 /// Splits a line into arguments at spaces, as redis-cli does. Double-quoted arguments may contain escapes such as `\n` and
 /// `\xff`.
 pub fn words(line: &str) -> Vec<Vec<u8>> {
-    let mut words = Vec::new();
+    let mut args = Vec::new();
     let mut rest = line.trim_start();
     while !rest.is_empty() {
-        let (word, after) = match rest.strip_prefix('"') {
+        let (arg, after) = match rest.strip_prefix('"') {
             Some(quoted) => parse_quoted(quoted),
             None => {
-                let (word, after) = rest.split_once(' ').unwrap_or((rest, ""));
-                (word.as_bytes().to_vec(), after)
+                let (arg, after) = rest.split_once(' ').unwrap_or((rest, ""));
+                (arg.as_bytes().to_vec(), after)
             }
         };
-        words.push(word);
+        args.push(arg);
         rest = after.trim_start();
     }
-    words
+    args
 }
 
 /// Parses an argument up to its closing quote. Returns the unescaped argument and the remaining text.
 fn parse_quoted(text: &str) -> (Vec<u8>, &str) {
-    let mut word = Vec::new();
+    let mut arg = Vec::new();
     let mut bytes = text.bytes().enumerate();
     while let Some((at, byte)) = bytes.next() {
         match byte {
-            b'"' => return (word, &text[at + 1..]),
+            b'"' => return (arg, &text[at + 1..]),
             b'\\' => match bytes.next().expect("a character after the backslash").1 {
-                b'n' => word.push(b'\n'),
-                b'r' => word.push(b'\r'),
-                b't' => word.push(b'\t'),
+                b'n' => arg.push(b'\n'),
+                b'r' => arg.push(b'\r'),
+                b't' => arg.push(b'\t'),
                 b'x' => {
                     let code = u8::from_str_radix(&text[at + 2..at + 4], 16).expect("two hexadecimal digits");
-                    word.push(code);
+                    arg.push(code);
                     bytes.nth(1);
                 }
-                other => word.push(other),
+                other => arg.push(other),
             },
-            _ => word.push(byte),
+            _ => arg.push(byte),
         }
     }
     panic!("a quote is not closed: {text}");

@@ -37,12 +37,12 @@ impl Node {
         Node::spawn(&program(), Ports::reserve(), args).ready()
     }
 
-    /// Starts coreslot through the wrapper program `other`, which gets the binary's path as its first argument. Waits until the
+    /// Starts coreslot through the wrapper program `wrapper`, which gets the binary's path as its first argument. Waits until the
     /// node is ready.
-    pub fn start_with_wrapper(other: &str, args: &[&str]) -> Node {
+    pub fn start_with_wrapper(wrapper: &str, args: &[&str]) -> Node {
         let ports = Ports::reserve();
         let folder = TempDir::new().expect("a temporary folder");
-        let child = launch(other, &[&program()], ports.base(), args, folder.path());
+        let child = launch(wrapper, &[&program()], ports.base(), args, folder.path());
         Node { child, ports, folder, crash_expected: false }.ready()
     }
 
@@ -68,8 +68,8 @@ impl Node {
     pub fn start_cluster(args: &[&str]) -> Node {
         let ports = Ports::reserve();
         let core_ports = ports.core_base().to_string();
-        let own = ["--cluster-enabled", "yes", "--core-port-base", core_ports.as_str()];
-        let node = Node::spawn(&program(), ports, &[&own[..], args].concat()).ready();
+        let defaults = ["--cluster-enabled", "yes", "--core-port-base", core_ports.as_str()];
+        let node = Node::spawn(&program(), ports, &[&defaults[..], args].concat()).ready();
         node.serve_all_slots();
         node
     }
@@ -93,9 +93,9 @@ impl Node {
 
     fn spawn_secure(program: &str, files: &Certificates, args: &[&str]) -> Node {
         let ports = Ports::reserve();
-        let own = [vec!["--tls-port".to_owned(), ports.tls().to_string()], files.directives("node")].concat();
-        let own: Vec<&str> = own.iter().map(String::as_str).collect();
-        Node::spawn(program, ports, &[&own[..], args].concat()).ready()
+        let defaults = [vec!["--tls-port".to_owned(), ports.tls().to_string()], files.directives("node")].concat();
+        let defaults: Vec<&str> = defaults.iter().map(String::as_str).collect();
+        Node::spawn(program, ports, &[&defaults[..], args].concat()).ready()
     }
 
     /// Starts coreslot with the configuration file `path`, followed by `args`.
@@ -137,11 +137,11 @@ impl Node {
         Node::spawn_with(program, &[], ports, args)
     }
 
-    /// Spawns `program`. The arguments in `file` come first, where redis-server expects its configuration file. `args` come after
-    /// the defaults, and so override them.
-    fn spawn_with(program: &str, file: &[&str], ports: Ports, args: &[&str]) -> Node {
+    /// Spawns `program`. `leading_args` come first, where the server expects its configuration file. `args` come after the
+    /// default options, and so override them.
+    fn spawn_with(program: &str, leading_args: &[&str], ports: Ports, args: &[&str]) -> Node {
         let folder = TempDir::new().expect("a temporary folder");
-        let child = launch(program, file, ports.base(), args, folder.path());
+        let child = launch(program, leading_args, ports.base(), args, folder.path());
         Node { child, ports, folder, crash_expected: false }
     }
 
@@ -164,12 +164,12 @@ impl Node {
     }
 
     fn await_ready(&mut self) {
-        let end = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.is_ready() {
             if let Some(status) = self.child.try_wait().expect("the child's state") {
                 panic!("the node exited during startup: {status}");
             }
-            assert!(Instant::now() < end, "timed out waiting for the node to become ready");
+            assert!(Instant::now() < deadline, "timed out waiting for the node to become ready");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -185,9 +185,9 @@ impl Node {
     fn serve_all_slots(&self) {
         let mut client = self.connect();
         assert_eq!(client.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]), "+OK\r\n");
-        let end = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT;
         while !client.call(&["CLUSTER", "INFO"]).contains("cluster_state:ok") {
-            assert!(Instant::now() < end, "all slots are assigned, yet the cluster is not ok");
+            assert!(Instant::now() < deadline, "all slots are assigned, yet the cluster is not ok");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -267,7 +267,7 @@ impl Node {
         self.connect().run("CLUSTER MYID").strings().remove(0)
     }
 
-    /// Resident memory in bytes.
+    /// Returns the process's resident memory in bytes.
     pub fn resident_bytes(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the node still runs");
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).expect("VmRSS");
@@ -294,7 +294,8 @@ impl Node {
         }
     }
 
-    /// Sends SIGSTOP within microseconds. `signal` is slower because it spawns `kill`.
+    /// Sends SIGSTOP with a direct system call, which takes microseconds, whereas `signal` spawns `kill`. Does not wait for the
+    /// threads to stop.
     pub fn freeze(&self) {
         kill_process(Pid::from_child(&self.child), Signal::STOP).expect("the process is running");
     }
@@ -308,17 +309,18 @@ impl Node {
 
     /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
-        let end = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = self.child.try_wait().expect("the child's state") {
                 return status;
             }
-            assert!(Instant::now() < end, "timed out waiting for the node to exit");
+            assert!(Instant::now() < deadline, "timed out waiting for the node to exit");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// Waits for a crash that the test caused, and returns the signal. Any other crash fails the test.
+    /// Waits for a crash that the test caused on purpose, and returns the fatal signal. Without this call, a crash fails the test
+    /// when the node is dropped.
     pub fn wait_for_crash(&mut self) -> Option<i32> {
         self.crash_expected = true;
         self.wait().signal()
@@ -362,21 +364,21 @@ fn unexpected_crash_fails_the_test() {
     node.wait();
 }
 
-fn launch(program: &str, file: &[&str], port: u16, args: &[&str], folder: &std::path::Path) -> Child {
+fn launch(program: &str, leading_args: &[&str], port: u16, args: &[&str], folder: &std::path::Path) -> Child {
     let log = File::options().create(true).append(true).open(folder.join("log")).expect("a log file");
     let mut command = Command::new(program);
-    command.args(file).args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]).args(args);
+    command.args(leading_args).args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]).args(args);
     command.args(tiny_io::args(program));
     command.current_dir(folder).stdin(Stdio::null());
     command.stdout(log.try_clone().expect("a second handle")).stderr(log);
     command.spawn().unwrap_or_else(|error| panic!("cannot start {program}: {error}"))
 }
 
-/// Waits until `condition` holds; fails with `what` if it never does.
+/// Polls until `condition` is true. Panics after `TIMEOUT`, with `what` as the description of the condition.
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < end, "timed out waiting until: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until: {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -386,10 +388,11 @@ pub fn program() -> String {
     std::env::var("CORESLOT").unwrap_or_else(|_| env!("CARGO_BIN_EXE_coreslot").to_string())
 }
 
-/// A block of ports: the client port, the per-core ports after it, and the bus port 10000 above it.
+/// A block of ports for one node. The client port comes first, followed by the per-core ports. The bus port is the client port
+/// plus 10000.
 ///
 /// Tests run in parallel processes, so a block is reserved by binding a UDP socket to its first port. Only one process can bind
-/// it, and the kernel releases it even if that process crashes. All ports are below the ephemeral port range.
+/// that port, and the kernel releases it even if the process crashes. All ports are below the ephemeral port range.
 pub struct Ports {
     reservation: UdpSocket,
 }

@@ -12,7 +12,8 @@ thread_local! {
 /// Counters of queues that the epoll backend does not have.
 const IO_URING_ONLY: [&str; 2] = ["io_submission_overflows", "io_completion_overflows"];
 
-/// Runs `test`, then asserts that each of the INFO `counters` that the backend has is positive on at least one node.
+/// Runs `test`, then asserts that each INFO field in `counters` is positive on at least one node. Under epoll, skips the counters
+/// that apply only to io_uring.
 pub fn run(test: fn(), counters: &[&str]) {
     REPORTS.set(Some(String::new()));
     test();
@@ -24,7 +25,7 @@ pub fn run(test: fn(), counters: &[&str]) {
     }
 }
 
-/// Returns the extra arguments for starting `program`.
+/// Returns the arguments that enable `debug-tiny-io`, if `program` is coreslot and is started inside `run`.
 pub(super) fn args(program: &str) -> &'static [&'static str] {
     if REPORTS.with_borrow(Option::is_some) && program == super::program() { &["--debug-tiny-io", "yes"] } else { &[] }
 }

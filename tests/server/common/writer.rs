@@ -15,16 +15,16 @@ pub struct Writer {
     connections: HashMap<u16, Client>,
     /// The port that last served each key. Caching by key avoids computing slots.
     ports: HashMap<String, u16>,
-    first: u16,
+    seed: u16,
 }
 
 impl Writer {
-    pub fn new(first: &Node) -> Writer {
-        Writer { connections: HashMap::new(), ports: HashMap::new(), first: first.port() }
+    pub fn new(seed: &Node) -> Writer {
+        Writer { connections: HashMap::new(), ports: HashMap::new(), seed: seed.port() }
     }
 
     pub fn run(&mut self, key: &str, line: &str) -> String {
-        let mut port = *self.ports.get(key).unwrap_or(&self.first);
+        let mut port = *self.ports.get(key).unwrap_or(&self.seed);
         for _ in 0..20 {
             let client = self.connections.entry(port).or_insert_with(|| Client::connect(port));
             let reply = client.run(line).text();
@@ -51,17 +51,17 @@ pub struct CounterWriter {
 }
 
 impl CounterWriter {
-    pub fn start(first: &Node) -> CounterWriter {
-        CounterWriter::with_pause(first, Duration::ZERO)
+    pub fn start(seed: &Node) -> CounterWriter {
+        CounterWriter::with_pause(seed, Duration::ZERO)
     }
 
     /// Starts a throttled writer, which leaves most of the CPU to the rest of a long test.
-    pub fn paced(first: &Node) -> CounterWriter {
-        CounterWriter::with_pause(first, Duration::from_millis(2))
+    pub fn paced(seed: &Node) -> CounterWriter {
+        CounterWriter::with_pause(seed, Duration::from_millis(2))
     }
 
-    fn with_pause(first: &Node, pause: Duration) -> CounterWriter {
-        let (mut writer, stop) = (Writer::new(first), Arc::new(AtomicBool::new(false)));
+    fn with_pause(seed: &Node, pause: Duration) -> CounterWriter {
+        let (mut writer, stop) = (Writer::new(seed), Arc::new(AtomicBool::new(false)));
         let stopped = stop.clone();
         let mut counts: Vec<i64> = (0..KEYS).map(|number| writer.count(&format!("counter:{number}"))).collect();
         let counts = thread::spawn(move || {

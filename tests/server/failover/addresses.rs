@@ -4,8 +4,8 @@ use super::{is_in_sync, join, on_one_and_three_cores, role};
 use crate::common::{Node, eventually};
 use std::fs;
 
-/// Replaces the primary with an empty server, started with `extra` arguments. The replica logs `log` when it connects to that
-/// server.
+/// Replaces the primary with an empty server that is started with the `extra` arguments. Checks that the replica keeps its data
+/// and takes over. `log` is the message that the replica is expected to log when it connects to the empty server.
 fn replace_with_empty_server(args: &[&str], extra: &[&str], log: &str) {
     let [mut primary, voter, _third, replica] = join([(); 4].map(|()| Node::start(args)));
     let mut client = primary.connect();

@@ -50,7 +50,8 @@ fn restart_with_dropped_link(signal: &str) {
         let mut nodes = start(args);
         drop_link(&nodes[0], &nodes[3]);
         write(&nodes[0]);
-        // Wait for a reply from the bus core. By then it has reported the primary's new offset to the voters.
+        // Use CLUSTER MYID as a barrier: by the time the bus core replies, it has reported the primary's new offset to the
+        // voters.
         nodes[0].id();
         stop(&mut nodes[0], signal);
         assert_no_loss(&mut nodes, args);
@@ -76,8 +77,8 @@ fn incremental_file(node: &Node) -> PathBuf {
     files.find(|path| path.to_string_lossy().ends_with(".incr.aof")).unwrap()
 }
 
-/// Makes a write that the replica confirms.
-fn confirm(primary: &Node, value: &str) {
+/// Sets `bar` to `value` under `ack-policy replicas 1`, so that the replica has the write when this returns.
+fn write_confirmed(primary: &Node, value: &str) {
     let mut client = primary.connect();
     assert_eq!(client.run("CLIENT ACK-POLICY replicas 1"), "+OK\r\n");
     assert_eq!(client.call(&["SET", "bar", value]), "+OK\r\n");
@@ -88,9 +89,9 @@ fn primary_with_an_incomplete_aof_yields_to_the_replica_that_confirmed() {
     let args = [&super::CLUSTER[..], &SLOW_FAILOVER].concat();
     for keeps_offsets in [false, true] {
         let mut nodes = start(&args);
-        confirm(&nodes[0], "first");
+        write_confirmed(&nodes[0], "first");
         let durable = if keeps_offsets { fs::read(incremental_file(&nodes[0])).unwrap() } else { Vec::new() };
-        confirm(&nodes[0], "new");
+        write_confirmed(&nodes[0], "new");
         stop(&mut nodes[0], "KILL");
         fs::write(incremental_file(&nodes[0]), durable).unwrap();
         nodes[0].relaunch(&args);
@@ -103,11 +104,11 @@ fn primary_with_an_incomplete_aof_yields_to_the_replica_that_confirmed() {
 fn primary_that_confirms_writes_does_not_yield_to_a_replica_that_is_behind() {
     on_one_and_three_cores(&SLOW_FAILOVER, |args| {
         let mut nodes = start(args);
-        confirm(&nodes[0], "first");
+        write_confirmed(&nodes[0], "first");
         drop_link(&nodes[0], &nodes[3]);
         write(&nodes[0]);
-        // Restart twice. The second time, the replica's offset is compared with the new replication history that the first
-        // restart began.
+        // Restart twice. The first restart begins a new replication history. After the second, the replica's offset is compared
+        // with an offset in that new history.
         for _ in 0..2 {
             eventually("the AOF has the offset", || {
                 let info = nodes[0].connect().run("INFO replication").text();
@@ -143,7 +144,7 @@ fn returned_primary_is_not_kept_failed_in_a_mixed_cluster() {
     let (mut nodes, redis) = (start(&args), Node::redis(&args));
     for mut client in nodes.iter().map(Node::connect) {
         client.run(&format!("CLUSTER MEET 127.0.0.1 {}", redis.port()));
-        eventually("it knows the Redis node", || client.run("CLUSTER NODES").contains(&redis.id()));
+        eventually("the node lists the Redis node", || client.run("CLUSTER NODES").contains(&redis.id()));
     }
     drop_link(&nodes[0], &nodes[3]);
     write(&nodes[0]);
@@ -168,11 +169,11 @@ fn paused_replica_with_a_backlog_is_not_elected() {
     });
 }
 
-/// Relays one connection to `port`, and discards its data while `is_stalled`.
+/// Accepts one connection and relays it to `port`. While `is_stalled` is set, data in both directions is discarded.
 fn relay(listener: &TcpListener, port: u16, is_stalled: &Arc<AtomicBool>) {
-    let ends = [listener.accept().unwrap().0, TcpStream::connect(("127.0.0.1", port)).unwrap()];
+    let sockets = [listener.accept().unwrap().0, TcpStream::connect(("127.0.0.1", port)).unwrap()];
     for side in 0..2 {
-        let [mut from, mut to] = [side, 1 - side].map(|side| ends[side].try_clone().unwrap());
+        let [mut from, mut to] = [side, 1 - side].map(|side| sockets[side].try_clone().unwrap());
         let is_stalled = is_stalled.clone();
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];

@@ -1,5 +1,5 @@
-//! Commands about the connection, the server or the cluster. Their replies describe one particular server, so only errors,
-//! status replies and the types of other replies are compared.
+//! Differential tests of connection, server and cluster commands. Their replies depend on the individual server, so only errors
+//! and status replies are compared by content. Other replies are compared by type.
 
 use super::call::Call;
 use super::grammar::Command;
@@ -45,7 +45,7 @@ fn start(cluster: &str, random: &mut Random) -> Vec<Node> {
 
 fn check(cluster: &str) {
     // Restarts are slow, so cluster mode skips the disruptive commands outside the `cluster` group.
-    let suits = |command: &Command| {
+    let is_applicable = |command: &Command| {
         cluster == "no" || command.group == "cluster" || !DISRUPTIVE.contains(&command.name.as_str())
     };
     let mut failures = BTreeMap::new();
@@ -55,7 +55,7 @@ fn check(cluster: &str) {
         let grammars: Vec<_> = nodes[1..].iter().map(super::grammar_of).collect();
         let keys = Keys::new(&mut random, true);
         let targets = targets(&grammars.iter().collect::<Vec<_>>(), |command| {
-            !uses_data(command) && suits(command) && is_selected(command)
+            !uses_data(command) && is_applicable(command) && is_selected(command)
         });
         for (command, token) in &targets {
             for (token, mutations) in [(token.as_deref(), 0), (None, 1), (None, 2)] {

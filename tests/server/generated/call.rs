@@ -57,7 +57,7 @@ impl Call {
         self.command.tokens.iter().filter(|token| self.has(token))
     }
 
-    /// Returns whether a server documents this command and all the options used.
+    /// Returns whether `grammar` has this command and every option that the call uses.
     pub fn is_known_to(&self, grammar: &Grammar) -> bool {
         grammar.get(self.name()).is_some_and(|theirs| self.tokens().all(|token| theirs.tokens.contains(token)))
     }
@@ -73,7 +73,7 @@ impl Call {
         self.args.get(index)?.parse().ok()
     }
 
-    /// Returns the numbers that follow `token`.
+    /// Returns the numeric argument after each occurrence of `token`.
     pub fn numbers_after(&self, token: &str) -> impl Iterator<Item = f64> {
         let indexes = (1..self.args.len()).filter(move |index| self.args[*index].eq_ignore_ascii_case(token));
         indexes.filter_map(|index| self.number(index + 1))
@@ -115,7 +115,7 @@ impl Call {
         claims_twice || waits_forever || options.chain(positional).any(|duration| duration > 0.0 && duration < LONG_MS)
     }
 
-    /// Returns whether the call makes a server connect to no address other than the test's own port.
+    /// Returns false if the call could make a server connect to any address other than the test's own listener.
     fn stays_local(&self) -> bool {
         let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
         match self.name() {

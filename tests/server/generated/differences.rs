@@ -38,9 +38,9 @@ pub fn is_excluded(call: &Call) -> bool {
             "client|tracking" => call.is_mutated() && call.has("REDIRECT"),
             // coreslot accepts a repeated option.
             "xgroup|create" | "xgroup|setid" if call.command.has_conflict(&call.args) => true,
-            // coreslot is more lenient. HSETEX accepts Valkey's NX and XX in Redis's option order. A CLIENT LIST filter, or
-            // CLUSTER MIGRATION STATUS (further below), may select nothing.
+            // coreslot accepts Valkey's NX and XX options of HSETEX in Redis's option order.
             "hsetex" => call.is_mutated() && (call.has("NX") || call.has("XX")),
+            // coreslot accepts a CLIENT LIST filter that selects nothing.
             "client|list" => call.is_mutated() && (call.has("ID") || call.has("NOT-ID")),
             // Valkey accepts NOT-ID without an ID. coreslot rejects it.
             "client|kill" => call.is_mutated() && call.has("NOT-ID"),
@@ -56,15 +56,16 @@ pub fn is_excluded(call: &Call) -> bool {
                 .args
                 .windows(2)
                 .any(|pair| ["IFDEQ", "IFDNE"].contains(&pair[0].to_uppercase().as_str()) && pair[1].len() != 16),
+            // coreslot accepts CLUSTER MIGRATION STATUS without an argument that selects a task.
             "cluster|migration" => call.args.len() == 3,
             // Redis merges ranges before it checks them, and so accepts some that end before they start.
             "trimslots" => {
                 call.args.len() > 5
                     && (3..call.args.len() - 1).step_by(2).any(|at| call.number(at) > call.number(at + 1))
             }
-            // The references let the expiry time overflow.
+            // The reference servers let the expiry time overflow.
             "restore" | "restore-asking" => call.has("9223372036854775807"),
-            // Redis ignores CLAIM for every stream after one that is read from its history.
+            // Once Redis reads one stream's history (a numeric ID instead of `>`), it ignores CLAIM for the following streams.
             "xreadgroup"
                 if call.has("CLAIM")
                     && call.args.windows(2).any(|ids| ids[1] == ">" && ids[0].starts_with(char::is_numeric)) =>
@@ -73,7 +74,7 @@ pub fn is_excluded(call: &Call) -> bool {
             }
             // The reference servers interpret the maximum ID as `>`.
             "xreadgroup" if call.has(MAX_ID) => true,
-            // The references accept a sign in a stream ID.
+            // The reference servers accept a sign in a stream ID.
             _ => call.command.group == "stream" && (call.has("+1") || call.has("-0")),
         }
 }
@@ -86,8 +87,8 @@ pub fn has_ambiguous_keys(call: &Call) -> bool {
         || call.args.last().is_some_and(|last| last.eq_ignore_ascii_case("KEYS"))
 }
 
-/// Returns whether the call can be compared inside a script. coreslot rejects BLOCK there, like Redis 7.0. That version lacks
-/// CLAIM, so no reference matches a call with both options.
+/// Returns whether the call can be compared inside a script. Like Redis 7.0, coreslot rejects BLOCK in scripts. But Redis 7.0
+/// lacks CLAIM, so no reference server matches coreslot on a call that has both BLOCK and CLAIM.
 pub fn runs_in_script(call: &Call) -> bool {
     !(call.has("BLOCK") && call.has("CLAIM"))
 }
@@ -113,11 +114,11 @@ pub fn has_unspecified_range(call: &Call, data_before: impl FnOnce() -> Data) ->
         && data_before().values().filter(|key| key.texts().any(|kind| kind == "zset")).any(is_unordered)
 }
 
-/// What a call did on coreslot and on one reference.
+/// The reply to a call and the resulting data, on coreslot (ours) and on one reference server (theirs).
 pub struct Outcome<'a> {
     pub topology: Topology,
     /// Whether Redis 7.0 has the command and its options.
-    pub is_old: bool,
+    pub is_in_redis_7_0: bool,
     pub ours: &'a Value,
     pub theirs: &'a Value,
     pub our_data: &'a Data,
@@ -126,11 +127,11 @@ pub struct Outcome<'a> {
 
 /// Returns whether a difference between coreslot and the reference server is intended for this call.
 pub fn is_intended(call: &Call, outcome: &Outcome<'_>) -> bool {
-    let is_new_and_malformed = !outcome.is_old && call.is_mutated();
+    let is_new_and_malformed = !outcome.is_in_redis_7_0 && call.is_mutated();
     // The proxy splits some cross-slot commands, and rejects the others with its own error.
     let is_for_several_nodes = outcome.theirs.text().starts_with("CROSSSLOT") || call.name() == "clusterscan";
     outcome.topology == Topology::Proxy && is_for_several_nodes
-        // Whether a newer command rejects repeated or contradictory options varies between the references too.
+        // For commands newer than Redis 7.0, even the reference servers disagree on rejecting repeated or contradictory options.
         || is_new_and_malformed && outcome.ours.is_error() != outcome.theirs.is_error() && call.command.has_conflict(&call.args)
         // coreslot checks the arguments even if the key is missing.
         || is_new_and_malformed && outcome.ours.is_error() && outcome.their_data.is_empty()

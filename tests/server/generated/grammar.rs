@@ -14,7 +14,7 @@ pub type Grammar = BTreeMap<String, Command>;
 pub struct Command {
     pub name: String,
     pub group: String,
-    /// All keywords of its options.
+    /// The keywords of all the command's options.
     pub tokens: BTreeSet<String>,
     pub has_keys: bool,
     pub blocks: bool,
@@ -32,7 +32,7 @@ struct Argument {
     children: Vec<Argument>,
 }
 
-/// Asks a server for its commands. `run` executes one command there.
+/// Builds the grammar of a server. `run` must execute a command on that server and return the reply.
 pub fn read(mut run: impl FnMut(&str) -> Value) -> Grammar {
     let blocking: Vec<_> = run("ACL CAT blocking").texts().collect();
     let writing: Vec<_> = run("ACL CAT write").texts().collect();
@@ -61,7 +61,7 @@ pub fn read(mut run: impl FnMut(&str) -> Value) -> Grammar {
 }
 
 impl Command {
-    /// Returns whether `args` repeat an option, or combine alternatives.
+    /// Returns whether `args` repeat an option or combine mutually exclusive options.
     pub fn has_conflict(&self, args: &[String]) -> bool {
         let uses = |argument: &Argument| {
             args[1..]
@@ -106,7 +106,8 @@ pub struct Generator<'a> {
     command: &'a Command,
     keys: &'a Keys,
     random: &'a mut Random,
-    /// The number of times that each repeatable argument occurs. It is shared, so that counts, keys, IDs and weights agree.
+    /// How many times each repeatable argument occurs. All of them use the same number, so that lists of keys, IDs and weights
+    /// have equal lengths and match counts such as `numkeys`.
     repeats: usize,
 }
 
@@ -119,14 +120,14 @@ impl<'a> Generator<'a> {
     /// Generates a command from the grammar, then applies `mutations` random mistakes.
     pub fn generate(&mut self, mutations: usize) -> Args {
         let command = self.command;
-        let mut clauses: Vec<Args> = command.arguments.iter().map(|argument| self.maybe(argument)).collect();
+        let mut clauses: Vec<Args> = command.arguments.iter().map(|argument| self.expand_or_omit(argument)).collect();
         for _ in 0..mutations {
             self.mutate(&mut clauses);
         }
         command.name.split('|').map(str::to_uppercase).chain(clauses.concat()).collect()
     }
 
-    fn maybe(&mut self, argument: &Argument) -> Args {
+    fn expand_or_omit(&mut self, argument: &Argument) -> Args {
         if argument.is("optional") && self.random.index(5) < 3 { Args::new() } else { self.expand(argument) }
     }
 
@@ -142,7 +143,7 @@ impl<'a> Generator<'a> {
                     let choice = self.random.index(argument.children.len());
                     args.extend(self.expand(&argument.children[choice]));
                 }
-                "block" => argument.children.iter().for_each(|child| args.extend(self.maybe(child))),
+                "block" => argument.children.iter().for_each(|child| args.extend(self.expand_or_omit(child))),
                 "key" => args.push(self.keys.pick(self.random)),
                 _ if samples::is_count(&argument.name) => args.push(self.repeats.to_string()),
                 kind => args.push(samples::pick(self.command, &argument.name, kind, self.keys, self.random)),

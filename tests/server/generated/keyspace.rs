@@ -1,4 +1,5 @@
-//! Commands that read or write data: plans scenarios, runs them on each topology, and shrinks what fails.
+//! Differential tests of the commands that read or write data. Generates scenarios, runs them on each topology, and shrinks the
+//! first failure to a small example.
 
 use super::call::Call;
 use super::grammar::Command;
@@ -56,12 +57,12 @@ fn check(topology: Topology, cores: usize) {
     for seed in seeds() {
         let random = Random::new(seed * 16 + topology as u64 * 4 + cores as u64);
         let mut planner = Planner { topology, targets: &targets, random };
-        // Commands without keys see all data, so each has a batch of its own.
+        // A command without key arguments, such as FLUSHALL, accesses the whole keyspace, so it gets its own batch.
         let groups = selected.chunk_by(|(one, _), (other, _)| one.has_keys && other.has_keys || one.name == other.name);
         for batch in groups.flat_map(|group| group.chunks(BATCH)) {
             let steps: Vec<Step> = batch.iter().flat_map(|target| planner.scenario(target)).collect();
             let blocking = batch.iter().filter(|(command, _)| command.blocks);
-            let plans = [steps].into_iter().chain(blocking.map(|target| planner.waits(target)));
+            let plans = [steps].into_iter().chain(blocking.map(|target| planner.blocking_scenarios(target)));
             for failure in plans.flat_map(|steps| runner.run(&steps)) {
                 failures.entry(failure.title.clone()).or_insert_with(|| {
                     eprintln!("GENERATED_SEED={seed}: {}", failure.report);
@@ -94,8 +95,8 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Plans steps that create keys, then run three calls in varying order: a valid one that uses the option `token`, a mutated
-    /// one, and one of a related command.
+    /// Plans a fixture followed by three calls in varying order: a valid call of `command` with the option `token`, a mutated
+    /// call of `command`, and a call of a related command.
     fn scenario(&mut self, (command, token): &Target) -> Vec<Step> {
         let one_slot = self.topology != Topology::Standalone && self.random.index(20) > 0;
         let keys = Keys::new(&mut self.random, one_slot);
@@ -107,8 +108,8 @@ impl Planner<'_> {
             self.related(command, &keys),
         ];
         calls.rotate_left(self.random.index(3));
-        // Run at most one call with CLAIM, directly after the fixture. CLAIM takes entries that were delivered in the same
-        // millisecond in an unspecified order. Fixtures have no such entries, but other calls could create them.
+        // If several entries were delivered in the same millisecond, CLAIM takes them in an unspecified order. Fixtures have no
+        // such entries, but other calls could create them, so run at most one call with CLAIM, directly after the fixture.
         let claim = calls.iter().find(|call| call.has("CLAIM")).cloned();
         for call in claim.into_iter().chain(calls.into_iter().filter(|call| !call.has("CLAIM"))) {
             let mode = match self.random.index(if call.may_stay_blocked() { 8 } else { 4 }) {
@@ -123,8 +124,8 @@ impl Planner<'_> {
         steps
     }
 
-    /// Plans one blocking call for each way the wait can end: each write command in the same group, and the timeout.
-    fn waits(&mut self, (command, token): &Target) -> Vec<Step> {
+    /// Plans blocking calls of `command` that cover each way to unblock it: every write command of its group, and the timeout.
+    fn blocking_scenarios(&mut self, (command, token): &Target) -> Vec<Step> {
         let writes = self.targets.iter().map(|(other, _)| other);
         let writes = writes.filter(|other| other.group == command.group && other.writes && !other.blocks);
         let writes: BTreeMap<&str, &Rc<Command>> = writes.map(|write| (write.name.as_str(), write)).collect();
@@ -143,7 +144,7 @@ impl Planner<'_> {
         steps
     }
 
-    /// Returns a valid command of the same group or, less often, one for keys of any type.
+    /// Returns a valid call of a command from the same group as `command` or, less often, from the `generic` group.
     fn related(&mut self, command: &Command, keys: &Keys) -> Call {
         let group = if self.random.index(8) == 0 || ["server", "cluster"].contains(&command.group.as_str()) {
             "generic"
@@ -174,7 +175,7 @@ struct Failure {
 struct Runner {
     topology: Topology,
     cores: usize,
-    /// None after a crash or a hang.
+    /// The running servers. `None` after a crash or a hang, so that the next run starts new ones.
     rig: Option<Rig>,
     generated: usize,
     confirmed: usize,
@@ -220,10 +221,10 @@ impl Runner {
 
     /// Shrinks a failing scenario for as long as the failure still reproduces.
     fn shrink(&mut self, mut failure: Failure) -> Failure {
-        let end = Instant::now() + SHRINK_TIME;
+        let deadline = Instant::now() + SHRINK_TIME;
         loop {
             let smaller = simplifications(&failure.steps)
-                .take_while(|_| Instant::now() < end)
+                .take_while(|_| Instant::now() < deadline)
                 .find_map(|steps| self.run(&steps).into_iter().find(|other| other.title == failure.title));
             match smaller {
                 Some(smaller) => failure = smaller,

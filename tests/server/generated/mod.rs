@@ -1,7 +1,8 @@
 //! End-to-end differential tests with generated commands, covering every option that Redis 8.8 or Valkey 9.1 documents.
 //!
-//! The three reference servers are those two and Redis 7.0, whose replies coreslot preserves. They disagree in details, so a
-//! result is correct if it matches any reference that documents all the options used. See `docs/testing.md` for other seeds.
+//! The *reference servers* are Redis 8.8, Valkey 9.1 and Redis 7.0, the version whose replies coreslot preserves. They disagree
+//! in details, so a result is correct if it matches any reference server that documents all the options of the call.
+//! `docs/testing.md` explains how to run other seeds.
 
 mod administration;
 mod call;
@@ -43,14 +44,15 @@ fn seeds() -> impl Iterator<Item = u64> {
     let number =
         |name| std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")));
     let first = number("GENERATED_SEED").unwrap_or(1);
-    let end = Instant::now() + Duration::from_secs(number("GENERATED_SECONDS").unwrap_or(0));
-    (first..).take_while(move |seed| *seed == first || Instant::now() < end)
+    let deadline = Instant::now() + Duration::from_secs(number("GENERATED_SECONDS").unwrap_or(0));
+    (first..).take_while(move |seed| *seed == first || Instant::now() < deadline)
 }
 
 /// A command, and an option that a generated call must use.
 type Target = (Rc<Command>, Option<String>);
 
-/// Lists each selected command of the two newer references, alone and with each option.
+/// Returns the targets for the commands of Redis 8.8 and Valkey 9.1 that `select` accepts. Each command gets one target per
+/// option, and one that requires no option. Skips commands and options that coreslot does not implement.
 fn targets(grammars: &[&Grammar], select: impl Fn(&Command) -> bool) -> Vec<Target> {
     let is_distinct =
         |command: &&Command| grammars[0].get(&command.name).is_none_or(|first| first.tokens != command.tokens);
@@ -78,10 +80,11 @@ fn uses_data(command: &Command) -> bool {
             .contains(&command.name.as_str())
 }
 
-/// Checks a reply against those of the reference servers.
+/// Checks that coreslot's reply matches the reply of at least one reference server.
 ///
-/// The full text of an error must match if all three agree on it; otherwise only its code must. The servers validate arguments in
-/// different orders, so any error is accepted for a malformed call on which they disagree, or that has several mistakes.
+/// If all three reference servers return the same error, its full text must match. Otherwise only the error code must match.
+/// Servers validate arguments in different orders, so any error matches any other in two cases: the call has several mistakes, or
+/// it is malformed and the reference servers disagree on it.
 fn accepts(call: &Call, ours: &Value, expected: &[(&str, Value)]) -> Result<(), String> {
     let is_unanimous = expected.len() == REFERENCES.len() && expected.iter().all(|(_, reply)| *reply == expected[0].1);
     let matches = |theirs: &Value| match is_unanimous {
@@ -112,7 +115,7 @@ fn command_docs_lists_every_option_of_the_data_commands() {
 }
 
 #[test]
-fn routing_tips_and_key_positions_are_those_of_both_newer_references() {
+fn routing_tips_and_key_positions_match_redis_8_and_valkey() {
     let routing = |node: Node| {
         let reply = server::ask(&mut node.connect(), &["COMMAND"]);
         let commands = reply.items().iter().flat_map(|command| command.items()[9].items().iter().chain([command]));

@@ -1,4 +1,5 @@
-//! Removes from replies what the commands leave unspecified: order, random choices, clock readings and digits of doubles.
+//! Normalizes the parts of a reply that may differ between correct servers: element order, random choices, clock readings and the
+//! precision of doubles.
 
 use super::call::Call;
 use super::differences::XINFO_FIELDS;
@@ -59,7 +60,7 @@ pub fn error_codes(value: &Value) -> Value {
 }
 
 /// Normalizes a script's reply. Maps are sorted because Lua tables are unordered. Converting the double 2^63 to an integer is
-/// undefined in C and gives `i64::MIN` or `i64::MAX` depending on the CPU, so these compare equal.
+/// undefined in C and gives `i64::MIN` or `i64::MAX` depending on the CPU, so those two integers are treated as equal.
 pub fn from_lua(mut value: Value) -> Value {
     value.walk(&|value| {
         if value.kind() == '%' {

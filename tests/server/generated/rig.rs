@@ -1,4 +1,4 @@
-//! A coreslot deployment next to the reference servers, and the checks that compare them.
+//! Runs a coreslot deployment and the reference servers side by side, and compares their replies and data.
 
 use super::call::Call;
 use super::differences::{self, Outcome};
@@ -43,7 +43,7 @@ pub struct Rig {
     topology: Topology,
     primary: Server,
     replica: Server,
-    /// In a cluster: a node without slots.
+    /// A cluster node without slots, and a client connected to it. `None` in the standalone topology.
     bystander: Option<(Node, Client)>,
     references: Vec<Reference>,
 }
@@ -116,7 +116,8 @@ impl Rig {
         });
     }
 
-    /// Runs a step on coreslot and on every reference server. Returns coreslot's reply if it matches a reference server's.
+    /// Runs a step on coreslot and on every reference server. Returns coreslot's reply if it matches a reference server's, `None`
+    /// for a fixture or an inconclusive comparison, or an error that describes the difference.
     pub fn run(&mut self, step: &Step) -> Result<Option<Value>, String> {
         match step {
             Step::Fixture(commands) => {
@@ -133,7 +134,7 @@ impl Rig {
         }
     }
 
-    /// Asks the references for the keys of a call.
+    /// Returns the keys of a call, according to the first reference server that documents the command and its options.
     fn keys_of(&mut self, call: &Call) -> Args {
         let reference = self.references.iter_mut().find(|reference| call.is_known_to(&reference.grammar));
         get_keys(reference.expect("the source of the grammar").server.control(), call).0
@@ -152,7 +153,7 @@ impl Rig {
             && !differences::has_unspecified_range(call, || self.primary.data(&touched));
         let reply = self.primary.run(call, mode, resp3, &keys);
         let data = self.primary.data(&touched);
-        let is_old = call.is_known_to(&self.references[2].grammar);
+        let is_in_redis_7_0 = call.is_known_to(&self.references[2].grammar);
         // Compare only with references that document the options and had the same data before the call.
         let mut expected: Vec<(&str, Value, Data)> = Vec::new();
         for reference in &mut self.references {
@@ -162,7 +163,7 @@ impl Rig {
             reference.diverged.extend(differing(&data, &their_data).into_iter().map(|(_, key)| key.clone()));
             let outcome = Outcome {
                 topology: self.topology,
-                is_old,
+                is_in_redis_7_0,
                 ours: &reply,
                 theirs: &their_reply,
                 our_data: &data,
@@ -195,7 +196,8 @@ impl Rig {
         }
     }
 
-    /// Checks COMMAND GETKEYSANDFLAGS of a valid call, and that a node without slots redirects it.
+    /// Compares the COMMAND GETKEYSANDFLAGS reply for a valid call with the reference servers' replies. In the cluster topology,
+    /// also checks that the node without slots redirects the call.
     fn check_keys(&mut self, call: &Call) -> Result<(), String> {
         let ours = get_keys(self.primary.control(), call);
         let mut theirs = self.references.iter_mut().map(|reference| get_keys(reference.server.control(), call));
@@ -216,19 +218,19 @@ impl Rig {
         }
     }
 
-    /// Compares all keys with the references, the replica, and the result of reloading the AOF.
+    /// Compares all of the primary's data with Redis 8.8, with the replica, and with the result of reloading the AOF.
     pub fn check_final_data(&mut self) -> Result<(), String> {
-        let everything = |server: &mut Server| {
+        let all_data = |server: &mut Server| {
             let keys = server.all_keys();
             server.data(&keys)
         };
-        let data = everything(&mut self.primary);
+        let data = all_data(&mut self.primary);
         let check = |name: &str, ours: &Data, theirs: &Data| match differing(ours, theirs).is_empty() {
             true => Ok(()),
             false => Err(format!("final data differs from {name}{}", describe(ours, name, theirs))),
         };
         let Reference { name, server, diverged, .. } = &mut self.references[0];
-        let [ours, theirs] = [data.clone(), everything(server)]
+        let [ours, theirs] = [data.clone(), all_data(server)]
             .map(|data| data.into_iter().filter(|((_, key), _)| !diverged.contains(key)).collect());
         check(name, &ours, &theirs)?;
         let barrier = [vec!["SET", "barrier", "1"], vec!["DEL", "barrier"], vec!["WAIT", "1", "20000"]];
@@ -238,13 +240,13 @@ impl Rig {
         // may be missing when an earlier coreslot release is tested.
         let info = self.replica.control().run("INFO replication");
         assert!(info.contains("replica_apply_errors:0\r") || !info.contains("replica_apply_errors"), "{info:?}");
-        check("the replica", &data, &everything(&mut self.replica))?;
+        check("the replica", &data, &all_data(&mut self.replica))?;
         expect_ok(self.primary.control(), "DEBUG LOADAOF");
-        check("the reloaded AOF", &data, &everything(&mut self.primary))
+        check("the reloaded AOF", &data, &all_data(&mut self.primary))
     }
 }
 
-/// Returns the keys of a call, and the reply that also has their flags.
+/// Runs COMMAND GETKEYSANDFLAGS for a call. Returns the key names and the full reply.
 fn get_keys(client: &mut Client, call: &Call) -> (Args, Value) {
     let reply = ask(client, &[&["COMMAND".into(), "GETKEYSANDFLAGS".into()], &call.args[..]].concat());
     (reply.items().iter().filter_map(|key| key.texts().next()).collect(), reply)

@@ -1,4 +1,4 @@
-//! The data that generated commands start from, and the values of their arguments.
+//! Fixtures that create the initial keys of a scenario, and sample values for the arguments of generated commands.
 
 use super::grammar::{Args, Command};
 use coreslot::base::random::Random;
@@ -14,7 +14,8 @@ pub const LIBRARY: &str = "#!lua name=lib\n\
     redis.register_function('put', function(k) return redis.call('set', k[1] or error('no key'), 1) end)";
 pub const SCRIPT: &str = "return {KEYS,ARGV}";
 
-/// Commands that create the key `@`, by command group. `LONG` stands for a value too long for the compact encodings.
+/// Pairs of a command group and the commands that create a key for that group. `@` is replaced by the key name, and `LONG` by a
+/// value that is too long for the compact encodings.
 const FIXTURES: &[(&str, &str)] = &[
     ("string", "SET @ a"),
     ("string", "SET @ 10 PXAT 9000000000000"),
@@ -48,7 +49,7 @@ const FIXTURES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Fixtures that only their own group uses, because the reference servers lack these types.
+/// Fixtures for JSON and Bloom filters. Commands of other groups never use them, because the reference servers lack these types.
 const MODULE_FIXTURES: &[(&str, &str)] = &[
     ("json", r#"JSON.SET @ $ {"a":[1,2.5,{"a":"x"}],"b":true,"c":7,"d":"LONG"}"#),
     ("json", "JSON.SET @ $ [1,2,3]; PEXPIREAT @ 9000000000000"),
@@ -63,19 +64,20 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Keys that no other scenario uses. With `one_slot` they share a hash tag.
+    /// Creates key names that no other scenario uses. With `one_slot`, they share a hash tag.
     pub fn new(random: &mut Random, one_slot: bool) -> Keys {
         let number = random.below(1 << 30);
         Keys::with_prefix(if one_slot { format!("{{k{number}}}:") } else { format!("k{number}:") })
     }
 
-    /// Creates keys whose names start with `prefix`. It must end with a colon and contain no other, because `named_by` splits a
-    /// name at the first colon.
+    /// Creates key names that start with `prefix`. The prefix must contain exactly one colon, at its end, because `named_by`
+    /// splits a name at the first colon.
     pub fn with_prefix(prefix: String) -> Keys {
         Keys { prefix, is_single: false }
     }
 
-    /// Creates a single-key scenario. Its commands mostly use the first sample value of each argument, so that they interact.
+    /// Creates the key name for a single-key scenario. In such a scenario, each argument usually gets its first sample value, so
+    /// that the commands tend to affect the same members, fields and groups.
     pub fn single(random: &mut Random) -> Keys {
         Keys { is_single: true, ..Keys::new(random, true) }
     }

@@ -31,7 +31,7 @@ impl Mode {
 /// The contents of keys, by database and name.
 pub type Data = BTreeMap<(usize, String), Value>;
 
-/// The port of a server that accepts every command: the target of MIGRATE, REPLICAOF and CLUSTER MEET.
+/// The port of a mock server that replies `+OK` to every command. It is the target of MIGRATE, REPLICAOF and CLUSTER MEET.
 static SINK: LazyLock<u16> = LazyLock::new(|| {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -69,7 +69,7 @@ pub struct Server {
     pub node: Node,
     /// A RESP2 and a RESP3 connection for the generated commands.
     clients: [Client; 2],
-    /// A connection to each database of `node`, for everything else.
+    /// One direct connection per database of `node`, for setup, inspection and unblocking.
     databases: Vec<Client>,
 }
 
@@ -106,14 +106,14 @@ impl Server {
                     &[&["EVAL".into(), script, keys.len().to_string()], keys, &call.args].concat(),
                 ))
             }
-            Mode::Blocked(others) if call.may_stay_blocked() => self.block(call, others, resp3),
+            Mode::Blocked(wakers) if call.may_stay_blocked() => self.block(call, wakers, resp3),
             Mode::Direct if call.may_stay_blocked() => self.block(call, &[], resp3),
             Mode::Direct | Mode::Blocked(_) => ask(client, &call.args),
         };
         normalize::reply(call, reply)
     }
 
-    fn block(&mut self, call: &Call, others: &[Call], resp3: bool) -> Value {
+    fn block(&mut self, call: &Call, wakers: &[Call], resp3: bool) -> Value {
         let (client, control) = (&mut self.clients[usize::from(resp3)], &mut self.databases[0]);
         client.send(&request(&call.args));
         let mut blocked = None;
@@ -124,7 +124,7 @@ impl Server {
             }
         });
         let Some(id) = blocked else { return Value::parse(&client.reply()) };
-        others.iter().for_each(|other| _ = ask(control, &other.args));
+        wakers.iter().for_each(|waker| _ = ask(control, &waker.args));
         control.run(&format!("CLIENT UNBLOCK {id}"));
         Value::List('?', vec![Value::note("blocked"), Value::parse(&client.reply())])
     }
@@ -167,7 +167,7 @@ fn contents(client: &mut Client, key: &str, kind: Value) -> Value {
     if kind.text() == "hash" {
         let fields: Vec<&str> = parts[0].pairs().map(|(field, _)| field).collect();
         let ttls = ask(client, &[&["HPEXPIRETIME", key, "FIELDS", &fields.len().to_string()], &fields[..]].concat());
-        // Record field TTLs only if there are any, so that other hashes match on Redis 7.0, where HPEXPIRETIME is an error.
+        // Record field TTLs only if there are any, so that a hash without them also matches Redis 7.0, which lacks HPEXPIRETIME.
         parts.extend(Some(ttls).filter(|ttls| ttls.texts().any(|ttl| ttl != "-1")));
     }
     parts[1..].iter_mut().for_each(normalize::milliseconds);

@@ -1,4 +1,5 @@
-//! Allowed differences from Redis when a stream is trimmed with ACKED or DELREF. In each pair, coreslot's result comes first.
+//! Allowed differences from Redis when a stream is trimmed with ACKED or DELREF. Each two-element array holds coreslot's result
+//! first and the reference server's second.
 
 use super::call::Call;
 use super::server::{Data, differing};
@@ -7,8 +8,8 @@ use std::collections::BTreeSet;
 
 type Id = (u64, u64);
 
-/// Returns whether two trim results are equivalent. With ACKED, `max-deleted-entry-id` may differ. With `~`, they may differ in
-/// entries whose deletion is optional.
+/// Returns whether two trim results are equivalent. With ACKED, `max-deleted-entry-id` may differ. With `~` (approximate
+/// trimming), either stream may keep entries that the trim was allowed to delete.
 pub fn is_equivalent(call: &Call, replies: [&Value; 2], data: [&Data; 2]) -> bool {
     if !matches!(call.name(), "xadd" | "xtrim") || !(call.has("ACKED") || call.has("DELREF")) {
         return false;

@@ -5,7 +5,7 @@ use std::fmt;
 /// A RESP2 or RESP3 value.
 #[derive(Clone, PartialEq, PartialOrd)]
 pub enum Value {
-    /// A type byte and the escaped payload. A null has the type `_`, and its wire form as payload.
+    /// A type byte and the escaped payload. A RESP2 null has the type `_`, and the payload `$-1` or `*-1`.
     Scalar(char, String),
     /// An array, set, push or map. A map holds alternating keys and values.
     List(char, Vec<Value>),

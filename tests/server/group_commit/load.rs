@@ -13,7 +13,7 @@ fn a_replica_that_batches_reads_catches_up_and_keeps_the_last_writes() {
             writer.call(&["SET", "ready", value]);
             eventually("the replica is in sync", || reader.run("GET ready").contains(value));
         }
-        // Send the writes as one transaction, so that the rate triggers batching even on a slow machine.
+        // The script replicates as one burst of 1000 writes, which triggers batching even on a slow machine.
         writer.call(&["EVAL", "for i = 1, 1000 do redis.call('incr', 'a') end", "0"]);
         for _ in 0..10 {
             writer.run("INCR b");
@@ -39,17 +39,17 @@ fn a_replica_that_batches_reads_catches_up_and_keeps_the_last_writes() {
 #[test]
 fn by_default_only_a_standby_batches_reads() {
     let primary = Node::start(&["--data-cores", "1", "--repl-diskless-sync-delay", "0"]);
-    let follow =
+    let replica_of =
         |node: &Node| Node::start(&["--data-cores", "2", "--replicaof", "127.0.0.1", &node.port().to_string()]);
     for usage in
         ["GET a", "SCAN 0", "SUBSCRIBE news", "CLIENT TRACKING ON BCAST", "CONFIG SET batch-wait-us 0", "chain", "wait"]
     {
-        let replica = follow(&primary);
+        let replica = replica_of(&primary);
         let (mut monitoring, mut client, mut writer) = (replica.connect(), replica.connect(), primary.connect());
         eventually("the replica is online", || monitoring.run("INFO").contains("master_link_status:up"));
         monitoring.run("DBSIZE");
         assert!(monitoring.run("INFO").contains("replica_read_delay_usec:1000\r"));
-        let _chained = (usage == "chain").then(|| follow(&replica));
+        let _chained = (usage == "chain").then(|| replica_of(&replica));
         match usage {
             "chain" => {}
             "wait" => ["INCR a", "WAIT 2 1"].into_iter().for_each(|line| _ = writer.run(line)),

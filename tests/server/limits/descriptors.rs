@@ -1,4 +1,5 @@
-//! Persistence works however many clients connect, and files that cannot be opened are not ignored.
+//! File descriptor limits: clients cannot use up the descriptors that persistence needs. Also checks that a data or configuration
+//! file that cannot be opened prevents startup.
 
 use super::{info, on_each_setup, set_limit};
 use crate::common::Node;
@@ -14,9 +15,9 @@ fn maxclients_fits_the_descriptor_limit() {
         let args = ["--io-backend", "epoll", "--data-cores", cores, "--appendonly", "yes", "--maxclients", "200"];
         let node = Node::spawn_under(&["prlimit", limit], &args).ready();
         let mut client = node.connect();
-        let most = info(&mut client, "maxclients");
+        let max_clients = info(&mut client, "maxclients");
         // Stay one client below the limit, because the connection that probed the node at startup may still be counted.
-        let mut others = Vec::from_iter((2..most).map(|_| node.connect()));
+        let mut others = Vec::from_iter((2..max_clients).map(|_| node.connect()));
         others.iter_mut().for_each(|other| other.begin("PING"));
         others.iter_mut().for_each(|other| assert_eq!(other.reply(), "+PONG\r\n"));
         client.run("SET a 1");

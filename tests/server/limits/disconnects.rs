@@ -1,4 +1,4 @@
-//! Close, half-close and reset in every client state: no core busy-loops, and no client is leaked.
+//! A client may close, half-close or reset its connection in any state, without making a core busy-loop or leak the client.
 
 use super::{MIB, info, on_each_setup};
 use crate::common::client::{Client, encode};
@@ -9,7 +9,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 /// Connects three clients that send `input`.
-fn enter(node: &Node, input: &[u8]) -> [TcpStream; 3] {
+fn connect_and_send(node: &Node, input: &[u8]) -> [TcpStream; 3] {
     [(); 3].map(|()| {
         let mut stream = TcpStream::connect(("127.0.0.1", node.port())).unwrap();
         assert_eq!(Client::over(stream.try_clone().unwrap()).run("PING"), "+PONG\r\n");
@@ -20,13 +20,13 @@ fn enter(node: &Node, input: &[u8]) -> [TcpStream; 3] {
 }
 
 /// Closes the first connection, resets the second, and returns the third half-closed.
-fn leave([_closed, reset, half]: [TcpStream; 3]) -> TcpStream {
+fn disconnect([_closed, reset, half]: [TcpStream; 3]) -> TcpStream {
     socket2::SockRef::from(&reset).set_linger(Some(Duration::ZERO)).unwrap();
     half.shutdown(Shutdown::Write).unwrap();
     half
 }
 
-/// Appends just enough input for the node to stop reading from a stalled client.
+/// Returns `command` followed by just enough input to make the node stop reading from the client while `command` is blocked.
 fn flooded(command: &str) -> Vec<u8> {
     [command.as_bytes(), &encode(&["EXISTS", &"x".repeat(MIB)])].concat()
 }
@@ -48,7 +48,9 @@ fn await_sleep(admin: &mut Client) {
 }
 
 fn await_no_clients(admin: &mut Client) {
-    eventually("all are released", || info(admin, "connected_clients") == 1 && info(admin, "connected_slaves") == 0);
+    eventually("all clients are released", || {
+        info(admin, "connected_clients") == 1 && info(admin, "connected_slaves") == 0
+    });
 }
 
 #[test]
@@ -68,10 +70,10 @@ fn idle_and_blocked_clients_are_released() {
         let node = Node::start(setup);
         let mut admin = node.connect();
         let inputs = idle.into_iter().chain(blocked).map(Vec::from).chain(blocked.map(flooded));
-        let clients = Vec::from_iter(inputs.map(|input| enter(&node, &input)));
+        let clients = Vec::from_iter(inputs.map(|input| connect_and_send(&node, &input)));
         eventually("the clients block", || info(&mut admin, "blocked_clients") == 6 * blocked.len() as u64);
         await_sleep(&mut admin);
-        let _half_closed = Vec::from_iter(clients.into_iter().map(leave));
+        let _half_closed = Vec::from_iter(clients.into_iter().map(disconnect));
         await_no_clients(&mut admin);
         await_sleep(&mut admin);
         assert_eq!([admin.run("RPUSH a job").int(), admin.run("LLEN a").int()], [1, 1]);
@@ -92,9 +94,9 @@ fn clients_with_pending_replies_get_them_after_a_half_close() {
             (Vec::from("SET a 1\r\n"), 5),
             (flooded("SET a 1\r\n"), 9),
         ];
-        let clients = states.map(|(input, length)| (enter(&node, &input), length));
+        let clients = states.map(|(input, length)| (connect_and_send(&node, &input), length));
         await_sleep(&mut admin);
-        let half_closed = clients.map(|(streams, length)| (leave(streams), length));
+        let half_closed = clients.map(|(streams, length)| (disconnect(streams), length));
         await_sleep(&mut admin);
         admin.run("CLIENT UNPAUSE");
         for (mut stream, length) in half_closed {

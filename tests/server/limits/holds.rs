@@ -1,5 +1,5 @@
-//! A hold is a condition that delays commands, such as AOF backpressure. It is reported while active, and ends when its cause
-//! does.
+//! A *hold* is a condition that delays commands, such as AOF backpressure. These tests check that an active hold is reported, and
+//! that it is lifted once its cause is removed.
 
 use super::{MIB, info, on_each_setup, set_limit};
 use crate::common::client::Client;
@@ -9,7 +9,7 @@ use crate::http::get;
 const AOF: [&str; 4] = ["--appendonly", "yes", "--auto-aof-rewrite-min-size", "4gb"];
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// Starts a node on which a file size limit acts like a full disk.
+/// Starts a node that ignores SIGXFSZ, so that exceeding a file size limit fails the write, as a full disk would.
 fn start(args: &[&[&str]]) -> (Node, Client) {
     let args = [&args.concat()[..], &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"]].concat();
     let node = Node::spawn_under(&["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"], &args).ready();
@@ -68,8 +68,8 @@ fn aof_backpressure_serves_reads_is_reported_and_ends() {
 fn aof_backpressure_pauses_and_resumes_replication() {
     let (primary, mut writer) = start(&[]);
     let port = primary.port().to_string();
-    let follow = ["--replicaof", "127.0.0.1", &port, "--replica-ignore-disk-write-errors", "yes"];
-    let mut replicas = ["1", "3"].map(|cores| start(&[&["--data-cores", cores], &AOF, &follow]));
+    let replica_args = ["--replicaof", "127.0.0.1", &port, "--replica-ignore-disk-write-errors", "yes"];
+    let mut replicas = ["1", "3"].map(|cores| start(&[&["--data-cores", cores], &AOF, &replica_args]));
     KEYS.iter().for_each(|key| _ = writer.call(&["INCR", key]));
     assert_eq!(writer.run("WAITAOF 0 2 0"), "*2\r\n:0\r\n:2\r\n");
     replicas.iter_mut().for_each(|(_, reader)| set_limit(reader, "--fsize=100000:"));

@@ -1,4 +1,4 @@
-//! The memory settings of the host.
+//! Memory behaviour that depends on the host: transparent huge pages, and `maxmemory` as a percentage of RAM.
 
 use super::info;
 use crate::common::Node;

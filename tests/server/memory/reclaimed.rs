@@ -1,4 +1,4 @@
-//! Memory that clients can grow without adding keys is counted and reclaimed.
+//! Clients can consume memory without adding keys, for example through tracking entries. That memory is counted and reclaimed.
 
 use super::{MIB, info};
 use crate::common::client::Client;
@@ -25,7 +25,7 @@ fn idle_streams_free_expired_idempotent_ids() {
     }
 }
 
-/// Returns a client that tracks `count` missing keys of 2 KB.
+/// Returns a client that tracks `count` nonexistent keys, each with a 2 KB name.
 fn tracking_client(node: &Node, count: usize) -> Client {
     let mut client = node.connect();
     assert_eq!(client.run("CLIENT TRACKING ON"), "+OK\r\n");
@@ -41,16 +41,16 @@ fn tracking_client(node: &Node, count: usize) -> Client {
 fn tracking_entries_are_counted_until_their_client_closes() {
     for cores in ["1", "3"] {
         let node = Node::start(&["--data-cores", cores]);
-        let (mut stays, leaves) = (tracking_client(&node, 50), tracking_client(&node, 1000));
+        let (mut remaining, closing) = (tracking_client(&node, 50), tracking_client(&node, 1000));
         assert!(info(&node, "used_memory") > 2_000_000);
-        stays.run("CLIENT TRACKING OFF");
-        drop(leaves);
-        eventually("its entries are removed", || info(&node, "tracking_total_items") == 50);
+        remaining.run("CLIENT TRACKING OFF");
+        drop(closing);
+        eventually("the closed client's entries are removed", || info(&node, "tracking_total_items") == 50);
         assert!(info(&node, "used_memory") < MIB);
-        stays.run("HELLO 3");
-        stays.run("CLIENT TRACKING ON");
+        remaining.run("HELLO 3");
+        remaining.run("CLIENT TRACKING ON");
         node.connect().run(&format!("SET {{7}}{} v", "x".repeat(2000)));
-        assert!(stays.reply().contains("invalidate"));
+        assert!(remaining.reply().contains("invalidate"));
     }
 }
 
