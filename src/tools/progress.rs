@@ -44,7 +44,7 @@ impl Progress {
     }
 }
 
-/// Polls `pending`, which describes what is still pending, until it returns `None`. Fails if the description stays the same for
+/// Polls `pending` until it returns `None`. Until then, it returns a status message. Fails if that message stays the same for
 /// `STEP_TIMEOUT`.
 pub fn wait_while(mut pending: impl FnMut() -> Result<Option<String>>) -> Result {
     let (mut progress, mut since, mut previous) = (Progress::start(), Instant::now(), String::new());

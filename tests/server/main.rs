@@ -1,7 +1,6 @@
 //! Integration tests: real nodes, real clients and real reference servers, over sockets.
 //!
-//! All tests are modules of one binary, so that linking happens only once. To run one module, use for example `cargo nextest run
-//! --test server tls::`.
+//! All tests share one binary, so that linking happens only once. `cargo nextest run --test server tls::` runs one module.
 
 mod common;
 

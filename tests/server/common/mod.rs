@@ -37,7 +37,7 @@ impl Node {
         Node::spawn(&program(), Ports::reserve(), args).ready()
     }
 
-    /// Starts coreslot through the wrapper program `wrapper`, which gets the binary's path as its first argument. Waits until the
+    /// Starts coreslot through the program `wrapper`, which gets the binary's path as its first argument. Waits until the
     /// node is ready.
     pub fn start_with_wrapper(wrapper: &str, args: &[&str]) -> Node {
         let ports = Ports::reserve();
