@@ -198,7 +198,7 @@ impl Network {
     }
 
     /// Closes the links that `from` opened to `to`, and refuses new ones.
-    pub fn bar(&mut self, from: usize, to: usize) {
+    pub fn block_connections(&mut self, from: usize, to: usize) {
         self.blocked = Some((from, to));
         let is_blocked =
             |end: &(usize, LinkId), other: &(usize, LinkId)| end.0 == from && other.0 == to && !end.1.is_inbound();
@@ -210,7 +210,7 @@ impl Network {
         }
     }
 
-    pub fn unbar(&mut self) {
+    pub fn unblock_connections(&mut self) {
         self.blocked = None;
     }
 

@@ -75,7 +75,7 @@ fn needed(config: &Config) -> u64 {
 }
 
 /// Raises the open file limit toward what `config` needs. Returns the resulting limit, and the number of clients that it allows.
-pub(crate) fn make_room(config: &Config) -> io::Result<(u64, u64)> {
+pub(crate) fn raise_file_limit(config: &Config) -> io::Result<(u64, u64)> {
     let (needed, (soft, hard)) = (needed(config), rlimit::Resource::NOFILE.get()?);
     // Raising the hard limit requires privileges, so fall back to a value within it.
     let targets = [(needed + OUTGOING).min(hard.max(needed)), needed.min(hard)];
@@ -90,7 +90,7 @@ pub(crate) fn make_room(config: &Config) -> io::Result<(u64, u64)> {
 /// Raises the open file limit to fit `maxclients`. If that fails, lowers `maxclients` to what the limit allows.
 pub fn adjust(config: &mut Config) {
     let (wanted, needed) = (config.number::<u64>(key!("maxclients")), needed(config));
-    let (allowed, clients) = match make_room(config) {
+    let (allowed, clients) = match raise_file_limit(config) {
         Ok(room) => room,
         Err(error) => return log::warn!("Cannot read the open file limit: {error}"),
     };

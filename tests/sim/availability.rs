@@ -3,7 +3,7 @@
 use crate::chance::Chance;
 use crate::net::{HostIx, Verdict};
 use crate::world::{Shape, World, share};
-use crate::{Outcome, QUICK, Sum, failed, number, trials};
+use crate::{LAN_DELAYS, Outcome, Sum, failed, number, trials};
 use coreslot::cluster::lease::LeaseState;
 use coreslot::cluster::options::Options;
 
@@ -101,7 +101,8 @@ impl Scenario {
             ..Options::default()
         };
         let replicas = if self.mode == Mode::Strict { 2 } else { 1 };
-        let shape = Shape { primaries: self.primaries, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 };
+        let shape =
+            Shape { primaries: self.primaries, replicas, spares: 0, options, delays: LAN_DELAYS, slow_once_in: 0 };
         let mut world = World::new(&shape, seed);
         world.is_busy = seed.is_multiple_of(4);
         for host in 0..world.hosts.len() {

@@ -22,7 +22,7 @@ pub struct Ledger {
     /// Keys that may legitimately be missing, for example after a failover.
     may_be_lost: BTreeSet<u32>,
     /// The highest result of `World::lost_replicas` at any failover of the first shard.
-    pub most_lost: usize,
+    pub max_lost_replicas: usize,
 }
 
 /// Where and when a key was written.
@@ -107,7 +107,7 @@ impl World {
     pub fn record_promotion(&mut self, host: HostIx) {
         let Some(following) = self.hosts[host].data.following else { return };
         if host.is_multiple_of(self.checker.primaries) {
-            self.ledger.most_lost = self.ledger.most_lost.max(self.lost_replicas());
+            self.ledger.max_lost_replicas = self.ledger.max_lost_replicas.max(self.lost_replicas());
         }
         let primary = following.primary;
         let copy = self.hosts[host].data.keys.clone();

@@ -6,7 +6,7 @@ use crate::data::{Data, LinkFault};
 use crate::driver::Driver;
 use crate::net::{Delays, HostIx};
 use crate::world::{Shape, World};
-use crate::{QUICK, Sum, failed, number, trials};
+use crate::{LAN_DELAYS, Sum, failed, number, trials};
 use coreslot::cluster::Cluster;
 use coreslot::cluster::options::Options;
 
@@ -27,7 +27,7 @@ fn with_any_settings(replicas: usize, scenario: impl Fn(&mut World, HostIx) -> C
             allow_replica_migration: false,
             ..Options::default()
         };
-        let (primaries, delays) = (chance.pick(&[3, 5]), Delays { slow_disk_once_in: 0, long: 0, ..QUICK });
+        let (primaries, delays) = (chance.pick(&[3, 5]), Delays { slow_disk_once_in: 0, long: 0, ..LAN_DELAYS });
         let mut world = World::new(&Shape { primaries, replicas, spares: 0, options, delays, slow_once_in: 0 }, seed);
         world.is_busy = true;
         world.run_for(chance.within(4000..=5000));

@@ -45,7 +45,8 @@ const HOUR_MS: u64 = 3_600_000;
 const REPORT_EVERY: u64 = 250;
 
 /// The latencies of a local network and of local disks.
-const QUICK: Delays = Delays { usual: 1, jitter: 2, long_once_in: 1000, long: 50, disk: 10, slow_disk_once_in: 50 };
+const LAN_DELAYS: Delays =
+    Delays { usual: 1, jitter: 2, long_once_in: 1000, long: 50, disk: 10, slow_disk_once_in: 50 };
 
 /// Totals over one or more trials.
 #[derive(Clone, Copy, Debug, Default)]
@@ -134,7 +135,7 @@ fn random_faults(seed: u64) -> Outcome {
     };
     let convergence_ms = 10 * options.node_timeout_ms;
     let slow_once_in = chance.pick(&[0, 0, 2]);
-    let shape = Shape { primaries, replicas, spares: 0, options, delays: QUICK, slow_once_in };
+    let shape = Shape { primaries, replicas, spares: 0, options, delays: LAN_DELAYS, slow_once_in };
     let mut world = World::new(&shape, seed);
     let mut faults = Faults::default();
     while world.time < HOUR_MS {
@@ -172,8 +173,9 @@ fn false_alarms(seed: u64) -> Outcome {
     let options = Options { node_timeout_ms: 5000, ..Options::default() };
     let timeout = options.node_timeout_ms;
     // These delays keep a ping's round trip, including queueing on the connection, within the node timeout.
-    let slow = Delays { usual: chance.below(100), jitter: chance.below(400), long_once_in: 20, long: 1500, ..QUICK };
-    let delays = if chance.once_in(2) { slow } else { QUICK };
+    let slow =
+        Delays { usual: chance.below(100), jitter: chance.below(400), long_once_in: 20, long: 1500, ..LAN_DELAYS };
+    let delays = if chance.once_in(2) { slow } else { LAN_DELAYS };
     let shape = Shape { primaries: chance.pick(&[3, 5]), replicas: 1, spares: 0, options, delays, slow_once_in: 0 };
     let mut world = World::new(&shape, seed);
     world.run_for(3 * timeout);
@@ -210,7 +212,7 @@ fn moving_slots(seed: u64, is_atomic: bool) -> Outcome {
     let convergence_ms = 10 * options.node_timeout_ms;
     let spares = chance.below(2) as usize;
     let replicas = [1, 0, 1, 2][seed as usize % 4];
-    let shape = Shape { primaries: 3, replicas, spares, options, delays: QUICK, slow_once_in: 0 };
+    let shape = Shape { primaries: 3, replicas, spares, options, delays: LAN_DELAYS, slow_once_in: 0 };
     let mut world = World::new(&shape, seed);
     world.run_for(convergence_ms);
     let (mut faults, mut moves) = (Faults::default(), moves::Moves::default());
@@ -290,7 +292,7 @@ fn strict_clients(seed: u64) -> Outcome {
     };
     let (replicas, required_acks) = chance.pick(&[(1, 1), (2, 1), (2, 1), (2, 2), (3, 2)]);
     let mut world =
-        World::new(&Shape { primaries: 3, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 }, seed);
+        World::new(&Shape { primaries: 3, replicas, spares: 0, options, delays: LAN_DELAYS, slow_once_in: 0 }, seed);
     let (mut faults, mut history) = (Faults::default(), strict::History::default());
     world.run_for(10_000);
     let mut healed = None;
@@ -306,7 +308,7 @@ fn strict_clients(seed: u64) -> Outcome {
         }
         faults.run_for(&mut world, chance.below(100));
         history.access(&mut world, required_acks);
-        if required_acks < replicas && world.ledger.most_lost >= required_acks {
+        if required_acks < replicas && world.ledger.max_lost_replicas >= required_acks {
             break;
         }
         if let Some(problem) = history.confirm(&mut world).err().or(world.checker.violation.clone()) {
@@ -326,7 +328,7 @@ fn strict_clients_lose_no_write_and_read_nothing_stale() {
 fn a_silent_primary_is_replaced_within_five_seconds_and_a_slow_one_is_not() {
     for seed in 1..=number("SIM_HOURS").map_or(3, |_| 200) {
         let options = Options { ack_replicas: 1, ..Options::default() };
-        let shape = Shape { primaries: 3, replicas: 1, spares: 0, options, delays: QUICK, slow_once_in: 0 };
+        let shape = Shape { primaries: 3, replicas: 1, spares: 0, options, delays: LAN_DELAYS, slow_once_in: 0 };
         let mut world = World::new(&shape, seed);
         world.run_for(10_000 + 37 * seed);
         world.stop(0);

@@ -1,6 +1,6 @@
 //! Replica migration across zones and machines. Hosts 0 to 2 are primaries, and host `n` replicates host `n % 3`.
 
-use crate::QUICK;
+use crate::LAN_DELAYS;
 use crate::net::HostIx;
 use crate::world::{Shape, World};
 use coreslot::cluster::attributes::MachineId;
@@ -20,7 +20,7 @@ fn configure(world: &mut World, host: HostIx, change: impl FnOnce(&mut Options))
 fn cluster(replicas: usize, zones: &str, machines: &str, seed: u64) -> World {
     let options = Options { node_timeout_ms: 3000, ..Options::default() };
     let mut world =
-        World::new(&Shape { primaries: 3, replicas, spares: 0, options, delays: QUICK, slow_once_in: 0 }, seed);
+        World::new(&Shape { primaries: 3, replicas, spares: 0, options, delays: LAN_DELAYS, slow_once_in: 0 }, seed);
     world.run_for(3000);
     for host in 0..world.hosts.len() {
         let letter = |names: &str| names.split(' ').nth(host % 3)?.as_bytes().get(host / 3).copied();

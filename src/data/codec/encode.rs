@@ -45,7 +45,7 @@ pub fn put_length(out: &mut Vec<u8>, length: u64) {
 /// Estimates the cost of writing several strings, as the number of uncompressed bytes that could be written in the same time.
 /// `bytes` is the total length of the strings, and `longest` is the length of the longest one. The estimate ignores the output
 /// size, because compression takes time even if its output is small.
-pub fn work_of(bytes: usize, longest: usize, compressed: bool) -> usize {
+pub fn estimate_write_cost(bytes: usize, longest: usize, compressed: bool) -> usize {
     if compressed && longest >= MIN_LEN_TO_COMPRESS {
         bytes + COMPRESSION_COST * bytes.div_ceil(longest)
     } else {
@@ -111,8 +111,8 @@ mod tests {
         let text = [b'x'; 4096];
         let mut out = Vec::new();
         put_string(&mut out, &text, true);
-        assert!(out.len() < 100 && work_of(text.len(), text.len(), true) == text.len() + COMPRESSION_COST);
-        assert_eq!(work_of(4 * 4096, 4096, true), 4 * (4096 + COMPRESSION_COST));
-        assert_eq!((work_of(4096, 100, true), work_of(4096, 4096, false)), (4096, 4096));
+        assert!(out.len() < 100 && estimate_write_cost(text.len(), text.len(), true) == text.len() + COMPRESSION_COST);
+        assert_eq!(estimate_write_cost(4 * 4096, 4096, true), 4 * (4096 + COMPRESSION_COST));
+        assert_eq!((estimate_write_cost(4096, 100, true), estimate_write_cost(4096, 4096, false)), (4096, 4096));
     }
 }

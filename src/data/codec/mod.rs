@@ -32,8 +32,8 @@ pub mod opcode {
     pub const FREQ: u8 = 249;
     pub const AUX: u8 = 250;
     pub const RESIZE_DB: u8 = 251;
-    pub const DEADLINE_MS: u8 = 252;
-    pub const DEADLINE_SECONDS: u8 = 253;
+    pub const EXPIRETIME_MS: u8 = 252;
+    pub const EXPIRETIME_SECONDS: u8 = 253;
     pub const SELECT_DB: u8 = 254;
     pub const END: u8 = 255;
 }
@@ -75,16 +75,16 @@ pub mod kind {
     pub const HASH_TEMPLATE_LISTPACK_REF: u8 = 30;
     pub const HASH_TEMPLATE_ARRAY: u8 = 31;
     pub const HASH_TEMPLATE_ARRAY_REF: u8 = 32;
-    pub const VALKEY_HASH_2: u8 = 22 | OF_VALKEY;
+    pub const VALKEY_HASH_2: u8 = 22 | VALKEY_FLAG;
 
     /// An internal flag for Valkey's own type numbers, which conflict with Redis's.
-    pub const OF_VALKEY: u8 = 0x80;
+    pub const VALKEY_FLAG: u8 = 0x80;
     /// The lowest type number that has different meanings in Redis and Valkey.
     const FIRST_VALKEY_TYPE: u8 = 22;
 
     /// Returns the type that `byte` denotes in a file of the given RDB version.
     pub fn of(byte: u8, version: super::version::Version) -> u8 {
-        if version.is_valkey() && byte >= FIRST_VALKEY_TYPE { byte | OF_VALKEY } else { byte }
+        if version.is_valkey() && byte >= FIRST_VALKEY_TYPE { byte | VALKEY_FLAG } else { byte }
     }
 
     /// The node types of a [`QUICKLIST_2`]: one large element, or a listpack.

@@ -1,6 +1,6 @@
 //! Checks that every command replies, whatever its arguments. Used by a property test and the fuzz target `commands`.
 
-use super::testing::{Connection, Node, encode_words};
+use super::testing::{Connection, Node, encode_args};
 use crate::contract::settings::Settings;
 use crate::data::command::arbitrary::{self, Choices};
 use crate::data::command::spec::{Spec, flag};
@@ -64,7 +64,7 @@ fn call(node: &mut Node, core: usize, spec: &Spec, args: &[Vec<u8>]) {
     node.settle();
     node.pass(LONG_MS);
     node.settle();
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 /// Commands that may produce no reply.
@@ -72,7 +72,7 @@ const SILENT: &[&str] =
     &["client|reply", "client|kill", "wait", "waitaof", "psync", "sync", "replconf", "shutdown", "quit"];
 
 fn send(node: &mut Node, client: Connection, args: &[Vec<u8>]) {
-    node.send(client, &encode_words(args));
+    node.send(client, &encode_args(args));
     node.settle();
 }
 

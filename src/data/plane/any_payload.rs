@@ -3,7 +3,7 @@
 //! A valid checksum does not make a payload well-formed. Each restored value is read, written, dumped and restored again.
 //! Used by a property test and the fuzz target `restore`. Redis's equivalent is `integration/corrupt-dump-fuzzer`.
 
-use super::testing::{Connection, Node, encode_words};
+use super::testing::{Connection, Node, encode_args};
 use crate::contract::settings::Settings;
 use crate::data::rdb::{VERSION, checksum::checksum};
 use std::sync::LazyLock;
@@ -34,7 +34,7 @@ pub fn restores(bytes: &[u8]) {
     }
     assert_eq!(node.call(client, "PING"), "+PONG\r\n");
     node.disconnect(client);
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 /// Returns a mutated copy of `payload`. Each 3-byte group of `bytes` encodes a flag bit, a 15-bit offset and a value. If the flag
@@ -63,7 +63,7 @@ fn restore(node: &mut Node, client: Connection, key: &str, payload: &[u8]) -> St
 }
 
 fn call(node: &mut Node, client: Connection, args: &[&[u8]]) -> String {
-    node.send(client, &encode_words(args));
+    node.send(client, &encode_args(args));
     node.settle();
     String::from_utf8_lossy(&node.take_replies(client)).into_owned()
 }

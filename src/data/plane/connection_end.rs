@@ -69,7 +69,7 @@ impl Plane {
     /// Removes a client from all subsystems.
     pub(crate) fn forget_client(&mut self, at: ClientSlot) {
         self.scripts.leave_debugger(self.clients[at].reference);
-        self.close_at_next_core(at);
+        self.close_on_new_core(at);
         self.proxy.remove_client(at);
         self.cancel_blocked(at);
         self.end_transaction(at);

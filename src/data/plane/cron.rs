@@ -83,7 +83,7 @@ impl Plane {
     }
 
     /// Resumes writes if the bus core has acknowledged the latest suspension.
-    pub(crate) fn stop_noticed(&mut self, number: u64, bump: &Bump) {
+    pub(crate) fn suspension_acknowledged(&mut self, number: u64, bump: &Bump) {
         if self.cron.suspensions == number {
             self.lift(Reason::Suspended);
             if !self.holds.is_paused() {
@@ -254,7 +254,7 @@ impl Plane {
         if self.cron.is_scraped {
             self.stats.take_census(&self.clients);
         }
-        self.note_memory(self.memory.clients.total());
+        self.update_peak_memory(self.memory.clients.total());
         self.evict_clients();
     }
 }

@@ -144,7 +144,7 @@ impl Plane {
         let caching = client.session.advance_caching(request.command);
         let no_touch = client.session.library().no_touch;
         let flow = self.with_no_touch(no_touch, request, |plane| plane.dispatch_in_order(at, request));
-        self.remember_read(at, request);
+        self.track_read(at, request);
         if matches!(flow, Flow::Retry(_)) {
             if let Some((current, before)) = self.clients[at].session.caching().zip(caching) {
                 *current = before;

@@ -59,7 +59,7 @@ impl Plane {
                 self.push.invalidations.set_table_size(CoreId(from.0 as u8), size)
             }
             Message::Notice(Notice::Evict) => self.on_evict_request(from),
-            Message::Notice(Notice::WasStopped(number)) => self.stop_noticed(number, bump),
+            Message::Notice(Notice::WasStopped(number)) => self.suspension_acknowledged(number, bump),
             Message::Notice(Notice::TrackPrefixes(prefixes)) => {
                 self.push.invalidations.set_prefixes(&mut self.stores, CoreId(from.0 as u8), prefixes)
             }
@@ -72,7 +72,7 @@ impl Plane {
             Message::Resolved(number, addresses) => {
                 _ = self.drive_migrations(bump, |migrations, now| migrations.resolved(number, addresses, now))
             }
-            Message::Reassign(step) => self.take_step(step, bump),
+            Message::Reassign(step) => self.handle_reassign_step(step, bump),
             // Handled by the driver or the bus core.
             Message::Attach(..)
             | Message::Adopt(_)

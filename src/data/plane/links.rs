@@ -11,10 +11,10 @@ pub struct LinkId(pub(super) u64);
 
 impl LinkId {
     /// The bit that is set in the IDs of MIGRATE links, and clear in the IDs of proxy links.
-    pub(super) const OF_MIGRATE: u64 = 1 << 63;
+    pub(super) const MIGRATE_BIT: u64 = 1 << 63;
 
     fn is_migrate_link(self) -> bool {
-        self.0 & LinkId::OF_MIGRATE != 0
+        self.0 & LinkId::MIGRATE_BIT != 0
     }
 }
 

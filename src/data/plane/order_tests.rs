@@ -233,7 +233,7 @@ fn a_wake_up_on_several_cores_does_not_split_a_round() {
             let counters = reply.lines().filter_map(|line| line.parse::<u32>().ok());
             assert!(counters.rev().is_sorted(), "seed {seed}: {reply:?}");
         }
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -251,6 +251,6 @@ fn a_lock_does_not_overtake_a_round_that_waits_for_eviction() {
         node.planes[1].lift(Reason::Eviction);
         node.settle();
         assert_eq!(replies(&node.take_replies(reader))[3], "*2\r\n$1\r\n1\r\n$1\r\n1\r\n");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }

@@ -80,13 +80,13 @@ impl Outbox {
         self.messages.is_empty() && self.first.is_empty() && !self.has_batches
     }
 
-    /// Returns the open batch for `core`, creating it if needed. A new batch records the ACL version `allowed_by`, and is counted
+    /// Returns the open batch for `core`, creating it if needed. A new batch records the ACL version `acl_version`, and is counted
     /// by `gate` as work in flight.
     #[inline(always)]
-    pub fn batch_for<W>(&mut self, core: CoreId, allowed_by: u64, gate: &Gate<W>) -> &mut HopBatch {
+    pub fn batch_for<W>(&mut self, core: CoreId, acl_version: u64, gate: &Gate<W>) -> &mut HopBatch {
         self.batches[core.index()].get_or_insert_with(|| {
             let mut batch = self.spare.pop().unwrap_or_default();
-            (batch.allowed_by, batch.pass, self.has_batches) = (allowed_by, Some(gate.enter()), true);
+            (batch.acl_version, batch.pass, self.has_batches) = (acl_version, Some(gate.enter()), true);
             batch
         })
     }

@@ -301,7 +301,7 @@ impl Stats {
     }
 
     /// Handles HOTKEYS START, STOP and RESET. Returns false for a STOP without an active session.
-    pub(crate) fn order_hotkeys(&mut self, order: &Order, now: Now) -> Result<bool, Error> {
+    pub(crate) fn control_hotkeys(&mut self, order: &Order, now: Now) -> Result<bool, Error> {
         self.refresh(now);
         let refuse = |text: &'static str| Err(Error::new(text));
         let hotkeys = &mut self.hotkeys;

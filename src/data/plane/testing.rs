@@ -160,12 +160,12 @@ impl Node {
     }
 
     /// Sends a message from the bus core.
-    pub fn bus_says(&mut self, to: ThreadId, message: Message) {
-        self.say(self.planes.len(), [(to, message)]);
+    pub fn send_from_bus(&mut self, to: ThreadId, message: Message) {
+        self.send_messages(self.planes.len(), [(to, message)]);
     }
 
     /// Sends messages from a data core or the bus core.
-    pub fn say(&mut self, from: usize, messages: impl IntoIterator<Item = (ThreadId, Message)>) {
+    pub fn send_messages(&mut self, from: usize, messages: impl IntoIterator<Item = (ThreadId, Message)>) {
         let (endpoint, backlog) = (&mut self.endpoints[from], &mut self.backlogs[from]);
         backlog.extend(messages);
         endpoint.set_passive(backlog.iter().all(|(_, message)| message.is_passive()));
@@ -284,7 +284,7 @@ impl Node {
         let saved = if self.saves { std::mem::take(&mut self.unsaved) } else { Vec::new() };
         for (core, client, number) in saved {
             let answered = Notice::Answered { client, number, reply: b"+OK\r\n".to_vec(), slow: None };
-            self.bus_says(ThreadId(core as u16), Message::Notice(answered));
+            self.send_from_bus(ThreadId(core as u16), Message::Notice(answered));
         }
     }
 
@@ -342,7 +342,7 @@ impl Node {
     }
 
     /// Panics if an idle node still has locks, pending replies or work in flight.
-    pub fn assert_at_rest(&mut self) {
+    pub fn assert_idle(&mut self) {
         let watching =
             self.planes.iter().any(|plane| plane.clients.iter().any(|client| !client.session.watches.is_empty()));
         for plane in &mut self.planes {
@@ -410,8 +410,8 @@ impl Node {
                 },
             }
         }
-        self.say(core, to_cores);
-        self.say(cores, answers);
+        self.send_messages(core, to_cores);
+        self.send_messages(cores, answers);
         steps.into_iter().for_each(|step| self.handle_halt_reply(core, step));
         let plane = &mut self.planes[core];
         plane.output.replies.close();
@@ -459,11 +459,11 @@ fn bus_answer(message: Message) -> Option<Message> {
 
 /// Encodes a space-separated command line as RESP.
 pub fn encode(line: &str) -> Vec<u8> {
-    encode_words(&line.split(' ').collect::<Vec<_>>())
+    encode_args(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// Encodes binary-safe arguments as a RESP command.
-pub fn encode_words(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
+pub fn encode_args(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args.iter().map(AsRef::as_ref) {
         bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());

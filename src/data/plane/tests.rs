@@ -95,7 +95,7 @@ proptest! {
         node.settle();
         let replies = String::from_utf8_lossy(&node.take_replies(client)).into_owned();
         prop_assert_eq!(replies, one_by_one(&commands), "{:#?}", commands);
-        node.assert_at_rest();
+        node.assert_idle();
     }
 
     #[test]
@@ -116,7 +116,7 @@ proptest! {
         node.settle();
         node.take_replies(client);
         prop_assert_eq!(node.call(client, &format!("GET {key}")), "$1\r\n7\r\n");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 
     #[test]
@@ -154,7 +154,7 @@ proptest! {
             node.turn();
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         for (number, client) in clients.into_iter().enumerate() {
             let sent = scripts[number].iter().filter(|line| !line.starts_with("CLIENT REPLY")).count();
             let got = count_replies(&node.take_replies(client));
@@ -162,7 +162,7 @@ proptest! {
             node.disconnect(client);
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
     }
 
     #[test]
@@ -193,7 +193,7 @@ proptest! {
             node.turn();
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         for reader in readers {
             let reply = String::from_utf8_lossy(&node.take_replies(reader)).into_owned();
             let values: Vec<&str> = reply.split("\r\n").skip(1).filter(|line| !line.starts_with('$') || *line == "$-1").collect();
@@ -243,7 +243,7 @@ proptest! {
             node.turn();
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         let value = if done == 0 { "$-1\r\n".to_owned() } else { format!("${}\r\n{done}\r\n", done.to_string().len()) };
         prop_assert_eq!(node.call(clients[0], "MGET a b"), format!("*2\r\n{value}{value}"));
     }

@@ -8,7 +8,7 @@
 //! The value is traversed only once. A collection is written in *pieces*, the units into which its type divides it (see
 //! `Pieces`). A step exceeds its budget by at most one piece.
 
-use super::encode::{put_length, put_string, work_of};
+use super::encode::{estimate_write_cost, put_length, put_string};
 use super::undo::Undo;
 use super::write::Style;
 use crate::base::limits;
@@ -73,7 +73,7 @@ impl Frozen {
         *bytes = string;
     }
 
-    /// Continues writing the value, without its type byte, until `budget` (see `work_of`) is spent or the value is complete.
+    /// Continues writing the value, without its type byte, until `budget` (see `estimate_write_cost`) is spent or the value is complete.
     /// Returns the work done and whether the value is complete.
     pub fn write(&mut self, out: &mut Vec<u8>, budget: usize, style: Style) -> (usize, bool) {
         if !std::mem::replace(&mut self.header_written, true) {
@@ -133,7 +133,7 @@ impl Frozen {
         let mut work = 0;
         let mut put = |out: &mut Vec<u8>, text: &[u8]| {
             let compressed = style.compressed && text.len() <= Threshold::WrittenAtOnce.get();
-            work += work_of(text.len(), text.len(), compressed);
+            work += estimate_write_cost(text.len(), text.len(), compressed);
             put_string(out, text, compressed);
         };
         let number = self.written;

@@ -36,7 +36,7 @@ impl<'b> Head<'b> {
                 kind @ ..opcode::FIRST => {
                     return Some(Head { attributes, attributes_size, key: string(&mut input)?, kind, value: input });
                 }
-                opcode::DEADLINE_MS => attributes.expiry = input.expiry().ok()?,
+                opcode::EXPIRETIME_MS => attributes.expiry = input.expiry().ok()?,
                 opcode::IDLE => attributes.idle = Some(input.length().ok()?),
                 opcode::FREQ => attributes.frequency = Some(input.byte().ok()?),
                 _ => break,

@@ -129,7 +129,7 @@ impl Parser {
     /// Returns the scope of the opcode at the start of `input`.
     pub fn scope(mut input: Input<'_>) -> Result<Scope, Fault> {
         Ok(match input.byte()? {
-            opcode::DEADLINE_SECONDS | opcode::DEADLINE_MS | opcode::FREQ | opcode::IDLE => Scope::NextKey,
+            opcode::EXPIRETIME_SECONDS | opcode::EXPIRETIME_MS | opcode::FREQ | opcode::IDLE => Scope::NextKey,
             opcode::AUX if *input.string()? == *supplement::NAME => Scope::NextKey,
             opcode::SELECT_DB | opcode::HASH_TEMPLATE => Scope::LaterKeys,
             opcode::FIRST.. => Scope::File,
@@ -200,11 +200,11 @@ impl Parser {
             opcode::SLOT_IMPORT if self.version.is_valkey() => return self.slot_import(input).map(Some),
             opcode::HASH_TEMPLATE if !self.version.is_valkey() => self.templates.define(input)?,
             opcode::SLOT_INFO => _ = (input.length()?, input.length()?, input.length()?),
-            opcode::DEADLINE_SECONDS => {
+            opcode::EXPIRETIME_SECONDS => {
                 let seconds = i32::from_le_bytes(input.array()?);
                 self.deadline = Some(u64::try_from(seconds).unwrap_or(0) * 1000);
             }
-            opcode::DEADLINE_MS => self.deadline = input.expiry()?,
+            opcode::EXPIRETIME_MS => self.deadline = input.expiry()?,
             opcode::FREQ => self.frequency = Some(input.byte()?),
             opcode::IDLE => self.idle = Some(input.length()?),
             opcode::SELECT_DB => {

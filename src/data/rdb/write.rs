@@ -1,6 +1,6 @@
 //! Writes RDB values, records and file framing, by default in the format of Redis 7.0.
 
-use super::encode::{put_length, put_string, work_of};
+use super::encode::{estimate_write_cost, put_length, put_string};
 use super::opcode;
 use super::stream::supplement;
 use super::version::Version;
@@ -70,7 +70,7 @@ pub fn work_of_value(value: Value<'_>, compressed: bool) -> usize {
         Value::Bytes(bytes) => (bytes.len(), bytes.len()),
         value => (value.heap_bytes(), value.heap_bytes().min(NODE)),
     };
-    work_of(bytes, longest, compressed)
+    estimate_write_cost(bytes, longest, compressed)
 }
 
 /// Writes the part of a record that precedes its value.
@@ -79,7 +79,7 @@ pub fn record_head(out: &mut Vec<u8>, record: &Record<'_>, style: Style) {
         supplement::put(out, stream, style.for_valkey);
     }
     if let Some(deadline) = record.deadline {
-        out.push(opcode::DEADLINE_MS);
+        out.push(opcode::EXPIRETIME_MS);
         out.extend(deadline.to_le_bytes());
     }
     match style.usage {

@@ -79,7 +79,7 @@ impl<'s> Contents<'s> {
     /// Returns the bytes that an entry uses, including its table overhead and heap allocations.
     pub fn memory_usage(self, cell: u32) -> usize {
         let header = self.header(cell);
-        let mut bytes = arena::cell_size(header.class()) + table::BYTES_AN_ENTRY;
+        let mut bytes = arena::cell_size(header.class()) + table::BYTES_PER_ENTRY;
         if let Some(at) = self.outside(cell) {
             bytes += ObjectTable::place_bytes(at.kind) + self.objects.heap_bytes(at);
         }

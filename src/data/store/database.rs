@@ -4,7 +4,7 @@
 //! pick a random key without visiting every table.
 
 use super::expiry_index::ExpiryIndex;
-use super::table::{FULL, PLACES, Place, SlotTable};
+use super::table::{ENTRIES_PER_LINE, FULL, Place, SlotTable};
 use crate::base::chunks::Chunks;
 use crate::base::limits::SLOTS;
 use crate::base::random::Random;
@@ -88,8 +88,8 @@ impl Database {
     }
 
     /// Returns a histogram in which element `n` is the number of table lines (buckets) that hold `n` entries.
-    pub fn line_counts(&self, memory: &[u8]) -> [u64; PLACES + 1] {
-        let mut counts = [0; PLACES + 1];
+    pub fn line_counts(&self, memory: &[u8]) -> [u64; ENTRIES_PER_LINE + 1] {
+        let mut counts = [0; ENTRIES_PER_LINE + 1];
         for slot in 0..self.tables.len() {
             for (_, table) in self.slot_tables(slot, 0) {
                 (0..table.lines()).for_each(|line| counts[table.in_line(memory, line).count()] += 1);
@@ -130,7 +130,7 @@ impl Database {
 
     /// Moves the tables of a non-empty slot to the database `to`, where the slot must be empty. Returns the moved tables. Their
     /// lines (buckets) are still in the source arena, so the caller must move those too.
-    pub fn give_tables<'t>(&mut self, slot: usize, to: &'t mut Database) -> &'t mut [SlotTable] {
+    pub fn move_tables<'t>(&mut self, slot: usize, to: &'t mut Database) -> &'t mut [SlotTable] {
         let table = self.tables[slot].detach();
         to.make_tables();
         self.groups[slot / GROUP] -= table.len() as u32;
@@ -190,7 +190,7 @@ impl Database {
     }
 
     /// Consumes the database, and returns its tables and the handles in its expiry index.
-    pub fn dissolve(self) -> (Vec<SlotTable>, Chunks<u32>) {
+    pub fn into_parts(self) -> (Vec<SlotTable>, Chunks<u32>) {
         let mut tables = self.tables;
         let mut divided = self.divided;
         while let Some(parts) = divided.pop() {
@@ -263,7 +263,7 @@ impl Database {
         }
         loop {
             // Try random positions until one is occupied. Tables are never nearly empty, so this takes few attempts.
-            let (line, index) = (random.index(table.lines()), random.index(PLACES));
+            let (line, index) = (random.index(table.lines()), random.index(ENTRIES_PER_LINE));
             if let Some(rank) = table.in_line(memory, line).position(|(at, _)| at == index) {
                 return Some((slot, share, line, rank));
             }

@@ -8,7 +8,7 @@ use super::Store;
 use super::cells::arena::offset;
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
 use super::lookup::key_at;
-use super::table::{PLACES, SlotTable};
+use super::table::{ENTRIES_PER_LINE, SlotTable};
 use crate::base::heap::Relocator;
 use crate::base::ids::Db;
 use crate::slot::Slot;
@@ -49,7 +49,7 @@ impl Store {
             let in_use: Vec<Db> = Db::all(self.databases()).filter(|db| self.databases[db.index()].len() > 0).collect();
             for cell in cells {
                 // A cell of a flushed slot cannot be moved, because no database refers to it. It will be freed soon anyway.
-                match self.move_entry(&in_use, cell).or_else(|| self.move_table(&in_use, cell)) {
+                match self.relocate_entry(&in_use, cell).or_else(|| self.move_table(&in_use, cell)) {
                     Some(()) => self.stats.defrag.hits += 1,
                     None => self.stats.defrag.misses += 1,
                 }
@@ -60,7 +60,7 @@ impl Store {
         *cursor < self.arena.run_count()
     }
 
-    fn move_entry(&mut self, databases: &[Db], cell: u32) -> Option<()> {
+    fn relocate_entry(&mut self, databases: &[Db], cell: u32) -> Option<()> {
         let (slot, hash) = self.presumed_key(cell)?;
         let (db, (place, _)) = databases.iter().find_map(|db| {
             let table = self.databases[db.index()].table(slot, hash)?;
@@ -118,7 +118,7 @@ impl Store {
     }
 
     /// Advances the cursor, if needed, to a table line that exists, and returns the entries of that line.
-    fn line_at(&self, cursor: &mut HeapCursor) -> Option<ArrayVec<u32, PLACES>> {
+    fn line_at(&self, cursor: &mut HeapCursor) -> Option<ArrayVec<u32, ENTRIES_PER_LINE>> {
         loop {
             let (db, start) = (cursor.db, HeapCursor::default());
             let database = self.databases.get(db.index())?;

@@ -7,7 +7,7 @@
 use super::Store;
 use super::cells::arena::offset;
 use super::change::Removal;
-use super::table::PLACES;
+use super::table::ENTRIES_PER_LINE;
 use crate::base::ids::Db;
 use crate::base::prefetch::prefetch;
 use crate::contract::settings::EvictionPolicy;
@@ -215,7 +215,7 @@ impl Store {
             return self.random_visible(db);
         }
         // Try several times, because the expiry index may still list entries of flushed slots.
-        (0..PLACES).find_map(|_| {
+        (0..ENTRIES_PER_LINE).find_map(|_| {
             let list = &self.databases[db.index()].volatile;
             let handle = list.get(self.random.index(list.len()))?;
             self.place_of(db, handle).filter(|(at, _)| !self.is_hidden(at.slot.index())).map(|_| handle)

@@ -122,7 +122,7 @@ impl Store {
         self.used.bookkeeping -= old.bookkeeping();
         // Entries of previously flushed slots must no longer refer to this database's expiry index.
         self.lazy_free.unlist(db);
-        let (tables, volatile) = old.dissolve();
+        let (tables, volatile) = old.into_parts();
         self.lazy_free.free_list_later(volatile);
         self.discard_tables(db, None, FlushedTables::new(tables, None));
     }
@@ -131,7 +131,7 @@ impl Store {
         self.arena.clear();
         self.lazy_free.forget_flushed();
         for database in &mut self.databases {
-            let (tables, volatile) = std::mem::take(database).dissolve();
+            let (tables, volatile) = std::mem::take(database).into_parts();
             self.lazy_free.free_list_later(volatile);
             self.lazy_free.free_tables_later(tables);
         }

@@ -12,7 +12,7 @@
 //! throughout the iteration is returned at least once.
 
 use super::lookup::key_at;
-use super::table::{PLACES, TAGGED};
+use super::table::{ENTRIES_PER_LINE, TAGGED};
 use super::{Handle, Store};
 use crate::base::ids::Db;
 use crate::base::limits::SLOTS;
@@ -25,7 +25,8 @@ const SHARE_SHIFT: u32 = POSITION_SHIFT + POSITION_BITS;
 const GENERATION_MASK: u64 = (1 << GENERATION_BITS) - 1;
 const POSITION_MASK: usize = (1 << POSITION_BITS) - 1;
 
-const _: () = assert!(SLOTS == 1 << SLOT_BITS && SHARE_SHIFT + u16::BITS == 53 && TAGGED * PLACES <= POSITION_MASK);
+const _: () =
+    assert!(SLOTS == 1 << SLOT_BITS && SHARE_SHIFT + u16::BITS == 53 && TAGGED * ENTRIES_PER_LINE <= POSITION_MASK);
 
 /// Returns the cursor for the start of `slot`, used to continue in the next core's store.
 pub fn cursor_at(slot: usize) -> u64 {
@@ -111,13 +112,13 @@ impl Position {
             slot: slot_of_cursor(cursor),
             share: (cursor >> SHARE_SHIFT) as u16,
             generation: cursor >> SLOT_BITS & GENERATION_MASK,
-            line: position / PLACES,
-            place: position % PLACES,
+            line: position / ENTRIES_PER_LINE,
+            place: position % ENTRIES_PER_LINE,
         }
     }
 
     fn in_table(self) -> usize {
-        self.line * PLACES + self.place
+        self.line * ENTRIES_PER_LINE + self.place
     }
 
     fn cursor(self) -> u64 {

@@ -25,7 +25,7 @@ mod queue;
 
 use super::Store;
 use super::contents::Contents;
-use super::table::PLACES;
+use super::table::ENTRIES_PER_LINE;
 use crate::base::ids::Db;
 use crate::base::limits;
 use crate::base::simulation::Threshold;
@@ -41,7 +41,7 @@ use std::sync::Arc;
 /// The bytes charged to a step's budget for skipping a slot or visiting a key.
 const VISIT_COST: usize = 64;
 /// The minimum budget of a step. It is enough to skip a whole bucket of already captured keys, so that every step advances.
-const MIN_STEP_BUDGET: usize = 2 * PLACES * VISIT_COST;
+const MIN_STEP_BUDGET: usize = 2 * ENTRIES_PER_LINE * VISIT_COST;
 
 /// A snapshot in progress.
 pub struct Snapshot {

@@ -23,15 +23,15 @@ use crate::data::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of,
 use wide::{CmpEq, i16x16};
 
 /// Approximate table overhead per entry, in bytes.
-pub const BYTES_AN_ENTRY: usize = 8;
+pub const BYTES_PER_ENTRY: usize = 8;
 /// The maximum number of entries in a line.
-pub const PLACES: usize = 10;
+pub const ENTRIES_PER_LINE: usize = 10;
 
 const LINE: usize = 64;
 type Line = [u8; LINE];
 const HANDLES: usize = 24;
 const META: usize = 20;
-const OCCUPANCY_MASK: u32 = (1 << PLACES) - 1;
+const OCCUPANCY_MASK: u32 = (1 << ENTRIES_PER_LINE) - 1;
 const OVERFLOW_SHIFT: u32 = 16;
 /// The value at which an overflow count saturates.
 const MAX_OVERFLOW: u32 = 255;
@@ -51,7 +51,7 @@ const MIN_COMPACTED_LINES: usize = 4;
 /// The prefetch distance, in lines, when entries are read for rehashing.
 const PREFETCH_DISTANCE: usize = 3;
 
-const _: () = assert!(META + 4 == HANDLES && HANDLES + 4 * PLACES == LINE && 2 * PLACES <= META);
+const _: () = assert!(META + 4 == HANDLES && HANDLES + 4 * ENTRIES_PER_LINE == LINE && 2 * ENTRIES_PER_LINE <= META);
 const _: () = assert!(LINE.is_multiple_of(GRANULE));
 
 /// An open-addressing hash table of entry handles. An empty table uses no arena memory.
@@ -334,7 +334,7 @@ impl SlotTable {
 
 /// Returns the capacity of `lines` lines. At a load factor of 85%, most entries are still in their home line.
 const fn capacity(lines: usize) -> usize {
-    if lines == 1 { PLACES } else { lines * 17 / 2 }
+    if lines == 1 { ENTRIES_PER_LINE } else { lines * 17 / 2 }
 }
 
 /// Allocates at least `lines` lines. Returns their handle and the actual count.
@@ -364,7 +364,7 @@ fn put(lines: &mut [Line], hash: u64, handle: u32) {
         let line = &mut lines[number];
         let meta = meta(line);
         let index = meta.trailing_ones();
-        if (index as usize) < PLACES {
+        if (index as usize) < ENTRIES_PER_LINE {
             set_meta(line, meta | 1 << index);
             line[2 * index as usize..][..2].copy_from_slice(&tag(hash).to_le_bytes());
             line[HANDLES + 4 * index as usize..][..4].copy_from_slice(&handle.to_le_bytes());
@@ -412,7 +412,7 @@ fn set_meta(line: &mut Line, meta: u32) {
 fn handle_at(line: &Line, index: u32) -> u32 {
     let (handles, _) = line[HANDLES..].as_chunks();
     // Clamped so that the compiler can omit the bounds check.
-    u32::from_le_bytes(handles[(index as usize).min(PLACES - 1)])
+    u32::from_le_bytes(handles[(index as usize).min(ENTRIES_PER_LINE - 1)])
 }
 
 #[inline(always)]

@@ -32,7 +32,7 @@ impl Store {
                 continue;
             }
             let mut entries = Vec::with_capacity(self.slot_len(db, slot));
-            for table in self.databases[db.index()].give_tables(slot.index(), &mut to.databases[db.index()]) {
+            for table in self.databases[db.index()].move_tables(slot.index(), &mut to.databases[db.index()]) {
                 table.move_lines(&mut self.arena, &mut to.arena);
                 entries.extend(table.places(to.arena.memory()));
             }

@@ -77,14 +77,14 @@ impl Controller {
             cluster.check(cluster_options(&self.config, self.owners.clone())).map_err(rejected(name))?;
         }
         if changes.contains(key!("maxclients")) {
-            let (_, max_clients) = open_files::make_room(&self.config).map_err(rejected("maxclients"))?;
+            let (_, max_clients) = open_files::raise_file_limit(&self.config).map_err(rejected("maxclients"))?;
             if max_clients < self.config.number(key!("maxclients")) {
                 let text = "The operating system is not able to handle the specified number of clients, try with";
                 return Err(set_failed(b"maxclients", &format!("{text} {max_clients}")));
             }
         }
         if changes.contains(key!("data-cores"))
-            && open_files::make_room(&self.config).is_ok_and(|(_, clients)| clients <= 1)
+            && open_files::raise_file_limit(&self.config).is_ok_and(|(_, clients)| clients <= 1)
             && self.config.number::<u64>(key!("maxclients")) > 1
         {
             return Err(set_failed(b"data-cores", "No file descriptors would be left for clients. Raise 'ulimit -n'."));

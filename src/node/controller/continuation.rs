@@ -68,7 +68,7 @@ pub(crate) enum Then {
     Arrived(Option<LinkId>),
     LostSlotsDropped,
     /// Look for keys in unowned slots after a promotion.
-    Strays,
+    FindUnownedKeys,
     CloseAof,
     Scraped(Sender<Metrics>, Metrics),
     #[default]
@@ -146,7 +146,7 @@ impl Controller {
                 self.migrations.imports.lost.batch_done(self.is_cluster_replica(), &mut self.cores, outgoing);
                 self.advance_imports(outgoing);
             }
-            Then::Strays => self.with_cluster(outgoing, |cluster| cluster.find_strays(slots(&answers), now())),
+            Then::FindUnownedKeys => self.with_cluster(outgoing, |cluster| cluster.find_strays(slots(&answers), now())),
             Then::CloseAof => self.close_aof(outgoing),
             Then::Scraped(to, mut metrics) => {
                 metrics.answers.extend(answers);

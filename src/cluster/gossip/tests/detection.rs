@@ -149,7 +149,7 @@ fn quick_restart_causes_no_suspicion() {
 #[test]
 fn a_node_that_refuses_connections_but_still_sends_is_not_suspected() {
     let mut network = Network::cluster(3, 0, quick());
-    network.bar(1, 0);
+    network.block_connections(1, 0);
     for _ in 0..19 {
         network.run(100);
         assert!(!has_flag(&network, 1, 0, NodeFlags::PFAIL));

@@ -110,11 +110,11 @@ fn finished_or_aborted_migration_is_not_reopened() {
 #[test]
 fn reconnected_replica_receives_open_slots() {
     let mut network = three_shards(Options::default());
-    network.bar(0, 3);
+    network.block_connections(0, 3);
     let target = network.id(1);
     let command = format!("CLUSTER SETSLOT 0 MIGRATING {target}");
     assert!(network.reply_to(0, &command).starts_with("-NOREPLICAS"), "the replica is still eligible");
-    network.unbar();
+    network.unblock_connections();
     ok(&mut network, 0, &command);
     kill(&mut network, 0, 3);
     assert_eq!(open(&mut network, 3), format!("0->-{target}"));

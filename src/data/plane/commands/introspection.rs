@@ -33,8 +33,8 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("commandlog|reset", |plane, at, request| reset_log(plane, at, Kind::parse(request.args[2])?)),
     ("commandlog|help", |plane, at, _| plane.respond(at, slowlog::write_commandlog_help)),
     ("hotkeys|start", hotkeys_start),
-    ("hotkeys|stop", |plane, at, _| order_hotkeys(plane, at, hotkeys::Order::Stop)),
-    ("hotkeys|reset", |plane, at, _| order_hotkeys(plane, at, hotkeys::Order::Reset)),
+    ("hotkeys|stop", |plane, at, _| control_hotkeys(plane, at, hotkeys::Order::Stop)),
+    ("hotkeys|reset", |plane, at, _| control_hotkeys(plane, at, hotkeys::Order::Reset)),
     ("hotkeys|get", hotkeys_get),
     ("hotkeys|help", |plane, at, _| plane.respond(at, hotkeys::write_help)),
     ("latency|latest", latency_report),
@@ -89,8 +89,8 @@ fn commandlog_get(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
 
 /// Handles HOTKEYS START, STOP and RESET. Core 0 applies the request first, and so decides between concurrent requests. The other
 /// cores apply it only if core 0 has accepted it.
-fn order_hotkeys(plane: &mut Plane, at: ClientSlot, order: hotkeys::Order) -> Done {
-    let apply = move |plane: &mut Plane| plane.stats.order_hotkeys(&order, plane.now);
+fn control_hotkeys(plane: &mut Plane, at: ClientSlot, order: hotkeys::Order) -> Done {
+    let apply = move |plane: &mut Plane| plane.stats.control_hotkeys(&order, plane.now);
     plane.on_cores(at, [ThreadId(0)], apply.clone(), move |plane, mut first| match first.remove(0)? {
         true => plane.on_cores(at, plane.data_cores().skip(1), apply, move |plane, _| plane.ok(at)),
         false => plane.respond(at, |reply| reply.null()),
@@ -104,7 +104,7 @@ fn hotkeys_start(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Do
     {
         return Err(Error::new(format!("ERR slot {} not handled by this node", slot.number())));
     }
-    order_hotkeys(plane, at, hotkeys::Order::Start(plan.into()))
+    control_hotkeys(plane, at, hotkeys::Order::Start(plan.into()))
 }
 
 fn hotkeys_get(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {

@@ -50,7 +50,7 @@ impl Plane {
             self.stats.store.snapshot_bytes += self.replication.snapshots.buffered_bytes() as u64;
         }
         self.stats.counters.hops += self.outbox.take_forwarded();
-        self.note_memory(self.stats.census().bytes);
+        self.update_peak_memory(self.stats.census().bytes);
         let state = NodeState {
             facts: self.options.facts.clone(),
             settings: self.settings.clone(),

@@ -336,7 +336,7 @@ impl Plane {
         let error = with_error.then(|| Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
         let Some(waiting) = &client.waiting else {
             self.cross_core.blocked.resume_later(client.reference);
-            return self.with_relay(|relay| relay.unblock(at, error.as_ref())) || self.end_wait_for_bus(at, error);
+            return self.with_relay(|relay| relay.unblock(at, error.as_ref())) || self.unblock_replica_wait(at, error);
         };
         let timeout_reply = waiting.timeout_reply;
         match error {
@@ -358,7 +358,7 @@ impl Plane {
             }
         }
         for client in self.clients.references() {
-            if self.end_wait_for_bus(client.index, Some(error.clone())) {
+            if self.unblock_replica_wait(client.index, Some(error.clone())) {
                 self.close_after_reply(client.index);
             }
         }

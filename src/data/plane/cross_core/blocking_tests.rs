@@ -132,7 +132,7 @@ proptest! {
         prop_assert_eq!(found, expected);
         clients.into_iter().for_each(|client| node.disconnect(client));
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
     }
 
     #[test]
@@ -158,7 +158,7 @@ proptest! {
         node.settle();
         survivors.into_iter().for_each(|client| node.disconnect(client));
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
     }
 
     #[test]
@@ -191,7 +191,7 @@ proptest! {
             node.disconnect(client);
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -246,7 +246,7 @@ proptest! {
         prop_assert_eq!(node.take_replies(waiter), b"$2\r\nv1\r\n");
         node.connections().into_iter().for_each(|client| node.disconnect(client));
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -269,7 +269,7 @@ fn timeout_fires_strictly_after_deadline() {
             node.settle();
             assert_eq!(node.take_replies(client), b"*-1\r\n");
         }
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -287,7 +287,7 @@ fn blocked_client_runs_no_further_commands() {
             assert_eq!(String::from_utf8_lossy(&node.take_replies(client)), reply);
             assert_eq!(node.call(other, &format!("LPOP {key}")), "$1\r\ny\r\n");
         }
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 

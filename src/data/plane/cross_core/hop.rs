@@ -152,15 +152,15 @@ impl Plane {
     pub(crate) fn execute_batch(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         debug_assert!(!batch.may_wake || batch.commands.len() <= 1, "a command that may wake a waiter is sent alone");
         debug_assert!(batch.share.is_none() || batch.round.is_some(), "only a round has shares");
-        if batch.is_rest && self.cross_core.lock.holder() == Some(Holder::AclCheck(from)) {
+        if batch.is_remainder && self.cross_core.lock.holder() == Some(Holder::AclCheck(from)) {
             return self.execute_rechecked(from, batch, bump);
         }
         debug_assert!(
-            !batch.is_rest || self.cross_core.unfinished.contains_key(&from),
+            !batch.is_remainder || self.cross_core.unfinished.contains_key(&from),
             "later batches wait for the rest of a batch"
         );
         if let Some(behind) = self.cross_core.unfinished.get_mut(&from)
-            && !batch.is_rest
+            && !batch.is_remainder
         {
             behind.push(batch);
             return;
@@ -173,7 +173,7 @@ impl Plane {
             self.cross_core.stall(from, Message::Hop(batch));
             return;
         }
-        if batch.allowed_by < self.access.version() && !batch.is_done() {
+        if batch.acl_version < self.access.version() && !batch.is_done() {
             return self.request_acl_recheck(from, batch);
         }
         self.execute_admitted(from, batch, bump);
@@ -192,7 +192,7 @@ impl Plane {
     fn execute_rechecked(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         self.cross_core.lock.suspend();
         // Do not recheck an empty batch: the sender would treat it as finished and never send it back.
-        if batch.allowed_by < self.access.version() && !batch.is_done() {
+        if batch.acl_version < self.access.version() && !batch.is_done() {
             return self.request_acl_recheck(from, batch);
         }
         self.execute_admitted(from, batch, bump);
@@ -403,7 +403,7 @@ impl Plane {
         }
         if !batch.is_done() {
             batch.forget_answered();
-            if batch.allowed_by < self.access.version() {
+            if batch.acl_version < self.access.version() {
                 batch = self.admit_batch_again(&batch, bump);
             }
             self.outbox.send(from, Message::Hop(batch));
@@ -426,7 +426,7 @@ impl Plane {
     #[cold]
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
         let mut allowed = Box::<HopBatch>::default();
-        (allowed.is_rest, allowed.allowed_by, allowed.pass) = (true, self.access.version(), batch.pass.clone());
+        (allowed.is_remainder, allowed.acl_version, allowed.pass) = (true, self.access.version(), batch.pass.clone());
         (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share, batch.stamp);
         (allowed.has_begun, allowed.may_wake) = (batch.has_begun, batch.may_wake);
         let args = batch.args(bump);

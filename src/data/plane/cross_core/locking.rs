@@ -254,7 +254,7 @@ impl Plane {
         };
         let flow = flow.unwrap_or_else(|error| self.refuse(at, &request, error));
         if flow != Flow::Wait {
-            self.remember_read(at, &request);
+            self.track_read(at, &request);
             self.record_time(at, &[request]);
         }
         flow

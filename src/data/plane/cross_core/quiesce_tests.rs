@@ -43,7 +43,7 @@ fn node_with_script(cores: usize, settings: Settings) -> (Node, Connection) {
 /// Sends a query from the bus core to all data cores.
 fn ask_all(node: &mut Node, query: &Query) {
     for core in 0..node.planes.len() as u16 {
-        node.bus_says(ThreadId(core), Message::Ask(QueryId(1), query.clone()));
+        node.send_from_bus(ThreadId(core), Message::Ask(QueryId(1), query.clone()));
     }
 }
 
@@ -69,7 +69,7 @@ fn transaction_completes_after_disconnect() {
                 kept == ":3\r\n" || killed && kept == ":0\r\n",
                 "{middle}, {cores} cores, {killed} {turns}: {kept}"
             );
-            node.assert_at_rest();
+            node.assert_idle();
         }
     }
 }
@@ -89,7 +89,7 @@ fn pipeline_completes_after_disconnect() {
             let other = node.connect(0);
             assert_eq!(node.call(other, "MGET a c"), "*2\r\n$2\r\n10\r\n$2\r\n10\r\n", "{cores} cores, {pipeline:?}");
             assert_eq!(node.connections().len(), 1, "a disconnected client is removed once its commands finish");
-            node.assert_at_rest();
+            node.assert_idle();
         }
     }
 }
@@ -105,7 +105,7 @@ fn disconnect_cancels_blocking_command() {
     }
     node.settle();
     assert!(node.connections().is_empty());
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn pause_waits_for_running_script() {
             assert_eq!(node.take_replies(client), b"$4\r\ndone\r\n");
             assert_eq!(node.call(other, "SET a 2"), "");
             node.call(client, "CLIENT UNPAUSE");
-            node.assert_at_rest();
+            node.assert_idle();
         }
     }
 }
@@ -151,7 +151,7 @@ fn keyless_transaction_does_not_hide_a_suspended_one() {
             == 1
     );
     node.settle();
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn two_clients_end_a_pause_that_waits_for_a_script() {
         node.settle();
         assert_eq!(node.take_replies(client), b"$4\r\ndone\r\n");
         others.into_iter().for_each(|other| assert_eq!(node.take_replies(other), b"+OK\r\n"));
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -195,7 +195,7 @@ fn client_pause_is_confirmed_after_scripts_that_were_waiting_for_stores() {
             );
             node.call(other, "CLIENT UNPAUSE");
             assert_eq!(node.take_replies(client), b"$4\r\ndone\r\n");
-            node.assert_at_rest();
+            node.assert_idle();
         }
     }
 }
@@ -214,7 +214,7 @@ fn demotion_waits_for_running_scripts() {
     assert!(node.planes[0].role.state().replica);
     assert_eq!(node.call(other, "EXISTS a {a}2"), ":2\r\n");
     assert!(node.call(other, "SET a 2").starts_with("-READONLY"));
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -248,7 +248,7 @@ fn role_change_in_transaction_applies_deferred_state() {
     ask_all(&mut node, &Query::SetState(Arc::new(NodeState { log: true, ..NodeState::default() })));
     node.settle();
     assert!(!node.planes[0].role.state().log);
-    node.bus_says(ThreadId(0), Message::Notice(Notice::ChangesRole(number)));
+    node.send_from_bus(ThreadId(0), Message::Notice(Notice::ChangesRole(number)));
     node.settle();
     assert!(node.planes[0].role.state().log, "the bus core answers when every state is confirmed");
 }
@@ -263,7 +263,7 @@ fn script_completes_despite_slot_loss() {
     node.settle();
     assert_eq!(node.take_replies(client), b"$4\r\ndone\r\n");
     assert!(node.call(client, "GET a").starts_with("-CLUSTERDOWN"));
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -280,18 +280,18 @@ fn transaction_releases_locks_needed_by_its_query() {
         node.settle();
         assert!(node.take_replies(other).is_empty(), "no command interleaves with a transaction");
         // A request that names a different query does not release the locks.
-        node.bus_says(ThreadId(core as u16), Message::Notice(Notice::ReleaseLocks(QueryId(number.0 + 1))));
+        node.send_from_bus(ThreadId(core as u16), Message::Notice(Notice::ReleaseLocks(QueryId(number.0 + 1))));
         node.settle();
         assert!(node.take_replies(other).is_empty());
-        node.bus_says(ThreadId(core as u16), Message::Notice(Notice::ReleaseLocks(number)));
+        node.send_from_bus(ThreadId(core as u16), Message::Notice(Notice::ReleaseLocks(number)));
         node.settle();
         assert_eq!(node.take_replies(other), b"+OK\r\n");
         let answer = Answer::Reply(Ok(b"+OK\r\n".to_vec()));
-        node.bus_says(ThreadId(core as u16), Message::Answer(number, answer));
+        node.send_from_bus(ThreadId(core as u16), Message::Answer(number, answer));
         node.settle();
         let got = String::from_utf8(node.take_replies(client)).expect("text");
         assert!(got.ends_with("*3\r\n+OK\r\n+OK\r\n$1\r\n2\r\n"), "{got}");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -310,7 +310,7 @@ fn flushall_in_transaction_or_script_replies_after_save() {
             node.settle();
             let late = String::from_utf8(node.take_replies(client)).expect("text");
             assert!(late.contains("PONG") && late.contains("\r\n:"), "{late}");
-            node.assert_at_rest();
+            node.assert_idle();
         }
     }
 }
@@ -342,7 +342,7 @@ fn no_key_is_evicted_between_two_commands_of_a_script_or_transaction() {
         node.call(client, &format!("SET big{number} {}", "v".repeat(3000)));
         let maxmemory = used(&node.planes[0]) - 1000;
         let limited = Arc::new(Settings { maxmemory, ..settings.clone() });
-        node.bus_says(ThreadId(0), Message::Ask(QueryId(0), Query::Adopt(Some(limited), None)));
+        node.send_from_bus(ThreadId(0), Message::Ask(QueryId(0), Query::Adopt(Some(limited), None)));
         let call = format!("EVAL {script} {} {}", keys.len(), keys.join(" "));
         if number % 2 == 0 {
             assert_eq!(node.call(client, &call), ":0\r\n", "{key}");
@@ -351,7 +351,7 @@ fn no_key_is_evicted_between_two_commands_of_a_script_or_transaction() {
             node.settle();
             assert!(node.take_replies(client).ends_with(b"*1\r\n:0\r\n"), "{key}");
         }
-        node.bus_says(ThreadId(0), Message::Ask(QueryId(0), Query::Adopt(Some(Arc::new(settings.clone())), None)));
+        node.send_from_bus(ThreadId(0), Message::Ask(QueryId(0), Query::Adopt(Some(Arc::new(settings.clone())), None)));
         node.settle();
     }
 }
@@ -427,7 +427,7 @@ proptest! {
         ask_all(&mut node, &Query::SetState(Arc::default()));
         ask_all(&mut node, &Query::Pause(None));
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         let client = node.connect(0);
         let values = replies(node.call(client, "MGET a b").as_bytes());
         let parts: Vec<&str> = values[0].split("\r\n").filter(|part| !part.starts_with(['*', '$']) || *part == "$-1").collect();
@@ -452,11 +452,11 @@ fn suspended_work_leaves_no_store_to_evict_from() {
         assert_eq!(node.planes[0].stores.iter_mut().count(), 0);
         node.send(other, &lines(&["MULTI", "SET c 1", "DISCARD"]));
         for (core, number) in node.unanswered.take().unwrap() {
-            node.bus_says(ThreadId(core as u16), Message::Answer(number, Answer::Reply(Ok(b"+OK\r\n".to_vec()))));
+            node.send_from_bus(ThreadId(core as u16), Message::Answer(number, Answer::Reply(Ok(b"+OK\r\n".to_vec()))));
         }
         node.settle();
         assert!(node.take_replies(client).ends_with(b":9000001\r\n"), "{middle} on {cores} cores");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -496,7 +496,7 @@ fn a_batch_that_an_acl_recheck_empties_releases_the_shard() {
         node.whole_turn(0);
     }
     node.settle();
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]

@@ -130,7 +130,7 @@ impl Round {
 
 fn new_batches(outbox: &mut Outbox) -> impl Iterator<Item = &mut HopBatch> {
     outbox.queue().iter_mut().filter_map(|(_, message)| match message {
-        Message::Hop(batch) if !batch.is_rest => Some(&mut **batch),
+        Message::Hop(batch) if !batch.is_remainder => Some(&mut **batch),
         _ => None,
     })
 }

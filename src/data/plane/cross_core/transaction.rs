@@ -370,7 +370,7 @@ impl Plane {
             let flow = match &command.run {
                 Run::Keyed(handler) => {
                     let flow = self.execute(at, &request, *handler);
-                    self.remember_read(at, &request);
+                    self.track_read(at, &request);
                     flow
                 }
                 Run::Script => self.execute_script(at, &request, LockedShards::default()),

@@ -44,7 +44,7 @@ fn one_core_can_exhaust_the_node_limit() {
         assert!(set(&mut node, client, &key).starts_with("-OOM"));
         assert_eq!(node.call(client, &format!("GET {key}")), "$-1\r\n");
     }
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn core_without_evictable_keys_evicts_remotely() {
         // Memory freed by DEL can be reused.
         keys(0, 2).skip(5).take(2).for_each(|key| _ = node.call(client, &format!("DEL {key}")));
         assert_eq!(set(&mut node, client, &persistent), "+OK\r\n");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -135,7 +135,7 @@ fn new_limit_evicts_minimum_number_of_clients() {
         let settings = Arc::new(Settings { maxmemory_clients: limit, ..Settings::default() });
         for query in [Query::Adopt(Some(settings), None), Query::EvictClients, Query::EvictClients] {
             for core in order {
-                node.bus_says(ThreadId(core), Message::Ask(QueryId(0), query.clone()));
+                node.send_from_bus(ThreadId(core), Message::Ask(QueryId(0), query.clone()));
             }
             node.settle();
         }
@@ -160,7 +160,7 @@ fn concurrent_writes_of_mixed_sizes_never_fail() {
             node.settle();
             clients.iter().for_each(|client| assert_eq!(node.take_replies(*client), b"+OK\r\n", "{seed}, {round}"));
         }
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -174,7 +174,7 @@ fn write_to_other_shards_evicts_from_the_home_core() {
     node.send(client, &Vec::from_iter(writes));
     node.settle();
     assert_eq!(String::from_utf8_lossy(&node.take_replies(client)), "+OK\r\n".repeat(20));
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -202,6 +202,6 @@ fn excess_tracking_entries_on_another_core_are_evicted_before_keys() {
         (0..150).for_each(|n| _ = node.call(client, &format!("GET {{{tag}}}{n:08000}")));
         keys(0, 2).take(80).for_each(|key| assert_eq!(set(&mut node, client, &key), "+OK\r\n"));
         assert_eq!(node.call(client, "DBSIZE"), ":80\r\n");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }

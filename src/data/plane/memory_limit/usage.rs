@@ -73,7 +73,7 @@ impl Default for SharedState {
 
 impl SharedState {
     /// Publishes a store's size on behalf of its halted core.
-    pub(crate) fn correct_keys(&self, core: usize, bytes: u64) {
+    pub(crate) fn publish_store_size(&self, core: usize, bytes: u64) {
         let mut metrics = self.usage.see(core);
         // The store may have received evictable keys from another core, so set `EVICTABLE` if any core has that flag.
         metrics[0] = (0..MAX_CORES).fold(bytes, |word, other| word | self.usage.see(other)[0] & EVICTABLE);
@@ -177,7 +177,7 @@ impl NodeUsage {
 
     pub(super) fn set_usage(&mut self, usage: Usage) {
         self.others = None;
-        // Also compare with the published value, which `correct_keys` may have changed.
+        // Also compare with the published value, which `publish_store_size` may have changed.
         if usage != self.published || usage != self.of(self.core) {
             self.published = usage;
             self.publish();
@@ -230,7 +230,7 @@ impl Plane {
     }
 
     /// Updates the node's peak memory. `clients` is this core's client memory in bytes.
-    pub(crate) fn note_memory(&mut self, clients: u64) {
+    pub(crate) fn update_peak_memory(&mut self, clients: u64) {
         if let Some(store) = self.stores.at(self.options.core) {
             let usage = &mut self.memory.usage;
             usage.peak = usage.peak.max(usage.publish_size(store.used_bytes() as u64 + clients));

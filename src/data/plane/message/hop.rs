@@ -69,9 +69,9 @@ pub struct HopBatch {
     /// Long bulk string replies, each with its command's index. `replies` contains only their RESP headers.
     pub attachments: Vec<(usize, Arc<Vec<u8>>)>,
     /// Whether this batch has already returned to its sender once, and now holds only the commands that have not run.
-    pub(crate) is_rest: bool,
+    pub(crate) is_remainder: bool,
     /// The version of the ACL user table against which the commands were authorized.
-    pub(crate) allowed_by: u64,
+    pub(crate) acl_version: u64,
     /// A token that counts this batch as work in flight on the sending core.
     pub(crate) pass: Option<crate::base::gate::Pass>,
     /// The union of the commands' flags.
@@ -144,7 +144,7 @@ impl HopBatch {
         self.replies.shrink_to(MAX_RETAINED_BYTES);
         self.run_as = None;
         self.grants.clear();
-        (self.is_rest, self.has_begun, self.may_wake) = (false, false, false);
+        (self.is_remainder, self.has_begun, self.may_wake) = (false, false, false);
         (self.flags, self.round, self.share, self.stamp) = (0, None, None, None);
     }
 
@@ -178,7 +178,7 @@ impl HopBatch {
         self.spans.drain(..spans);
         self.commands.drain(..answered);
         self.clear_replies();
-        self.is_rest = true;
+        self.is_remainder = true;
     }
 
     #[inline]

@@ -28,7 +28,7 @@ pub enum Priority {
 impl LateLock {
     /// Returns whether `other` must yield to this request. Priorities do not change while scripts wait, so scripts cannot wait
     /// for each other in a cycle.
-    pub(crate) fn goes_before(self, other: LateLock) -> bool {
+    pub(crate) fn has_priority_over(self, other: LateLock) -> bool {
         // Never make the holder of the script permit yield. There is only one permit, so if `self` claims it too, `self` is a
         // stale request from a script that has finished.
         other.priority != Priority::Permit && (self.priority, self.from) < (other.priority, other.from)

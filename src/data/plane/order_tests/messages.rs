@@ -6,7 +6,7 @@ use crate::contract::node_state::NodeState;
 use crate::contract::settings::Settings;
 use crate::data::plane::message::query::Query;
 use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::testing::{Connection, Node, encode, encode_words, replies};
+use crate::data::plane::testing::{Connection, Node, encode, encode_args, replies};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ fn node_with_events(seed: u64) -> Node {
     let mut node = Node::slow(2 + seed as usize % 3, seed, settings);
     for core in (0..node.planes.len() as u16).filter(|_| seed % 5 < 2) {
         let state = NodeState { log: true, followed: true, ..NodeState::default() };
-        node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(Arc::new(state))));
+        node.send_from_bus(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(Arc::new(state))));
     }
     node
 }
@@ -45,8 +45,8 @@ fn publishing_commands(node: &mut Node, client: usize, sent: &mut u32) -> Vec<u8
     match node.draw(12) {
         0 => encode(&format!("PUBLISH c {}", text())),
         1 => lines(&["MULTI", &format!("PUBLISH c {}", text()), &format!("SET {} 1", text()), "EXEC"]),
-        2 => encode_words(&["EVAL", SCRIPT, "1", tag, &text(), "20000"]),
-        3..7 => encode_words(&["EVAL", SCRIPT, "1", tag, &text(), "0"]),
+        2 => encode_args(&["EVAL", SCRIPT, "1", tag, &text(), "20000"]),
+        3..7 => encode_args(&["EVAL", SCRIPT, "1", tag, &text(), "0"]),
         _ => encode(&format!("SET {} 1", text())),
     }
 }
@@ -66,7 +66,7 @@ fn messages_keep_the_order_of_their_connection_and_of_their_key() {
             (0..node.draw(12)).for_each(|_| _ = node.turn());
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         for subscriber in subscribers {
             let (mut received, mut counters) = ([0; 3], HashMap::new());
             for reply in replies(&node.take_replies(subscriber)) {
@@ -94,7 +94,7 @@ fn an_acknowledged_message_precedes_a_later_unsubscription() {
         node.send(publisher, &encode("PUBLISH c last"));
         assert_eq!(node.take_replies(publisher), b":1\r\n");
         assert!(node.call(subscriber, "UNSUBSCRIBE c").contains("last"), "seed {seed}");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -107,7 +107,7 @@ fn race_with_tracking(seed: u64, setup: &str, reads: &[&str], writes: &[&str]) -
     (0..node.draw(8)).for_each(|_| _ = node.turn());
     node.post(reader, lines(reads), false);
     node.settle();
-    node.assert_at_rest();
+    node.assert_idle();
     String::from_utf8(node.take_replies(reader)).unwrap()
 }
 

@@ -329,7 +329,7 @@ impl Plane {
     }
 
     /// Tracks the keys of a locally executed read, if the client's tracking mode applies to this command.
-    pub(crate) fn remember_read(&mut self, at: ClientSlot, request: &Request<'_>) {
+    pub(crate) fn track_read(&mut self, at: ClientSlot, request: &Request<'_>) {
         let Some(command) = request.command else { return };
         if request.outcome.get() != Outcome::Not
             && reads(command)

@@ -118,7 +118,7 @@ fn check_no_stale_values(seed: u64, options: &str) -> usize {
             assert_eq!(*cached, now, "seed {seed}: a stale value of {key}");
         }
     }
-    node.assert_at_rest();
+    node.assert_idle();
     caches.iter().map(|cache| cache.invalidations).sum()
 }
 

@@ -146,7 +146,7 @@ impl Halted {
     /// unnecessarily.
     pub fn publish_store_sizes(&self, shared: &SharedState) {
         for core in self.core_pairs.iter().flatten() {
-            shared.correct_keys(*core, self.shards[*core].store.used_bytes() as u64);
+            shared.publish_store_size(*core, self.shards[*core].store.used_bytes() as u64);
         }
     }
 

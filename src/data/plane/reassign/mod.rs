@@ -64,13 +64,13 @@ impl Plane {
             for (core, prefixes) in (0..).map(CoreId).zip(prefixes) {
                 plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes);
             }
-            hotkeys.into_iter().for_each(|plan| _ = plane.stats.order_hotkeys(&Order::Start(plan), plane.now));
+            hotkeys.into_iter().for_each(|plan| _ = plane.stats.control_hotkeys(&Order::Start(plan), plane.now));
         };
         InitialState { settings: self.settings.clone(), topology: self.topology.clone(), install: Box::new(install) }
     }
 
     /// Handles a reassignment step from the bus core.
-    pub(crate) fn take_step(&mut self, step: Step, bump: &Bump) {
+    pub(crate) fn handle_reassign_step(&mut self, step: Step, bump: &Bump) {
         let answer = match step {
             Step::Halt => {
                 self.hold(Reason::Halt, holds::Scope::Input);

@@ -152,7 +152,7 @@ impl Plane {
     }
 
     /// If the client is being relocated, asks its new core to close it.
-    pub(crate) fn close_at_next_core(&mut self, at: ClientSlot) {
+    pub(crate) fn close_on_new_core(&mut self, at: ClientSlot) {
         let client = &self.clients[at];
         if client.stall == Some(StallReason::Relocation) {
             self.outbox.notify(client.affinity.core, Notice::CloseRelocated(client.session.id));

@@ -1,7 +1,7 @@
 //! Tests that slot reassignment and new cores are invisible to clients.
 
 use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode, encode_words};
+use crate::data::plane::testing::{Connection, Node, encode, encode_args};
 use crate::slot::Slot;
 use std::collections::BTreeSet;
 
@@ -88,7 +88,7 @@ fn disconnects_and_timeouts_during_halt_leak_nothing() {
             node.settle();
         }
         assert_eq!(output_of(&mut node, timing_out), "*-1\r\n");
-        node.assert_at_rest();
+        node.assert_idle();
         assert_eq!(node.call(client, "RPUSH a 1") + &node.call(client, "LLEN a"), ":1\r\n:1\r\n");
     }
 }
@@ -100,7 +100,7 @@ fn a_new_core_inherits_scripts_functions_monitors_prefixes_and_pauses() {
     let sha = node.call(client, "SCRIPT LOAD return\t7").lines().nth(1).unwrap().to_owned();
     node.send(
         client,
-        &encode_words(&["FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() return 8 end)"]),
+        &encode_args(&["FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() return 8 end)"]),
     );
     ["HELLO 3", "CLIENT TRACKING on BCAST PREFIX a"].into_iter().for_each(|line| _ = node.call(reader, line));
     node.call(monitor, "MONITOR");

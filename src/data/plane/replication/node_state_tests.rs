@@ -9,7 +9,7 @@ use crate::data::plane::testing::{Node, encode};
 use std::sync::Arc;
 
 fn set_state(node: &mut Node, core: u16, node_state: NodeState) {
-    node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(Arc::new(node_state))));
+    node.send_from_bus(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(Arc::new(node_state))));
     node.settle();
 }
 
@@ -28,7 +28,7 @@ fn no_loading_error_once_any_core_serves() {
     assert_eq!(node.take_replies(early), b"+OK\r\n");
     set_state(&mut node, 1, NodeState::default());
     assert_eq!(node.take_replies(late), b"+PONG\r\n");
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn promotion_delays_writes_until_all_cores_log() {
     let has_logged =
         |core| node.logs.iter().any(|batch| batch.core.0 == core && !batch.of_replica && !batch.bytes.is_empty());
     assert!(has_logged(0) && has_logged(1));
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn a_client_that_awaits_its_redirect_pops_nothing() {
         set_state(&mut node, home, replica);
         assert_eq!(node.take_replies(popper), b"-REDIRECT host:1\r\n");
         assert_eq!(node.call(pusher, "LLEN a"), ":1\r\n");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -134,5 +134,5 @@ fn writable_replica_expires_keys_written_under_shard_locks() {
     assert_eq!(node.call(client, "DBSIZE"), ":2\r\n");
     node.pass(60_000);
     assert_eq!(node.call(client, "DBSIZE"), ":0\r\n");
-    node.assert_at_rest();
+    node.assert_idle();
 }

@@ -194,7 +194,7 @@ impl Plane {
 
     /// Unblocks a client that is waiting for replicas. The reply is `error` if given, and otherwise the current number of
     /// acknowledgements. Returns whether the client was waiting.
-    pub(crate) fn end_wait_for_bus(&mut self, at: ClientSlot, error: Option<Error>) -> bool {
+    pub(crate) fn unblock_replica_wait(&mut self, at: ClientSlot, error: Option<Error>) -> bool {
         let waits = self.clients[at].waits_for_replicas();
         if waits {
             self.outbox.notify(ThreadId::BUS, Notice::EndWait(self.clients[at].session.id, error));

@@ -9,7 +9,7 @@ use crate::data::store::Progress;
 const CORES: u16 = 3;
 
 fn notify_all(node: &mut Node, notice: impl Fn() -> Notice) {
-    (0..CORES).for_each(|core| node.bus_says(ThreadId(core), Message::Notice(notice())));
+    (0..CORES).for_each(|core| node.send_from_bus(ThreadId(core), Message::Notice(notice())));
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn late_cancellation_does_not_affect_next_snapshot() {
         for number in 1..=2 {
             clients.iter().for_each(|client| node.send(*client, &encode("MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7").repeat(3)));
             (0..node.draw(30)).for_each(|_| _ = node.turn());
-            node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(number, None))));
+            node.send_from_bus(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(number, None))));
             (0..node.draw(30)).for_each(|_| _ = node.turn());
             if number == 1 {
                 notify_all(&mut node, || Notice::EndSnapshot(1));
@@ -50,7 +50,7 @@ fn snapshot_progresses_under_lock_contention() {
     let mut node = Node::new(usize::from(CORES), 1, Settings::default());
     let client = node.connect(0);
     node.call(client, "MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7");
-    node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(1, None))));
+    node.send_from_bus(ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(GlobalOp::Cut(1, None))));
     node.settle();
     keep_stores_busy(&mut node);
     notify_all(&mut node, || Notice::MakePart(1));

@@ -239,7 +239,7 @@ mod tests {
         let node_states = [(false, 0), (true, 2), (false, 0), (true, 4)];
         for (number, (followed, awaited)) in node_states.into_iter().enumerate() {
             let node_state = NodeState { log: true, followed, ..NodeState::default() };
-            node.bus_says(ThreadId(0), Message::Ask(QueryId(0), Query::SetState(Arc::new(node_state))));
+            node.send_from_bus(ThreadId(0), Message::Ask(QueryId(0), Query::SetState(Arc::new(node_state))));
             node.settle();
             node.call(client, "SET key value");
             assert_eq!((node.logs.len(), node.planes[0].awaited_batch()), (number + 1, awaited));

@@ -123,7 +123,7 @@ impl Scripts {
         self.job_mut().progress.restarts = false;
         self.runtime.engine().kill();
         log::warn!("Lua script killed by user with SCRIPT KILL.");
-        self.job_mut().leave_stop();
+        self.job_mut().clear_debugger_stop();
         Kill::Done
     }
 

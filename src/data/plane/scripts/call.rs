@@ -75,7 +75,7 @@ impl Plane {
         if self.options.cores > 1 && !self.acquire_for_call(&request, command, waited) {
             return None;
         }
-        self.scripts.job_mut().progress.acted |= !command.spec.is(flag::READONLY);
+        self.scripts.job_mut().progress.has_side_effects |= !command.spec.is(flag::READONLY);
         if self.push.monitors.is_on() {
             self.push.monitors.record((self.options.wall_clock)(), self.scripts.job().db, "lua", (command, args));
         }
@@ -122,7 +122,7 @@ impl Plane {
         audience: Option<Audience>,
     ) -> (Vec<u8>, bool) {
         let job = self.scripts.job();
-        let (db, now, undone, client) = (job.db, job.began_ms, job.is_undone(), job.caller.client());
+        let (db, now, undone, client) = (job.db, job.began_ms, job.will_roll_back(), job.caller.client());
         if undone {
             self.scripts.job_mut().save_keys(&mut self.stores, self.options.hasher, (command, request.args));
         }
@@ -201,7 +201,11 @@ impl Plane {
             let job = self.scripts.job_mut();
             let crosses_slots =
                 job.script.declares_keys && matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec);
-            return if crosses_slots && !job.leave_slot() { Err(Error::new(WHOLE_KEYSPACE)) } else { Ok(()) };
+            return if crosses_slots && !job.record_cross_slot_access() {
+                Err(Error::new(WHOLE_KEYSPACE))
+            } else {
+                Ok(())
+            };
         }
         let slots = slots_of(request, command);
         if slots.first().is_some_and(|slot| self.routes.core(*slot).is_none()) {
@@ -209,7 +213,7 @@ impl Plane {
         }
         let job = self.scripts.job_mut();
         let crosses_slots = slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot);
-        if crosses_slots && !(job.may_cross_slots() && job.leave_slot()) {
+        if crosses_slots && !(job.may_cross_slots() && job.record_cross_slot_access()) {
             return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
         }
         Ok(())

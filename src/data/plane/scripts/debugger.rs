@@ -29,12 +29,12 @@ impl Job {
     }
 
     /// Returns whether the script's changes will be rolled back.
-    pub(crate) fn is_undone(&self) -> bool {
+    pub(crate) fn will_roll_back(&self) -> bool {
         self.session.as_ref().is_some_and(|session| session.undo_log.is_some())
     }
 
     /// Lets a script that the debugger has stopped continue in the next turn.
-    pub(crate) fn leave_stop(&mut self) {
+    pub(crate) fn clear_debugger_stop(&mut self) {
         self.session.iter_mut().for_each(|session| session.stopped = false);
     }
 
@@ -63,7 +63,7 @@ impl Scripts {
 
     /// Resumes the script if its debugging client has disconnected or reached EOF.
     pub(crate) fn leave_debugger(&mut self, client: ClientRef) {
-        self.stopped_for(client).into_iter().for_each(Job::leave_stop);
+        self.stopped_for(client).into_iter().for_each(Job::clear_debugger_stop);
     }
 }
 
@@ -102,7 +102,7 @@ impl Plane {
                     None
                 }
             };
-            job.leave_stop();
+            job.clear_debugger_stop();
             let slice_ends = (self.options.clock)() + Threshold::ScriptSliceNs.get() as u64;
             let step = self.scripts.runtime.engine().obey(arguments, slice_ends);
             self.resume_script(step, bump);

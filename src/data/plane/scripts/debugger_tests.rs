@@ -29,7 +29,7 @@ fn debug_mode_keeps_or_rolls_back_changes() {
         assert_eq!(node.call(other, "LLEN b"), list);
         let ttl = node.call(other, "PTTL a");
         assert_eq!(ttl, if mode == "YES" { ":100000\r\n" } else { ":-1\r\n" });
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 
@@ -43,7 +43,7 @@ fn other_clients_wait_for_debug_session() {
     node.pass(1);
     node.settle();
     assert_eq!(node.take_replies(other), b"$3\r\nnew\r\n");
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn script_that_fails_to_start_ends_the_debug_session() {
     node.settle();
     let reply = node.take_replies(user);
     assert!(reply.starts_with(b"*1\r\n+<endsession>\r\n-ERR Error compiling script"), "{}", reply.escape_ascii());
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]

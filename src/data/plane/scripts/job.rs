@@ -67,7 +67,7 @@ pub(crate) struct Progress {
     /// Whether it has written, or is about to.
     pub(crate) wrote: bool,
     /// Whether it has called a command that is not read-only. After that, it cannot be restarted.
-    pub(crate) acted: bool,
+    pub(crate) has_side_effects: bool,
     /// Tracks whether the script has accessed only its declared keys.
     pub(crate) reach: Reach,
     /// Whether it has made a call that `cluster-confine-scripts` rejects, or would reject.
@@ -181,7 +181,7 @@ impl Job {
     }
 
     /// Records that a call accesses keys outside the script's slot. Returns whether `cluster-confine-scripts` allows the call.
-    pub(crate) fn leave_slot(&mut self) -> bool {
+    pub(crate) fn record_cross_slot_access(&mut self) -> bool {
         self.progress.left_slot |= !self.script.flags.any(Flags::ALLOW_CROSS_SLOT);
         !self.script.is_confined
     }
@@ -210,7 +210,7 @@ impl Job {
 
     /// Returns whether the script can restart without visible effects.
     pub(crate) fn may_restart(&self) -> bool {
-        !self.progress.acted && !self.script.in_transaction && !matches!(self.caller, Caller::Primary)
+        !self.progress.has_side_effects && !self.script.in_transaction && !matches!(self.caller, Caller::Primary)
     }
 
     /// Returns the description that other cores receive when the script becomes busy.
@@ -223,7 +223,8 @@ impl Job {
     /// Returns whether the script needs the script permit, or all shards, to run `command`. This applies to the first write of a
     /// script that may still need a late lock.
     pub(crate) fn needs_permit(&self, command: &Command) -> bool {
-        let is_known = self.progress.reach == Reach::Known || self.progress.acted || self.script.in_transaction;
+        let is_known =
+            self.progress.reach == Reach::Known || self.progress.has_side_effects || self.script.in_transaction;
         !is_known && !command.spec.is(flag::READONLY)
     }
 
@@ -241,7 +242,7 @@ impl Job {
     pub(crate) fn admit(&mut self, command: &Command, is_read_only: bool) -> Result<(), Error> {
         let (spec, flags) = (command.spec, self.script.flags);
         let may_write = spec.is(flag::WRITE | flag::MAY_REPLICATE);
-        if may_write && self.is_undone() && !matches!(command.run, Run::Keyed(_)) {
+        if may_write && self.will_roll_back() && !matches!(command.run, Run::Keyed(_)) {
             return Err(Error::new(
                 "ERR This command can't be undone: use SCRIPT DEBUG SYNC (redis-cli --ldb-sync-mode)",
             ));

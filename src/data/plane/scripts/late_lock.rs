@@ -143,7 +143,7 @@ impl Plane {
             }
             // Ignore a recall caused by this core's own script: the store is already being returned to its owner.
             Some(_) if late.from == from => {}
-            Some(mine) if late.goes_before(mine) => self.denied(mine.number, bump),
+            Some(mine) if late.has_priority_over(mine) => self.denied(mine.number, bump),
             Some(_) => self.outbox.send(late.from, Message::Denied(late.number)),
             None => {}
         }

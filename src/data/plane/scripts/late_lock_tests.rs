@@ -1,7 +1,7 @@
 //! Concurrent scripts that use undeclared keys of other cores, in cluster mode.
 
 use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode, encode_words, replies};
+use crate::data::plane::testing::{Connection, Node, encode, encode_args, replies};
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -64,7 +64,7 @@ proptest! {
             });
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         for client in clients {
             for reply in replies(&node.take_replies(client)) {
                 prop_assert!(!reply.starts_with('-'), "{}", reply);
@@ -105,7 +105,7 @@ proptest! {
             }
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         for (number, client) in clients.iter().enumerate().filter(|(number, _)| !disconnected[*number]) {
             let got = replies(&node.take_replies(*client));
             prop_assert_eq!(got.len(), expected_replies[number], "a reply for each command");
@@ -132,7 +132,7 @@ fn uncontended_script_locks_further_shards() {
     assert_eq!(node.call(client, "GET a"), "$2\r\n-2\r\n");
     assert_eq!(node.call(client, "GET b"), "$1\r\n2\r\n");
     assert_eq!(node.call(client, &format!("EVAL {COUNT} 1 c")), ":0\r\n");
-    node.assert_at_rest();
+    node.assert_idle();
 }
 
 #[test]
@@ -182,11 +182,11 @@ fn assert_never_interrupted(header: &str, calls: &[&str]) {
                 calls[variant % calls.len()]
             );
             // The first runs skip the call, so that the script looks confined.
-            node.post(*client, encode_words(&["EVAL", &script, "1", key, other, &(number > 7).to_string()]), false);
+            node.post(*client, encode_args(&["EVAL", &script, "1", key, other, &(number > 7).to_string()]), false);
             (0..node.draw(8)).for_each(|_| _ = node.turn());
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         for client in clients {
             assert_eq!(replies(&node.take_replies(client)), [":0\r\n"; 3], "seed {seed}");
         }
@@ -212,7 +212,7 @@ fn a_reading_script_sees_a_pipeline_across_cores_in_order() {
         let mut node = Node::slow(3, seed, Settings { cluster_enabled: true, ..Settings::default() });
         let (reader, writer) = (node.connect(seed as usize % 3), node.connect(seed as usize / 3 % 3));
         let mut requests = [
-            (reader, encode_words(&["EVAL", READ, "1", "a", "b"])),
+            (reader, encode_args(&["EVAL", READ, "1", "a", "b"])),
             (writer, [encode("SET a 1"), encode("SET b 1")].concat()),
         ];
         requests.rotate_left(node.draw(2));
@@ -221,7 +221,7 @@ fn a_reading_script_sees_a_pipeline_across_cores_in_order() {
             (0..node.draw(8)).for_each(|_| _ = node.turn());
         }
         node.settle();
-        node.assert_at_rest();
+        node.assert_idle();
         seen.extend(replies(&node.take_replies(reader)));
     }
     assert!(seen.contains("$2\r\n11\r\n") && !seen.contains("$2\r\n01\r\n"), "{seen:?}");

@@ -31,7 +31,7 @@ impl Node {
         if self.reassigning.halt.is_none() {
             let (mut out, slots) = (Vec::new(), keys.iter().map(|key| Slot::of_key(key.as_ref())).collect());
             self.reassigning.halt = Some((Halt::begin(self.planes.len(), keys.is_empty(), &mut out), slots));
-            self.say(self.planes.len(), out);
+            self.send_messages(self.planes.len(), out);
         }
     }
 
@@ -51,7 +51,7 @@ impl Node {
                 self.reassigning.owners = halted.resume(&mut out);
             }
         }
-        self.say(self.planes.len(), out);
+        self.send_messages(self.planes.len(), out);
     }
 
     fn add_core(&mut self, owners: &mut OwnerMap, initial_state: InitialState) {

@@ -237,7 +237,7 @@ impl Store {
         for _ in 0..TABLES_PER_STEP {
             let Some(table) = flushed.tables.get(flushed.table).copied() else { break };
             while flushed.line < table.lines() && entries < ENTRIES_PER_STEP {
-                let mut line = [0; crate::data::store::table::PLACES];
+                let mut line = [0; crate::data::store::table::ENTRIES_PER_LINE];
                 let mut count = 0;
                 for (_, handle) in table.in_line(self.arena.memory(), flushed.line) {
                     self.prefetch_handle(handle);

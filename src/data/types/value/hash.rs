@@ -56,7 +56,7 @@ impl ValueType for Hash {
         match self.form() {
             Form::Listpack(_) | Form::Record(_) => (kind::HASH_LISTPACK, Version::REDIS_7_0),
             Form::Dict(_) => (kind::HASH, Version::REDIS_7_0),
-            Form::Expiring(_) if style.for_valkey => (kind::VALKEY_HASH_2 & !kind::OF_VALKEY, Version::VALKEY_9_0),
+            Form::Expiring(_) if style.for_valkey => (kind::VALKEY_HASH_2 & !kind::VALKEY_FLAG, Version::VALKEY_9_0),
             Form::Expiring(_) => (kind::HASH_EXPIRING, Version::REDIS_7_4),
         }
     }

@@ -10,7 +10,7 @@ use crate::data::load::{Loader, Plan};
 use crate::data::plane::message::query::{Query, StoreQuery};
 use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
 use crate::data::plane::registry::Registry;
-use crate::data::plane::testing::{Node, encode, encode_words, next_moment};
+use crate::data::plane::testing::{Node, encode, encode_args, next_moment};
 use crate::data::store::Progress;
 use crate::node::controller::rdb::header::header;
 use crate::node::controller::windows::{make_round, router, spread};
@@ -50,7 +50,7 @@ pub(super) fn put_in_state(mut node: Node, node_state: NodeState) -> Node {
     let cores = node.planes.len();
     let node_state = Arc::new(node_state);
     for core in 0..cores as u16 {
-        node.bus_says(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(node_state.clone())));
+        node.send_from_bus(ThreadId(core), Message::Ask(QueryId(0), Query::SetState(node_state.clone())));
     }
     node.settle();
     node
@@ -131,7 +131,7 @@ pub(super) fn execute(node: &mut Node, stream: &[u8]) -> CommitLog {
         if let Some(share) = (cores > 1).then(|| make_round(number, &mut messages)).flatten() {
             log.expect(share, next_moment());
         }
-        node.say(cores, messages);
+        node.send_messages(cores, messages);
         if together {
             node.settle();
         }
@@ -161,7 +161,7 @@ fn load(node: &mut Node, primary: &mut Node) {
     }
     assert!(loader.push(&[0xff, 0, 0, 0, 0, 0, 0, 0, 0]).unwrap());
     let stores = loader.finish().unwrap().stores.into_iter().map(Box::new).collect();
-    node.bus_says(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Replace(stores, Vec::new()))));
+    node.send_from_bus(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Replace(stores, Vec::new()))));
     node.settle();
 }
 
@@ -179,7 +179,7 @@ fn replica_logs_node_wide_commands_once() {
     const LIBRARY: &str = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     let lines = ["SET a 1", "FLUSHALL", "SET b 1", "SELECT 1", "FLUSHDB ASYNC", "SWAPDB 0 1"];
     let mut sent = lines.map(encode).concat();
-    sent.extend(encode_words(&["FUNCTION", "LOAD", LIBRARY]));
+    sent.extend(encode_args(&["FUNCTION", "LOAD", LIBRARY]));
     sent.extend(encode("FUNCTION FLUSH"));
     for cores in 1..4 {
         let text = logged_by_replica(cores, &sent);
@@ -210,15 +210,15 @@ fn keys_left(seed: u64, waits: bool) -> String {
     for key in 0..10 {
         primary.call(client, &format!("SET {key} value"));
     }
-    primary.bus_says(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7, None))));
+    primary.send_from_bus(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7, None))));
     primary.settle();
     for core in 0..2 {
-        primary.bus_says(ThreadId(core), Message::Notice(Notice::MakePart(7)));
+        primary.send_from_bus(ThreadId(core), Message::Notice(Notice::MakePart(7)));
     }
     primary.settle();
     let mut replica = node(2, seed, true);
     for core in 0..2 {
-        replica.bus_says(ThreadId(core), Message::Ask(QueryId(2), Query::Store(StoreQuery::Flush)));
+        replica.send_from_bus(ThreadId(core), Message::Ask(QueryId(2), Query::Store(StoreQuery::Flush)));
     }
     if waits {
         replica.settle();
@@ -283,7 +283,7 @@ proptest! {
         let cut_at = primary.draw(commands.len());
         for (number, command) in commands.iter().enumerate() {
             if number == cut_at {
-                primary.bus_says(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7, None))));
+                primary.send_from_bus(ThreadId(0), Message::GlobalOp(QueryId(1), Box::new(GlobalOp::Cut(7, None))));
             }
             let client = clients[primary.draw(clients.len())];
             primary.send(client, &encode(command));
@@ -291,7 +291,7 @@ proptest! {
         }
         primary.settle();
         for core in (0..cores as u8).map(CoreId) {
-            primary.bus_says(core.into(), Message::Notice(Notice::MakePart(7)));
+            primary.send_from_bus(core.into(), Message::Notice(Notice::MakePart(7)));
         }
         primary.settle();
         let complete = primary.parts.iter().filter(|part| part.step.progress == Progress::Complete);

@@ -124,7 +124,7 @@ impl Controller {
         }
         if self.migrations.was_promoted(is_replica || self.replication.is_replica()) {
             // Look for keys in slots that other nodes own: the former primary may have left an unfinished import.
-            self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::Strays, outgoing);
+            self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::FindUnownedKeys, outgoing);
         }
         let (now, timeout) = (now().mono_ms, self.config.number::<u64>(key!("repl-timeout")) * 1000);
         let max_pause_ms = self.config.number(key!("cluster-slot-migration-write-pause-timeout"));

@@ -90,7 +90,7 @@ fn revocation_applies_to_commands_in_flight() {
             assert!(reply.starts_with('-'), "{line}, core {core}, seed {seed}: {reply}");
             assert_eq!(node.call(admin, "KEYS *"), "*1\r\n$4\r\nkept\r\n", "{line}, core {core}, seed {seed}");
             assert_eq!(node.call(client, "PING"), "+PONG\r\n");
-            node.assert_at_rest();
+            node.assert_idle();
         }
         assert!(in_flight > 0, "{line}");
     }
@@ -108,7 +108,7 @@ fn rechecked_script_does_not_stall_pipeline() {
         }
         node.settle();
         assert_eq!(node.take_replies(client), b":1\r\n:2\r\n:3\r\n:4\r\n:5\r\n:6\r\n", "core {core}, seed {seed}");
-        node.assert_at_rest();
+        node.assert_idle();
     }
 }
 

@@ -34,7 +34,7 @@ impl Pool {
     /// Starts a connection, closing the one that it replaces.
     pub fn dial(&mut self, address: SocketAddr, former: Option<Connection>) -> Connection {
         self.last_link += 1;
-        let link = LinkId(self.last_link | LinkId::OF_MIGRATE);
+        let link = LinkId(self.last_link | LinkId::MIGRATE_BIT);
         self.orders.extend(former.map(|former| Order::Close(former.link)));
         self.orders.push(Order::Dial(link, address));
         Connection { link, address, is_connected: false, db: None, used_at: None }
