@@ -63,8 +63,8 @@ pub struct Log {
     pub(crate) on: bool,
     /// Whether the node is a replica.
     pub(crate) of_replica: bool,
-    /// The destinations of the commands being logged.
-    pub(crate) audience: Audience,
+    /// The destinations of the commands being logged. `None` discards them.
+    audience: Option<Audience>,
     pub(crate) text: Text,
     /// The batches of other cores that must precede the pending batch.
     pub(crate) after: Vec<LogMark>,
@@ -95,7 +95,7 @@ impl Log {
             core,
             on: false,
             of_replica: false,
-            audience: Audience::All,
+            audience: Some(Audience::All),
             text: Text::default(),
             after: Vec::new(),
             sent: 0,
@@ -140,19 +140,36 @@ impl Log {
 
     /// Sets the destinations of subsequent commands.
     pub fn set_audience(&mut self, audience: Audience) {
+        self.restrict(Some(audience));
+    }
+
+    /// Like `set_audience`, but `None` discards subsequent commands, as `redis.set_repl(redis.REPL_NONE)` requires.
+    pub(crate) fn restrict(&mut self, audience: Option<Audience>) {
         self.audience = audience;
     }
 
-    /// Logs a command.
+    /// Logs a command for the current destinations.
     pub fn command(&mut self, db: Db, args: &[impl AsRef<[u8]>]) {
+        if let Some(audience) = self.audience {
+            self.command_for(audience, db, args);
+        }
+    }
+
+    /// Returns whether logging is enabled and the current destinations include the replicas.
+    pub(crate) fn reaches_replicas(&self) -> bool {
+        self.on && matches!(self.audience, Some(Audience::All | Audience::Replicas))
+    }
+
+    /// Logs a command for `audience`, regardless of the current destinations.
+    pub(crate) fn command_for(&mut self, audience: Audience, db: Db, args: &[impl AsRef<[u8]>]) {
         match &mut self.unit {
             Some(unit) => {
-                unit.text.push(db, self.audience, args);
+                unit.text.push(db, audience, args);
                 unit.commands += 1;
             }
             None => {
                 self.record_place();
-                self.text.push(db, self.audience, args);
+                self.text.push(db, audience, args);
             }
         }
     }

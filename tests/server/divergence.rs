@@ -235,3 +235,34 @@ fn a_command_that_fails_while_loading_the_aof_is_logged_and_counted() {
     assert_eq!([info(&node, "unexpected_error_replies"), info(&node, "replica_diverged")], ["1", "0"]);
     eventually("the error is logged", || node.log().contains("Cannot apply 'INCR' on key 'k' in DB 0 from the AOF"));
 }
+
+#[test]
+fn set_repl_applies_to_commands_without_keys_but_not_to_expiry() {
+    let logged = ["--appendonly yes"];
+    for primary in [Node::redis(&args(&logged)), start(&logged)] {
+        let (replica, mut client) = (start(&[]), primary.connect());
+        replicate(&replica, &primary);
+        run(&primary, "DEBUG SET-ACTIVE-EXPIRE 0");
+        let mut subscriber = replica.connect();
+        subscriber.run("SUBSCRIBE news");
+        for (mode, to_replica, to_aof) in [("NONE", false, false), ("AOF", false, true), ("REPLICA", true, false)] {
+            for removal in ["'flushdb'", "'swapdb', 0, 1"] {
+                for line in ["FLUSHALL", "SET kept 1", "SET expired 1 PX 20"] {
+                    run(&primary, line);
+                }
+                std::thread::sleep(std::time::Duration::from_millis(40));
+                let script = format!(
+                    "redis.set_repl(redis.REPL_{mode}) redis.call('get', 'expired') redis.call('publish', 'news', '{mode}') \
+                     redis.call({removal})"
+                );
+                assert_eq!(client.call(&["EVAL", &script, "0"]), "$-1\r\n");
+                catch_up(&replica, &primary);
+                assert_eq!(replica.connect().run("DBSIZE").int(), i64::from(!to_replica), "{script}");
+                run(&primary, "DEBUG LOADAOF");
+                assert_eq!(client.run("DBSIZE").int(), i64::from(!to_aof), "{script}");
+                catch_up(&replica, &primary);
+            }
+        }
+        assert_eq!(subscriber.reply().strings(), ["message", "news", "REPLICA"]);
+    }
+}

@@ -119,11 +119,9 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
     if has_peers {
         plane.push.publisher.add_listeners(Listeners { cores: 0, bus: true });
         plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
-    } else if !plane.settings.cluster_enabled {
+    } else if !plane.settings.cluster_enabled && plane.replication.log.reaches_replicas() {
         // Log the command for replicas only: loading an AOF would publish the message again.
-        plane.replication.log.set_audience(Audience::Replicas);
-        plane.log_as_sent(plane.clients[at].session.db, request.args);
-        plane.replication.log.set_audience(Audience::All);
+        plane.replication.log.command_for(Audience::Replicas, plane.clients[at].session.db, request.args);
     }
     let count = plane.publish_here(source, published) as i64;
     let (bytes, cores) = plane.push.publisher.unconfirmed;

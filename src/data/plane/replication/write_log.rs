@@ -5,6 +5,7 @@
 
 use crate::base::ids::Db;
 use crate::base::notify::Class;
+use crate::contract::log::Audience;
 use crate::contract::settings::Settings;
 use crate::data::command::spec::flag;
 use crate::data::exec::{Effects, Event};
@@ -168,18 +169,19 @@ fn log_effects(log: &mut Log, settings: &Settings, effects: &Effects, db: Db, ar
     }
 }
 
-/// Logs deletions for expired and evicted keys, because replicas do not expire or evict on their own.
+/// Logs deletions for expired and evicted keys, because replicas do not expire or evict on their own. `redis.set_repl`
+/// does not apply to them, or a replica would keep a key that expired during a script.
 fn log_removed(log: &mut Log, settings: &Settings, removed: &[Removed]) {
     for removed in removed {
         if !removed.fields.is_empty() {
             let fields = removed.fields.iter().map(|field| &**field);
             let arguments: Vec<&[u8]> = [&b"HDEL"[..], &removed.key].into_iter().chain(fields).collect();
-            log.command(removed.db, &arguments);
+            log.command_for(Audience::All, removed.db, &arguments);
             continue;
         }
         let lazy = if removed.evicted { settings.lazyfree_eviction } else { settings.lazyfree_expire };
         let name: &[u8] = if lazy { b"UNLINK" } else { b"DEL" };
-        log.command(removed.db, &[name, &removed.key]);
+        log.command_for(Audience::All, removed.db, &[name, &removed.key]);
     }
 }
 

@@ -3,7 +3,7 @@
 //! Commands on keys call their handlers directly. Commands that need a connection run on a pseudo-client. A permanent
 //! [`PendingReply::Waiting`] at the front of its reply queue keeps the replies queued until the script takes them.
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot, Db};
+use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 use crate::contract::log::Audience;
 use crate::data::acl::User;
 use crate::data::command::spec::flag;
@@ -94,7 +94,7 @@ impl Plane {
                 if !self.replication.applying && concerns_all_keys(command.spec) {
                     self.now.unix_ms = self.scripts.job().began_ms;
                 }
-                let flow = self.session(at, &request, *handler);
+                let flow = self.with_audience(audience, |plane| plane.session(at, &request, *handler));
                 self.now.unix_ms = now;
                 let job = self.scripts.job_mut();
                 // SELECT stays in effect for the rest of the script.
@@ -141,23 +141,21 @@ impl Plane {
         if undone {
             (self.effects.changed, self.effects.events) = Default::default();
         }
-        self.propagate_call(db, request.args, audience);
+        self.with_audience(audience, |plane| {
+            plane.propagate_effects(db, request.args, Some(plane.scripts.job().origin))
+        });
         if reads(command) {
             self.remember_script_keys(command, request.args);
         }
         (reply, result.is_err())
     }
 
-    /// Propagates the effects of a script's command.
-    fn propagate_call(&mut self, db: Db, args: &[&[u8]], audience: Option<Audience>) {
-        let on = self.replication.log.is_on();
-        match audience {
-            Some(audience) => self.replication.log.set_audience(audience),
-            None => self.replication.log.set_on(false),
-        }
-        self.propagate_effects(db, args, Some(self.scripts.job().origin));
-        self.replication.log.set_on(on);
+    /// Runs `work`, and logs its commands only for the destinations that the script chose with `redis.set_repl`.
+    fn with_audience<T>(&mut self, audience: Option<Audience>, work: impl FnOnce(&mut Plane) -> T) -> T {
+        self.replication.log.restrict(audience);
+        let result = work(self);
         self.replication.log.set_audience(Audience::All);
+        result
     }
 
     /// Tracks the keys that a script has read, as Redis 7.2 does, and its declared keys, as Redis 7.0 does.
