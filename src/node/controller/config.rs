@@ -23,6 +23,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::{env, io};
 
+/// The listeners that a CONFIG SET has rebound so far, and must restore if a later parameter fails.
+#[derive(Default)]
+struct Rebound {
+    clients: bool,
+    http: bool,
+}
+
 impl Controller {
     /// Executes CONFIG.
     pub(crate) fn config(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
@@ -37,9 +44,9 @@ impl Controller {
             _ => {
                 let loading = self.loading.is_loading() || self.replication.is_loading();
                 let changes = self.config.set(&args[2..], Caller { local: command.local, loading })?;
-                if let Err(error) = self.apply_changes(&changes, outgoing) {
-                    self.config.undo(changes);
-                    self.oom_score.apply(&self.config, self.replication.is_replica());
+                let mut rebound = Rebound::default();
+                if let Err(error) = self.apply_changes(&changes, &mut rebound, outgoing) {
+                    self.undo_changes(changes, &rebound, outgoing);
                     return Err(error);
                 }
                 self.reconfigured(outgoing);
@@ -65,8 +72,25 @@ impl Controller {
         Ok(())
     }
 
-    /// Applies the changes that can fail. On an error, the caller restores the previous values of all changed parameters.
-    fn apply_changes(&mut self, changes: &Changes, outgoing: &mut Outgoing) -> Handled {
+    /// Restores the parameters and listeners after `apply_changes` has failed.
+    fn undo_changes(&mut self, changes: Changes, rebound: &Rebound, outgoing: &mut Outgoing) {
+        self.config.undo(changes);
+        self.oom_score.apply(&self.config, self.replication.is_replica());
+        // Restore HTTP first, because it may have taken the clients' previous port.
+        if rebound.http
+            && let Err(error) = self.http.reopen(&self.config)
+        {
+            log::warn!("CONFIG SET failed, and the previous HTTP listeners could not be restored: {error}");
+        }
+        if rebound.clients
+            && let Err(error) = self.rebind(outgoing)
+        {
+            log::warn!("CONFIG SET failed, and the previous listeners could not be restored: {error}");
+        }
+    }
+
+    /// Applies the changes that can fail. On an error, the caller must call `undo_changes`.
+    fn apply_changes(&mut self, changes: &Changes, rebound: &mut Rebound, outgoing: &mut Outgoing) -> Handled {
         log::debug!("CONFIG SET {:?}", changes.names().collect::<Vec<_>>());
         if let Some(name) = changes.first_of(&[key!("oom-score-adj").untyped(), key!("oom-score-adj-values")])
             && !self.oom_score.apply(&self.config, self.replication.is_replica())
@@ -106,12 +130,15 @@ impl Controller {
         }
         if let Some(name) = changes.first_of(&[key!("port"), key!("tls-port"), key!("proxy-port")]) {
             self.rebind(outgoing).map_err(logged(name, "Unable to listen on this port. Check server logs."))?;
+            rebound.clients = true;
         } else if changes.contains(key!("bind")) {
             self.rebind(outgoing).map_err(logged("bind", "Failed to bind to specified addresses."))?;
+            rebound.clients = true;
         }
         if let Some(name) = changes.first_of(&[key!("http-port").untyped(), key!("http-bind").untyped()]) {
             let failed = logged(name, "Unable to bind the HTTP listener. Check server logs.");
             self.http.reopen(&self.config).map_err(failed)?;
+            rebound.http = true;
         }
         if changes.contains(key!("dir")) {
             self.enter_dir().map_err(rejected("dir"))?;
