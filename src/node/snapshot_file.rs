@@ -226,7 +226,9 @@ pub fn remove_unfinished(dir: &Path) {
 /// Returns whether `name` is a temporary file of process `pid`: `temp-PID.rdb`, `temp-TIME.PID.rdb` or
 /// `temp-rewriteaof-PID.1.aof`.
 fn is_unfinished(name: &str, pid: &str) -> bool {
-    name.strip_prefix("temp-").is_some_and(|rest| rest.split(['-', '.']).any(|part| part == pid))
+    // The PID is the first number with at most 7 digits. A timestamp has more, and a save's sequence number comes later.
+    let may_be_pid = |part: &&str| part.len() <= 7 && part.parse::<u32>().is_ok();
+    name.strip_prefix("temp-").is_some_and(|rest| rest.split(['-', '.']).find(may_be_pid) == Some(pid))
 }
 
 /// The reader's progress.
@@ -290,7 +292,8 @@ mod tests {
         for name in ["temp-71.rdb", "temp-71.2.rdb", "temp-1797818086.71.rdb", "temp-rewriteaof-bg-71.3.aof"] {
             assert!(is_unfinished(name, "71"), "{name}");
         }
-        for name in ["dump.rdb", "temp-7.rdb", "temp-710.2.rdb", "71.rdb"] {
+        for name in ["dump.rdb", "temp-7.rdb", "temp-710.2.rdb", "temp-9.71.rdb", "temp-rewriteaof-9.71.aof", "71.rdb"]
+        {
             assert!(!is_unfinished(name, "71"), "{name}");
         }
     }
