@@ -62,7 +62,7 @@ fn every_port_serves_every_slot() {
 }
 
 #[test]
-fn a_connection_to_a_core_port_is_served_by_that_core() {
+fn client_info_reports_the_core_port() {
     let node = node();
     for core in 0..CORES {
         let mut client = Client::connect(node.core_port(core));

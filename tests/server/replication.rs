@@ -237,10 +237,10 @@ fn replica_expiry_is_driven_by_primary() {
     caught_up(&primary, &replica);
     let (mut writer, mut reader) = (primary.connect(), replica.connect());
     writer.run("DEBUG SET-ACTIVE-EXPIRE 0");
-    writer.run("SET dies soon PX 1");
+    writer.run("SET dies soon PX 100");
     caught_up(&primary, &replica);
-    eventually("the key expires", || writer.run("TTL dies").int() == -2 || writer.run("TTL dies").int() == 0);
     eventually("the replica hides the expired key", || reader.run("EXISTS dies").int() == 0);
+    assert_eq!(reader.run("DBSIZE").int(), 1, "the replica keeps the key until the primary deletes it");
     writer.run("GET dies");
     eventually("the primary's DEL arrives", || reader.run("DBSIZE").int() == 0);
 }

@@ -294,17 +294,17 @@ fn flushall_on_target_fails_migration() {
 /// Acts as a migration target: accepts the source's connection, and follows the protocol until the source has paused writes.
 fn receive(listener: &TcpListener) -> Client {
     let mut client = Client::over(listener.accept().expect("the source").0);
-    skip_until(&mut client, &["ESTABLISH"]);
+    skip_until(&mut client, "ESTABLISH");
     client.send(b"-NOPERM INFO\r\n+OK\r\n");
-    skip_until(&mut client, &["SNAPSHOT-EOF"]);
+    skip_until(&mut client, "SNAPSHOT-EOF");
     send_syncslots(&mut client, "REQUEST-PAUSE");
-    skip_until(&mut client, &["PAUSED"]);
+    skip_until(&mut client, "PAUSED");
     client
 }
 
 /// Reads and discards commands until the expected keyword arrives.
-fn skip_until(client: &mut Client, keywords: &[&str]) {
-    while !keywords.iter().any(|keyword| client.reply().contains(keyword)) {}
+fn skip_until(client: &mut Client, keyword: &str) {
+    while !client.reply().contains(keyword) {}
 }
 
 /// Starts two nodes. The second announces the port of the returned listener, so that the test can act as the migration target.
@@ -329,7 +329,7 @@ fn unresolved_grant_rejects_writes_only_to_migrating_slots() {
     let mut writer = source.connect();
     writer.begin("SET {b}key new");
     send_syncslots(&mut mock_target, "REQUEST-FAILOVER");
-    skip_until(&mut mock_target, &["FAILOVER-GRANTED"]);
+    skip_until(&mut mock_target, "FAILOVER-GRANTED");
     drop(mock_target);
     assert!(writer.reply().starts_with(b"-CLUSTERDOWN"));
     assert_eq!(client.run("GET {b}key").strings(), ["value"]);
@@ -365,7 +365,7 @@ fn write_pause_covers_only_migrating_slots_and_survives_reload() {
     ok(&mut client, "SET {f}other value");
     assert_eq!(state(&source), "failover-paused");
     send_syncslots(&mut mock_target, "REQUEST-FAILOVER");
-    skip_until(&mut mock_target, &["FAILOVER-GRANTED"]);
+    skip_until(&mut mock_target, "FAILOVER-GRANTED");
     ok(&mut client, "DEBUG RELOAD");
     writers.iter_mut().for_each(|writer| assert!(writer.reply().starts_with(b"-")));
     assert_eq!(client.run("EXISTS {b}key"), ":0\r\n");

@@ -259,6 +259,9 @@ fn moving_slots(seed: u64, is_atomic: bool) -> Outcome {
             }
         }
     }
+    if is_atomic && handovers.taken == 0 {
+        return failed(&world, "no handover completed, so the trial tested nothing");
+    }
     Ok(Sum { time: world.time, faults: faults.count, failovers: world.checker.failovers, packets: world.net.packets })
 }
 

@@ -153,7 +153,7 @@ fn check_descriptions(source: &Source, violations: &mut Vec<String>) {
             None if line.starts_with("#[") || line.starts_with("///") => {}
             None => {
                 let word = first.take().and_then(|text| text.split(' ').next());
-                if line.split('(').next().is_some_and(|head| head.split(' ').any(|word| word == "fn"))
+                if line.split(' ').take(4).any(|word| word == "fn")
                     && let Some(word) = word.filter(|word| QUESTIONS.contains(word))
                 {
                     violations.push(format!(
