@@ -34,9 +34,9 @@ impl Options {
     fn parse() -> Options {
         let numbers = [
             arg!(--clients <N> "Connections to each port").default_value("10"),
-            arg!(--pipeline <N> "Requests that each sends at once").default_value("100"),
-            arg!(--keys <N> "Keys of all ports together").default_value("200000"),
-            arg!(--seconds <N> "For how long; 0: until each key has had its turn").default_value("1"),
+            arg!(--pipeline <N> "Pipeline depth per connection").default_value("100"),
+            arg!(--keys <N> "Total number of keys").default_value("200000"),
+            arg!(--seconds <N> "Duration; 0: until every key has been requested").default_value("1"),
         ];
         let ports = arg!(--ports <PORTS> "A port of this host, or a node's core ports in their order");
         let matches = Command::new("cheap_client")

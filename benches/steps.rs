@@ -43,7 +43,7 @@ fn main() {
     let types = types.unwrap_or_else(|| TYPES.join(","));
     let (elements, rounds) = if is_test { ("1000", 1) } else { ("1000000", setting("STEPS_ROUNDS", 5)) };
     let elements = std::env::var("STEPS_ELEMENTS").unwrap_or_else(|_| elements.to_owned());
-    println!("{elements} elements; the least of {rounds} rounds, in us");
+    println!("{elements} elements; minimum of {rounds} rounds, in us");
     println!("{:8} {:24} {:>9} {:>9} {:>9} {:>9}", "type", "step", "steps", "median", "p99.9", "max");
     for kind in types.split(',') {
         let mut minimums = BTreeMap::new();

@@ -230,7 +230,7 @@ fn command() -> Command {
         .arg(switch("check-config", "Report configuration errors and directives that have no effect, then exit."))
         .arg(switch("check-data", "Verify the files in the data directory, then exit. Short form: coreslot check DIR."))
         .arg(switch("help-directives", "Print the directive reference as Markdown."))
-        .args(PAGES.map(|(name, _)| switch(name, "Print this page, for a package.").hide(true)));
+        .args(PAGES.map(|(name, _)| switch(name, "Print this generated file, for packaging.").hide(true)));
     for group in &table::GROUPS {
         command = command.next_help_heading(group.title);
         for row in group.rows {

@@ -36,9 +36,15 @@ pub(super) const ROWS: &[Directive] = &[
     flag("use-exit-on-panic", "no", "Exit instead of aborting on an internal error.")
         .hidden()
         .without_effect("an internal error always aborts, and leaves a report"),
-    number("watchdog-period", 0, INT, "0", "Log a stack when a turn takes so many milliseconds; 0 is off.")
-        .hidden()
-        .without_effect("use latency-monitor-threshold to record stalls"),
+    number(
+        "watchdog-period",
+        0,
+        INT,
+        "0",
+        "Log a stack trace when an event loop iteration takes this many milliseconds; 0 is off.",
+    )
+    .hidden()
+    .without_effect("use latency-monitor-threshold to record stalls"),
     special("shutdown-on-sigint", Kind::Choices(SHUTDOWN), "default", "How SIGINT shuts the node down.")
         .check(save_or_nosave),
     special("shutdown-on-sigterm", Kind::Choices(SHUTDOWN), "default", "How SIGTERM shuts the node down.")
