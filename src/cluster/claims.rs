@@ -1,4 +1,7 @@
 //! Applies role changes and slot claims, and resolves conflicts by config epoch.
+//!
+//! A *claim* is the set of slots that a primary says it owns, with its config epoch. A primary *releases* a slot by omitting it
+//! from its claim. The slot map still lists that primary as the owner, until another node claims the slot.
 
 use super::Action;
 use super::gossip::Bus;
@@ -30,9 +33,10 @@ impl Claim {
     /// Returns the claim in an UPDATE that repeats the config epoch already known for `node`. Applying the claim again matters
     /// only for newly imported slots, which this node kept when it first received the claim (see `migration/arrivals.rs`).
     pub fn from_repeated_update(view: &View, node: NodeIx, epoch: u64, slots: &SlotBits) -> Option<Claim> {
-        // Ignore the UPDATE if Redis may have sent it, because Redis forgets on restart which slots were released. Also ignore it
-        // if `epoch` may predate this node's import of the slots, or if `node` itself has sent a header with `epoch` that claims
-        // none of this node's slots.
+        // Ignore the UPDATE in three cases:
+        // 1. Redis may have sent it. After a restart, Redis no longer knows which slots their owners have released.
+        // 2. `epoch` is not higher than this node's config epoch, so the claim may predate this node's import of the slots.
+        // 3. `node` itself contradicts the UPDATE: its last header had the same epoch, and claimed none of this node's slots.
         let is_denied = view.nodes[node].disjoint_in == Some(epoch);
         let is_new = epoch > view.myself().config_epoch() && view.foreign_nodes() == 0 && !is_denied;
         (view.nodes[node].config_epoch() == epoch && view.is_voter(node) && is_new).then(|| {
@@ -50,8 +54,8 @@ impl Claim {
         (agrees, is_new.then(|| Claim::new(sender, header.config_epoch, &accepted_slots(view, sender, header))))
     }
 
-    /// Marks `sender` as a replica, and returns a claim to its former slots on behalf of its new primary. If the slots stayed
-    /// unassigned, a stale claim could take them.
+    /// Marks `sender` as a replica, and returns a claim that gives the sender's former slots to its new primary. If the slots
+    /// stayed unassigned, a stale claim could take them.
     pub fn demote(view: &mut View, migration: &mut Migration, sender: NodeIx, header: &Header) -> Option<Claim> {
         if view.nodes[sender].is_replica() {
             return None;
@@ -99,7 +103,8 @@ impl Claim {
             migration.redirect_open_slots(view, old_primary, node);
         }
         // The old primary may have bumped its config epoch to the election's epoch just before failing, so the elected node must
-        // win a tie. A delayed packet that `node` sent before its own demotion must not be mistaken for a won election.
+        // win a tie. `node` counts as elected only if `epoch` is newer than its last demotion. Otherwise the packet may be a
+        // delayed one from an earlier period in which `node` was a primary.
         let is_elected = epoch > view.nodes[node].demoted_in;
         let tied = old_primary.filter(|old_primary| view.nodes[*old_primary].config_epoch() == epoch);
         let old_primary = tied.or(succeeded).filter(|_| is_elected)?;
@@ -167,7 +172,8 @@ impl Claim {
     }
 
     /// Returns whether this claim overrides the current owner of `slot`. The higher config epoch wins. The claimer wins a tie if
-    /// the slot is migrating to it, or if it has replaced the owner. It always wins a slot that this node has granted to it.
+    /// it is the target of the slot's migration, or has replaced the owner. Epochs do not matter if this node has granted the
+    /// slot to the claimer in an atomic migration.
     fn wins(&self, view: &View, migration: &Migration, slot: Slot) -> bool {
         let Claim { claimer, epoch, succeeds, .. } = *self;
         let Some(owner) = view.slots.claimed_owner(slot) else { return true };
@@ -177,7 +183,7 @@ impl Claim {
         is_granted || known < epoch || known == epoch && (is_moving || succeeds == Some(owner))
     }
 
-    /// Returns the node to replicate after the claimer has taken this shard's last slots.
+    /// Returns the node to replicate after the claimer has taken the last slots of this node or of this node's primary.
     fn next_primary(&self, view: &View, taken: usize) -> Option<NodeIx> {
         let successor = view.successor.and_then(|id| view.nodes.find(id)).filter(|node| view.is_voter(*node));
         let may_follow = view.options().allow_replica_migration || slots_in(&self.slots).count() == taken;
@@ -191,7 +197,8 @@ pub fn resolve_epoch_collision(view: &mut View, sender: NodeIx, header: &Header,
     let (other, myself) = (&view.nodes[sender], view.myself());
     let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch();
     let may_take_epoch = || view.state.may_bump_epoch(view.options(), now) && view.check_next_epoch(now).is_ok();
-    // A peer that is denied a lease because of this conflict cannot bump its epoch, so this node bumps even if its ID is higher.
+    // If both nodes claim the same slots, the peer may be denied its leader lease (`lease.rs`). A peer that is down because its
+    // lease has expired cannot bump its epoch, so this node bumps even if it has the higher ID.
     let is_stuck = || header.down && other.terms().lapses && overlap(view.slots.bits(view.me()), &header.slots);
     if !collide || other.id <= myself.id && !is_stuck() || !may_take_epoch() {
         return;
@@ -221,8 +228,8 @@ pub fn check_conflicts(view: &mut View, bus: &mut Bus, sender: NodeIx, header: &
 /// CLUSTERDOWN until the new owner's claim arrived. The UPDATE is sent on both the inbound and the outbound link, because either
 /// may carry this node's next header.
 ///
-/// Call this before the demotion: a replica's header carries its primary's epoch, so the epoch in the UPDATE would only tie with
-/// this node's, which is not enough to take the slots.
+/// Call this before the demotion. Afterwards, this node's headers carry the epoch of its new primary, the successor. The receiver
+/// would then see the same epoch for the old and the new owner, and a tie does not move the slots.
 pub fn announce_successor(view: &mut View, bus: &mut Bus, successor: NodeIx) {
     let peers = view.nodes.iter().filter(|(ix, node)| *ix != successor && node.is_foreign());
     let links = peers.flat_map(|(_, node)| [node.link, node.inbound_link]).flatten().map(|link| link.id);
@@ -238,8 +245,8 @@ fn update_about(view: &View, owner: NodeIx) -> Body {
 pub fn may_be_reordered(view: &View, migration: &Migration, sender: NodeIx, header: &Header) -> bool {
     let node = &view.nodes[sender];
     let predates_role = match header.replicaof {
-        // A known primary reports being a replica. Either the packet predates its promotion, or it ran CLUSTER RESET and
-        // REPLICATE. Only a fresh reply (see `Link::stale_pings`) can distinguish the two cases.
+        // A known primary reports being a replica. Either the packet predates the sender's promotion, or the sender ran CLUSTER
+        // RESET and REPLICATE. Only its reply to a later ping can distinguish the two cases (see `Link::stale_pings`).
         Some(_) => view.is_voter(sender) && header.config_epoch < node.config_epoch(),
         // A known replica reports being a primary. If the packet predates its demotion, applying it would make elections overlook
         // that replica.

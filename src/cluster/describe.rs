@@ -26,7 +26,8 @@ pub struct Describer<'c> {
     /// Slot ranges, sorted by owner and then by slot.
     runs: Vec<Run>,
     /// The transport of the requesting client, which selects the addresses to report. `None` selects the nodes.conf format, which
-    /// omits nodes that are still in a handshake, and lists slots in `Phase::Arrived` as importing.
+    /// omits nodes that are still in a handshake. That format also keeps listing a slot as importing after a key-by-key import,
+    /// for as long as the source or its replicas may still claim the slot (`Phase::Arrived`).
     client: Option<Transport>,
 }
 

@@ -11,15 +11,16 @@
 //! A primary requests a lease only for these purposes:
 //!
 //! - Replies under `ack-policy` and `read-policy` require a lease ([`LeaseState`]).
-//! - With a [short lease](super::options::Options::has_short_lease), a primary with eligible replicas stops serving unless all
-//!   those replicas, or a quorum of voters, reply within the lease time. Peers suspect a primary that is silent for that long,
-//!   and a replica starts no election until its own promise expires. The bus core answers lease requests, so load on the data
-//!   cores does not delay them.
-//! - A lease ends the rejoin delay early.
+//! - With a [short lease](super::options::Options::has_short_lease), which is shorter than the node timeout, a primary with
+//!   replicas that are eligible for election stops serving unless all those replicas, or a quorum of voters, reply within the
+//!   lease time. Peers suspect a primary that is silent for that long. A replica that grants a request makes the same promise as
+//!   a voter, and starts no election until that promise expires. The bus core answers lease requests, so load on the data cores
+//!   does not delay them.
+//! - A lease shortens the *rejoin delay*, during which a primary that was cut off rejects commands in case it has been replaced.
 //!
-//! A crashed process (`gossip/crash.rs`) forfeits its lease. Reads can be stale for one lease time in two cases: a proxy closes
-//! all of a primary's connections without the primary noticing, or `CLUSTER FAILOVER FORCE` or `TAKEOVER` is used. Leases are
-//! disabled in a cluster that has Redis or Valkey nodes.
+//! A crashed process (`gossip/crash.rs`) forfeits its lease. Reads can be stale for one lease time in two cases: a network proxy
+//! closes all of a primary's connections without the primary noticing, or `CLUSTER FAILOVER FORCE` or `TAKEOVER` is used. Leases
+//! are disabled in a cluster that has Redis or Valkey nodes.
 
 use super::LinkId;
 use super::nodes::{Node, NodeIx};
@@ -33,7 +34,7 @@ const RENEWALS: u64 = 6;
 /// The retry interval while clients wait for a lease.
 const RETRY_MS: u64 = 90;
 
-/// How long renewals continue after a reply last needed a lease.
+/// How long renewals continue after a reply to a client last needed a lease.
 const KEEP_RENEWING_MS: u64 = 60_000;
 
 /// The tolerated forward jump of the wall clock.
@@ -67,7 +68,8 @@ pub(super) struct Lease {
     safe_at: u64,
     /// When this node last lost slots that were not migrating.
     deposed_at: Option<u64>,
-    /// When this process last resumed from a pause. A peer's silence before that time does not count against its lease.
+    /// When this process last resumed from a pause. Only a peer's silence after that time is evidence that the peer's lease has
+    /// expired.
     awake_since: u64,
     voter_since: Option<u64>,
     /// The primary and link last notified of this replica's eligibility.
@@ -83,7 +85,7 @@ impl Lease {
         now.mono_ms < from + self.time_ms - self.time_ms / 10
     }
 
-    /// Records that a reply needs a lease. Returns whether one must be requested immediately.
+    /// Records that a reply to a client needs a lease. Returns whether one must be requested immediately.
     pub fn want(&mut self, view: &mut View, now: Now) -> bool {
         become_strict(view);
         std::mem::replace(&mut self.wanted_until, now.mono_ms + KEEP_RENEWING_MS) <= now.mono_ms
@@ -190,8 +192,8 @@ impl Lease {
             view.state.lease_granted(stamp);
             view.pending.evaluate |= view.state.down().is_some();
         }
-        // Under `ack-policy replicas`, grants from the replicas alone do not keep this primary serving. It can confirm no write
-        // without a quorum, so its replicas must be free to replace it.
+        // Under `ack-policy replicas`, grants from the replicas alone do not keep this primary serving. Without a lease from a
+        // quorum of voters it cannot acknowledge writes to clients, so its replicas must be free to replace it.
         let needs_quorum = view.options().ack_replicas > 0 && now.mono_ms < self.wanted_until;
         let by_replicas = || !needs_quorum && eligible_replicas(view).map(has_granted).min() == Some(true);
         if self.safe_at < stamp && (self.held_from >= Some(stamp) || by_replicas()) {
@@ -248,7 +250,8 @@ fn is_rejoining(view: &View, now: Now) -> bool {
     view.options().fast_failure_detection && view.state.must_wait_to_rejoin(view.options(), now)
 }
 
-/// Enters strict mode (see `become_strict`) if `sender` belongs to this shard and is in strict mode.
+/// Enters strict mode (see `become_strict`) if `sender` is in strict mode and belongs to this node's cluster shard (a primary and
+/// its replicas).
 pub(super) fn adopt_strictness(view: &mut View, sender: NodeIx) {
     let shard = |node: NodeIx| view.nodes[node].replicaof().unwrap_or(node);
     if view.nodes[sender].terms().is_strict && shard(sender) == shard(view.me()) {

@@ -161,8 +161,8 @@ fn node_of(line: &NodeLine, tls_cluster: bool, now: Now) -> Node {
     node.ping_sent = line.pinged.then_some(now);
     node.pong_received = line.answered.then_some(now);
     node.failed_at = node.has_failed().then_some(now);
-    // Ignore the epoch on another replica's line. It belongs to that replica's presumed primary, and the replica may since have
-    // been elected under a lower epoch.
+    // Ignore the epoch of a peer that is a replica. Its line holds the epoch of the primary that it was believed to replicate.
+    // The peer may since have been elected under a lower epoch, and a recorded epoch can never be lowered.
     if !node.is_replica() || node.is_myself() {
         node.learn_epoch(line.config_epoch);
     }
@@ -184,7 +184,7 @@ fn load_slots(conf: &NodesConf, nodes: &NodeTable) -> Result<SlotMap, Corrupt> {
     }
     for line in &conf.nodes {
         for (slot, direction, other) in &line.open {
-            // A slot in `Phase::Arrived` is persisted as both owned and importing.
+            // A newly imported slot that its source may still claim (`Phase::Arrived`) is persisted as both owned and importing.
             if *direction == Direction::Importing && slots.owner(*slot) == nodes.find(line.id) {
                 slots.arrive(*slot, known(*other));
             } else {

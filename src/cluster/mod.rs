@@ -66,7 +66,8 @@ pub enum Action {
     /// Delete every key of the node.
     FlushAll,
     /// Write and fsync [`Cluster::nodes_conf`]; saves may be batched. If the save fails, execute only those remaining actions
-    /// that [`Cluster::survives_failed_save`] accepts. Otherwise the node could send a vote or claim that it forgets in a crash.
+    /// that [`Cluster::survives_failed_save`] accepts. The other actions could send a vote or a slot claim that the node would
+    /// forget in a crash.
     SaveConfig,
     /// Like [`Action::SaveConfig`], but fsync may be deferred.
     WriteConfig,
@@ -89,8 +90,8 @@ pub enum Action {
     DropSlots(Vec<Slot>),
     /// Pause writes for a manual failover until this monotonic time in ms, or resume them if `None`.
     PauseWrites(Option<u64>),
-    /// The handover with this number ended; the flag is true if its slots moved. Resume writes if [`Cluster::handover_noted`]
-    /// returns true.
+    /// The handover (the last step of an atomic slot migration) with this number ended; the flag is true if its slots moved.
+    /// Resume writes if [`Cluster::handover_noted`] returns true.
     HandedOver(u64, bool),
     /// The migration target has not claimed the granted slots in time. Unpause writes to those slots, so that clients get an
     /// error instead of waiting.
@@ -229,7 +230,7 @@ impl Cluster {
         self.settle(now)
     }
 
-    /// Records a failed save and schedules a retry. Commands cannot change the configuration until a save succeeds.
+    /// Records a failed save of nodes.conf and schedules a retry. Commands cannot change the configuration until a save succeeds.
     pub fn save_failed(&mut self) {
         self.view.save_failed();
     }
@@ -293,7 +294,8 @@ impl Cluster {
         self.view.state.down().is_some()
     }
 
-    /// Returns whether this node is in its startup or rejoin delay.
+    /// Returns whether this node rejects commands because it has just started or rejoined the cluster, and must first learn
+    /// whether it has lost any slots.
     pub fn is_joining(&self) -> bool {
         matches!(self.view.state.down(), Some(DownReason::Starting | DownReason::Rejoining))
     }
@@ -370,7 +372,7 @@ impl Cluster {
         self.view.pending.announce = true;
     }
 
-    /// Makes this node a primary in a new shard. A replica deletes its copy of the data.
+    /// Makes this node a primary in a new cluster shard. A replica deletes its copy of the data.
     fn leave_shard(&mut self) {
         if self.view.myself().is_replica() {
             self.view.slots.unassign_all_of(self.view.me());
@@ -390,7 +392,8 @@ impl Cluster {
         self.lease.check_expiry(&mut self.view, now);
         self.migration.poll(&mut self.view, &mut self.bus, now);
         if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me()) {
-            // This primary was replaced, so its remaining slots may have been reassigned too. Stop serving for the rejoin delay.
+            // This primary lost some slots in a failover, so its remaining slots may have been reassigned too. Stop serving until
+            // the other nodes have had time to report that.
             self.view.pending.publish |= self.view.state.rejoin(now);
             self.view.pending.announce = true;
         }

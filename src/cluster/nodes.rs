@@ -44,7 +44,7 @@ pub struct Node {
     flags: NodeFlags,
     pub port: u16,
     pub bus_port: u16,
-    /// Its plaintext client port with `tls-cluster yes`, its TLS port otherwise; 0 if it announces none.
+    /// With `tls-cluster yes`, its plaintext client port. Otherwise, its TLS client port. 0 if it announces none.
     pub secondary_port: u16,
     /// When the outstanding ping was sent.
     pub ping_sent: Option<Now>,
@@ -72,7 +72,7 @@ pub struct Node {
     config_epoch: u64,
     /// Its current epoch when it last became a replica. Any election that it wins afterwards has a higher epoch.
     pub demoted_in: u64,
-    /// The config epoch in this peer's last header, if the peer is a primary and the header claimed none of our slots.
+    /// The config epoch in the peer's last packet, if the peer is a primary and claimed none of the local node's slots in it.
     pub disjoint_in: Option<u64>,
     pub replication_offset: u64,
     /// When the node was added; `None` if it was loaded from nodes.conf.
@@ -85,7 +85,7 @@ pub struct Node {
     pub sync: SyncEvidence,
     /// Its last pong that could be matched to a ping.
     pub reply: Reply,
-    /// When a FAIL message about it arrived. The message takes effect only if this node's own observations confirm it.
+    /// When a FAIL message about it arrived. The message takes effect only if the local node's observations confirm it.
     pub fail_received: Option<Now>,
     pub failed_at: Option<Now>,
     /// When this primary lost its last replica. Only replicas track this.
@@ -95,7 +95,7 @@ pub struct Node {
     pub attributes: Attributes,
 }
 
-/// What a node has announced about its shard.
+/// What a node has announced about its cluster shard (a primary and its replicas).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShardId {
     Unknown,
@@ -115,7 +115,8 @@ pub struct NodeLease {
     pub promised_until: u64,
 }
 
-/// Evidence of a peer's crash, collected since its last packet. `gossip/crash.rs` explains the rules and defines witnesses.
+/// Evidence of a peer's crash, collected since its last packet. The *witnesses* are the nodes of the peer's cluster shard and a
+/// few random *voters* (primaries with slots). `gossip/crash.rs` explains the rules.
 #[derive(Clone, Debug, Default)]
 pub struct CrashEvidence {
     /// Whether the peer closed a connection with this node or with a witness.
@@ -124,16 +125,17 @@ pub struct CrashEvidence {
     pub(super) connected: Vec<NodeId>,
 }
 
-/// What this node knows about a peer's replication stream. Only `failover/in_sync.rs` writes it.
+/// What this node knows about a peer's replication stream. `failover/in_sync.rs` explains the rules.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SyncEvidence {
-    /// The last offset that this primary sent on the inbound link (`announced`) and on the outbound link (`replied`). They are
-    /// kept separately because packets can be reordered between the two links.
+    /// If the peer is a primary, the last offset that it sent on the inbound link (`announced`) and on the outbound link
+    /// (`replied`). They are kept separately because packets can be reordered between the two links.
     pub(super) announced: Option<u64>,
     pub(super) replied: Option<u64>,
-    /// Whether this primary went down while a candidate was not in sync. If so, the failover ends when the primary returns.
+    /// Whether the peer is a primary that went down, and whose replacement must wait because a candidate may lack some of its
+    /// writes. If so, the failover ends when the peer returns.
     pub(super) is_awaited: bool,
-    /// Whether this replica has been silent since its primary restarted.
+    /// Whether the peer is a replica that has been silent since its primary restarted.
     pub(super) missed_restart: bool,
     /// The replication offset that this node last reported to the peer, if the peer is a voter.
     pub(super) sent: u64,

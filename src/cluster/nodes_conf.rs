@@ -15,9 +15,9 @@ use crate::contract::topology::{Direction, NodeFlags, NodeId};
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 
-/// The variable for the handover offer.
+/// The variable for the *handover offer*: the target and slots of an atomic migration from this node.
 pub const HANDOVER: &str = "handover";
-/// The variable for atomically imported slots that their source has not released.
+/// The variable for atomically imported slots that their source or its replicas may still claim.
 pub const ARRIVED: &str = "arrived";
 
 /// The variable for slots that their owners no longer claim.
@@ -27,7 +27,7 @@ pub const DISCLAIMED: &str = "disclaimed";
 /// that field as part of the host name.
 pub const SHARD: &str = "shard";
 
-/// The variable that is set once this node's shard has confirmed a reply under `ack-policy` or `read-policy`.
+/// The variable that is set once a node of this cluster shard has replied to a client under `ack-policy` or `read-policy`.
 pub const STRICT: &str = "strict";
 
 /// A parsed nodes.conf.
@@ -47,7 +47,7 @@ pub struct NodesConf {
     pub disclaimed: SlotSet,
     /// This node's shard ID, unless it is the ID of the shard's primary.
     pub shard: Option<NodeId>,
-    /// Whether this node's shard has confirmed a reply under `ack-policy` or `read-policy`.
+    /// Whether a node of this cluster shard has replied to a client under `ack-policy` or `read-policy`.
     pub is_strict: bool,
 }
 
@@ -92,8 +92,9 @@ pub struct Address {
 }
 
 impl Address {
-    /// Returns the main and the secondary client port. With only a `tls-port` field, `port` is the plaintext port. With only a
-    /// `tcp-port` field, `port` is the TLS port.
+    /// Returns the main and the secondary client port. The main port is the TLS port if `tls_cluster` is set, and the plaintext
+    /// port otherwise. With only a `tls-port` field, `port` is the plaintext port. With only a `tcp-port` field, `port` is the
+    /// TLS port.
     pub fn client_ports(&self, tls_cluster: bool) -> (u16, u16) {
         if self.tcp_port.is_none() && self.tls_port.is_none() {
             return (self.port, 0);
@@ -153,7 +154,7 @@ impl Corrupt {
 }
 
 impl NodesConf {
-    /// Parses each line. The loader checks consistency between lines.
+    /// Parses each line. `Cluster::load` checks consistency between lines.
     pub fn parse(text: &str) -> Result<NodesConf, Corrupt> {
         let mut conf = NodesConf::default();
         for (index, line) in text.lines().enumerate() {

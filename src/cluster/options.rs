@@ -80,7 +80,8 @@ pub struct Options {
     pub allow_replica_migration: bool,
     /// `cluster-replica-no-failover`.
     pub replica_no_failover: bool,
-    /// `cluster-fast-failure-detection`: enables crash detection and cooperative probing.
+    /// `cluster-fast-failure-detection`: detects a crashed process without waiting for the node timeout (`gossip/crash.rs`), and
+    /// permits cooperative probing, in which nodes ask each other to ping an unresponsive peer (`gossip/inquiry.rs`).
     pub fast_failure_detection: bool,
     /// `cluster-replica-validity-factor`: in node timeouts; 0 disables the check.
     pub replica_validity_factor: u64,
@@ -188,8 +189,9 @@ impl Options {
         Ok(())
     }
 
-    /// Returns how long a lease lasts. The default is the node timeout. A shorter default applies if `ack-policy` waits for
-    /// replicas, so that an early failover cannot lose acknowledged writes, and the node timeout has its default value.
+    /// Returns the duration of a *lease*, the other nodes' promise not to replace a primary. The default is the node timeout. If
+    /// that timeout has its default value and `ack-policy` waits for replicas, the default is shorter. This allows an earlier
+    /// failover, which cannot lose acknowledged writes under that policy.
     pub fn lease_ms(&self) -> u64 {
         let wanted = match (self.lease_time_ms, self.node_timeout_ms) {
             (0, DEFAULT_TIMEOUT_MS) if self.ack_replicas > 0 => DEFAULT_LEASE_MS,
@@ -199,7 +201,7 @@ impl Options {
         wanted.clamp(MIN_LEASE_MS, u32::MAX.into())
     }
 
-    /// Returns whether a primary stops serving, and may be replaced, before the node timeout.
+    /// Returns whether leases are *short*: an isolated primary stops serving, and may be replaced, before the node timeout.
     pub fn has_short_lease(&self) -> bool {
         self.fast_failure_detection && self.lease_ms() < self.node_timeout_ms
     }

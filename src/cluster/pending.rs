@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub struct Pending {
-    /// Actions that precede the save.
+    /// Actions that run before nodes.conf is saved.
     pub actions: Vec<Action>,
     /// Actions that follow the save and the new topology, such as sending packets and deleting keys.
     pub outgoing: Vec<Action>,
-    /// The action that reports a completed handover. It precedes the save so that paused writes resume sooner. This is safe
-    /// because the offer is already on disk.
+    /// The action that reports a completed atomic slot migration. It precedes the save so that paused writes resume sooner. This
+    /// is safe because nodes.conf already records the migration: after a restart, this node rejects writes to the slots until it
+    /// learns the outcome again.
     pub urgent: Option<Action>,
     /// Write nodes.conf: `save` with fsync, `write` without.
     pub save: bool,
@@ -22,7 +23,7 @@ pub struct Pending {
     pub publish_later: bool,
     /// Recompute `cluster_state`.
     pub evaluate: bool,
-    /// Another node claims a newly imported slot (`Phase::Arrived`).
+    /// Another node claims a slot that this node has just imported (`Phase::Arrived`).
     pub contested: bool,
     /// This primary has learned that it was replaced.
     pub replaced: bool,

@@ -1,4 +1,5 @@
-//! Routes timers, connection events and the driver's requests to the bus, the lease, failover and migration, in that order.
+//! Routes timers, connection events and the driver's requests to the bus, the lease, failover and migration. The methods are
+//! grouped by subsystem, in that order.
 
 use super::failover::comparison::{Dataset, OffsetComparison};
 use super::failover::manual::Mode;
@@ -42,8 +43,8 @@ impl Cluster {
         self.failover.link.update(&self.view, self.bus.links.last_ping());
     }
 
-    /// Returns whether a replica whose stream was interrupted at `offset` could still be considered in sync. If so, the caller
-    /// must call [`report_offset`](Self::report_offset).
+    /// Returns whether a replica whose stream was interrupted at `offset` could still look up to date to other nodes, and so be
+    /// elected before the node timeout. If so, the caller must call [`report_offset`](Self::report_offset).
     pub fn must_report_beyond(&self, offset: u64) -> bool {
         self.failover.reports.admits(&self.view, offset)
     }
@@ -54,8 +55,8 @@ impl Cluster {
         self.settle(now)
     }
 
-    /// Returns and clears the result of the last lag probe, a monotonic time. This replica has every write that its primary made
-    /// before that time.
+    /// Returns and clears the result of the last replication lag measurement, as a monotonic time. This replica has every write
+    /// that its primary made before that time.
     pub fn take_caught_up_time(&mut self) -> Option<u64> {
         self.bus.lag.take_result()
     }
@@ -119,7 +120,8 @@ impl Cluster {
         Ok(self.settle(now))
     }
 
-    /// Forwards locally published messages: PUBLISH to all nodes, and SPUBLISH only to the nodes of this shard.
+    /// Forwards locally published messages: PUBLISH to all nodes, and SPUBLISH only to the nodes of this cluster shard (a primary
+    /// and its replicas).
     pub fn publish(&mut self, batch: &Publications, now: Now) -> Vec<Action> {
         self.bus.publish(&mut self.view, batch);
         self.settle(now)
@@ -135,7 +137,8 @@ impl Cluster {
         }
     }
 
-    /// Records that a reply needs a lease. Returns whether to call [`renew_lease_now`](Self::renew_lease_now).
+    /// Records that a reply to a client needs a *lease*: a quorum's time-limited promise not to replace this primary. Returns
+    /// whether to call [`renew_lease_now`](Self::renew_lease_now).
     pub fn want_lease(&mut self, now: Now) -> bool {
         self.lease.want(&mut self.view, now)
     }

@@ -24,7 +24,8 @@ pub struct SlotMap {
     owners: Box<[u16; SLOTS]>,
     /// Indexed by `NodeIx`.
     owned: Vec<Option<Owned>>,
-    /// Slots that their owner no longer claims. They are still routed to it, but not advertised.
+    /// Slots that their owner no longer claims. This node still redirects clients to that owner, but omits the slots when it
+    /// reports the owner's claim to other nodes.
     disclaimed: Box<SlotBits>,
     /// A cache, cleared when ownership changes.
     runs: OnceCell<Vec<Run>>,

@@ -36,7 +36,8 @@ pub struct State {
     last_awake: Option<Now>,
     /// When the process resumed from a suspension. Cleared once a quorum has replied.
     resumed: Option<Now>,
-    /// The monotonic request time of the latest lease that a quorum granted.
+    /// The monotonic request time of the latest *lease* that a quorum granted. A lease is a time-limited promise not to replace
+    /// this primary.
     leased_at: u64,
     /// Whether this primary must stop serving, because its lease has expired or its peers may consider it crashed.
     pub(super) has_lapsed: bool,
@@ -57,8 +58,9 @@ impl State {
         self.size
     }
 
-    /// Returns whether the process was suspended long enough to have been replaced. The threshold is half a node timeout, or a
-    /// few ticks if a manual failover is `overdue`.
+    /// Returns whether the process was suspended long enough for a failover to have replaced this node. The threshold is half a
+    /// node timeout, or a few ticks if `overdue` is set, which means that this primary is in a manual failover whose deadline has
+    /// passed.
     pub fn was_suspended(&mut self, options: &Options, overdue: bool, now: Now) -> bool {
         let half_timeout = if overdue { 0 } else { options.node_timeout_ms / 2 };
         let threshold = half_timeout.max(MIN_SUSPENSION_MS);

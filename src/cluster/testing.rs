@@ -117,7 +117,8 @@ impl Network {
         assert_eq!(self.reply_to(member, &format!("CLUSTER MEET {ip} 7000")), "+OK|");
     }
 
-    /// Executes `line`, waiting for replica confirmation. Returns the RESP2 reply with `|` for CRLF.
+    /// Executes the command `line`, and retries it while the member's replicas have not confirmed its change. Returns the RESP2
+    /// reply with `|` for CRLF.
     pub fn reply_to(&mut self, member: usize, line: &str) -> String {
         self.reply_within(member, line, CONFIRMED_WITHIN_MS)
     }

@@ -27,8 +27,8 @@ pub struct View {
     /// The number of peers without lease support, as of the last tick.
     foreign_nodes: usize,
     pub own: OwnStatus,
-    /// The node that replaced this shard's primary in a failover. The old primary may still own migrating slots; once it has none
-    /// left, this node replicates the successor.
+    /// The node that replaced the primary of this *shard* (here, a primary and its replicas) in a failover. The old primary may
+    /// still own migrating slots; once it has none left, this node replicates the successor.
     pub successor: Option<NodeId>,
     pub pending: Pending,
     /// Whether the last attempt to save nodes.conf failed.
@@ -40,8 +40,9 @@ pub struct View {
 /// The lease and failover status that every outgoing header reflects. Each field is written by one module.
 #[derive(Debug, Default)]
 pub struct OwnStatus {
-    /// Set by `lease`: see [`Terms`](super::wire::Terms) for these two flags. `is_strict` is saved in nodes.conf, and cleared
-    /// when this node leaves its shard.
+    /// Set by `lease`, and sent in [`Terms`](super::wire::Terms). `is_strict` means that this shard has used `ack-policy` or
+    /// `read-policy`. `lapses` means that this node stops serving when its lease expires. `is_strict` is saved in nodes.conf, and
+    /// cleared when this node leaves its shard.
     pub is_strict: bool,
     pub lapses: bool,
     /// Set by `lease`: the time of the last tick or packet.
@@ -167,15 +168,16 @@ impl View {
         self.options.node_timeout_ms.saturating_mul(2).max(2000)
     }
 
-    /// Returns whether a replica may have replaced this primary without its knowledge. Bumping the config epoch would then
-    /// wrongly take the slots back.
+    /// Returns whether a replica may have been promoted in place of this primary, without this primary knowing. Bumping the
+    /// config epoch would then wrongly take the slots back.
     pub fn may_be_replaced(&self, now: Now) -> bool {
         let has_replicas = self.nodes.replicas_of(self.me).next().is_some();
         self.is_voter(self.me) && has_replicas && !self.state.is_role_confirmed(&self.options, now)
     }
 
-    /// Returns the other nodes that own any of the slots claimed in `header` with a higher config epoch. A failed owner also wins
-    /// a tie against a primary, because it cannot announce its own claim.
+    /// Returns the nodes, other than `sender`, that own a slot claimed in `header` and whose config epoch is higher than the
+    /// header's. If `sender` is a primary, a failed owner with an equal epoch is included too, because that owner cannot announce
+    /// its own claim.
     pub fn newer_owners(&self, sender: NodeIx, header: &Header) -> BTreeSet<NodeIx> {
         let mut of_others = *header.slots;
         of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
@@ -189,7 +191,7 @@ impl View {
             .collect()
     }
 
-    /// Applies the announce options to this node's entry.
+    /// Copies the settings that peers see, such as `cluster-announce-ip`, to this node's entry in the node table.
     pub fn announce(&mut self) {
         let (options, myself) = (&self.options, &mut self.nodes[self.me]);
         (myself.port, myself.secondary_port) = options.client_ports();
@@ -240,7 +242,8 @@ impl View {
         self.pending.config_changed();
     }
 
-    /// Assigns `slot`. In a cluster with replicas, a primary's first slot makes it a target for replica migration.
+    /// Assigns `slot`. In a cluster with replicas, a primary becomes a possible target for replica migration when it gets its
+    /// first slot.
     pub fn assign(&mut self, slot: Slot, owner: NodeIx) {
         debug_assert!(self.nodes.get(owner).is_some(), "a removed node gets a slot");
         self.slots.assign(slot, owner);
@@ -263,7 +266,7 @@ impl View {
             self.slots.close_all(); // Only primaries have open slots.
         }
         if self.myself().replicaof() != Some(primary) {
-            // Strict mode belongs to the shard, so keep it only if the new primary is strict too.
+            // `is_strict` describes a whole shard, so keep the flag only if the new primary has it too.
             self.own.is_strict &= self.nodes[primary].terms().is_strict;
             self.successor = None;
             self.replication = self.replication.without_link();
@@ -355,8 +358,8 @@ impl View {
         if self.following == wanted || wanted.is_none() && self.myself().is_replica() {
             return;
         }
-        // `Replicate` must follow the new topology, and `StopReplication` must precede it. Clients then get MOVED, never
-        // READONLY.
+        // `Replicate` must run after the new topology is published, and `StopReplication` before. The data cores then never route
+        // a write to this node while it is a replica, so clients get MOVED instead of READONLY.
         match wanted.clone() {
             Some((ip, port)) => self.pending.outgoing.insert(0, Action::Replicate { ip, port }),
             None => self.pending.actions.insert(0, Action::StopReplication),

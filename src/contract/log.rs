@@ -16,8 +16,8 @@ pub struct LogBatch {
     pub core: CoreId,
     /// Its sequence number on that core, starting at 1.
     pub number: u64,
-    /// Whether the batch was logged on a replica. If so, it is written only to the local AOF, because sub-replicas receive the
-    /// primary's stream instead.
+    /// Whether the batch was logged on a replica. If so, it is written only to the local AOF, because a replica forwards its
+    /// primary's stream to its own replicas.
     pub of_replica: bool,
     /// Its creation time on the monotonic clock, in nanoseconds.
     pub made_ns: u64,
@@ -66,7 +66,8 @@ pub enum LogPart {
     Cut(u64),
     /// Sets the node-wide position of the following parts. The sequencer orders them by this position.
     At(Place),
-    /// Marks, for the sequencer, where this core starts to execute its share of a round. The second field is the round's stamp.
+    /// Marks, for the sequencer, where this core starts to execute its share of a round. The second field is the round's
+    /// sequence number in the mesh (`Place::stamp`).
     Begin(Share, u64),
     /// Marks, for the sequencer, where this core finishes its share of a round.
     End(Share),
@@ -89,8 +90,8 @@ impl Place {
     }
 }
 
-/// Identifies one batch, or *share*, of a round. A round is an ordered sequence of commands that a thread has split into
-/// batches and sent to several cores at once.
+/// Identifies a *share*: the part of a round that is sent to one core. A round is an ordered sequence of commands that a thread
+/// has split up and sent to several cores at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Share {
     /// The sending thread.

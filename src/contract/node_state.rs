@@ -30,7 +30,7 @@ pub struct Disk {
     pub durable: bool,
     /// Whether the data is being loaded.
     pub loading: bool,
-    /// Whether the load has outlasted its grace period. If so, connections are accepted and receive LOADING errors.
+    /// Whether loading is taking too long to keep new connections waiting. If so, they are accepted and receive LOADING errors.
     pub loads_long: bool,
     /// The failure that causes writes to be rejected, if any.
     pub error: Option<DiskError>,
@@ -39,17 +39,17 @@ pub struct Disk {
 /// The node's role and status, as seen by the data cores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeState {
-    /// Whether the write log has a consumer.
+    /// Whether the data cores must log their writes, for example for the AOF or for replicas.
     pub log: bool,
     /// Whether this node is a replica.
     pub replica: bool,
     /// On a replica, the primary's `host:port`.
     pub primary: Option<String>,
-    /// Whether FAILOVER has demoted this node, and `primary` has yet to accept its new role.
+    /// Whether FAILOVER has demoted this node, and the failover's target (`primary`) has not yet accepted the promotion.
     pub handing_over: bool,
     /// On a replica, whether it is connected to its primary and synchronized.
     pub link_up: bool,
-    /// On a replica, whether the replication stream originates from Valkey. Sub-replicas receive the same stream.
+    /// On a replica, whether the replication stream originates from Valkey. This node forwards that stream to its own replicas.
     pub relays_valkey: bool,
     /// Whether the dataset is being loaded or replaced, and the old data must not be served.
     pub loading: bool,
@@ -85,9 +85,9 @@ impl NodeState {
         self.replica || self.loading || self.disk.error.is_some()
     }
 
-    /// Returns whether new writes must wait for the next state before they are accepted or rejected. They wait because this
-    /// node may be a replica that is about to be promoted. Commands that were already admitted cannot wait, so they are checked
-    /// against the current state.
+    /// Returns whether new writes must wait for the next state before they are accepted or rejected. This node may be a replica
+    /// that is about to be promoted, so the next state may accept writes that this one would reject. Commands that were already
+    /// admitted for execution cannot wait, so they are checked against the current state.
     pub fn defers_writes(&self) -> bool {
         self.waits != PausedClients::Nobody
     }

@@ -1,6 +1,7 @@
 //! The information that a replica sends with REPLCONF before it requests synchronization.
 
-/// Flag bits in a snapshot's number, which select what the data cores write.
+/// Flags that select what the data cores write to a snapshot. They are stored in the high bits of the number that identifies
+/// the snapshot.
 pub mod snapshot_kind {
     /// The snapshot omits keys.
     pub const NO_DATA: u64 = 1 << 62;
@@ -10,11 +11,12 @@ pub mod snapshot_kind {
     pub const FOR_VALKEY: u64 = 1 << 60;
     /// The mask of the three flags above, which affect the snapshot's contents.
     pub const ALL: u64 = NO_DATA | NO_FUNCTIONS | FOR_VALKEY;
-    /// The data cores compute the checksum of each part. This does not change the contents.
+    /// The data cores compute a checksum of each chunk that they serialize. This does not change the snapshot's contents.
     pub const CHECKSUMMED: u64 = 1 << 57;
 }
 
-/// A flag bit that is set in the number of a snapshot, an apply window or a wait request if it belongs to a slot migration.
+/// A flag bit that marks work as part of a slot migration. It is set in the number that identifies a snapshot, a window of
+/// commands to apply, or a request to wait for replicas or for an fsync.
 pub const FOR_SLOTS: u64 = 1 << 59;
 
 /// A replica's address, capabilities and synchronization options.

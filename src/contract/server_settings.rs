@@ -13,7 +13,7 @@ pub struct ServerSettings {
     pub machine: String,
     /// `tls-auth-clients-user`: the client certificate field that contains the user name, if any.
     pub certificate_user: Option<NameField>,
-    /// The size limits of command log entries.
+    /// The size limits of SLOWLOG and COMMANDLOG entries.
     pub log_entry: EntryLimits,
 }
 

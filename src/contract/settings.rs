@@ -1,8 +1,8 @@
 //! The node's settings as the data plane reads them: an immutable snapshot.
 //!
 //! After each change by CONFIG SET, the bus core sends every data core an `Arc` of a new snapshot, which the core reads without
-//! synchronization. Directives needed only by the control plane or at startup are only in the config table (`node::config`),
-//! which also documents every directive.
+//! synchronization. The snapshot omits directives that are needed only by the control plane or at startup. The config table
+//! (`node::config`) contains and documents every directive.
 
 use super::ack_policy::AckPolicy;
 use super::server_settings::ServerSettings;
@@ -257,19 +257,20 @@ pub struct Settings {
     pub proxy: ProxySettings,
     /// `ack-policy`.
     pub ack_policy: AckPolicy,
-    /// Whether `read-policy` is `lease`, under which a primary never returns stale or unconfirmed data.
+    /// Whether `read-policy` is `lease`, under which a primary never returns stale data, or writes that have not yet met their
+    /// `ack-policy`.
     pub reads_need_lease: bool,
     /// `ack-in-mixed-cluster try`: attempt `ack-policy` and `read-policy` even if the cluster has Redis or Valkey nodes.
     pub acks_in_mixed_cluster: bool,
     /// Whether connections move to the cores that own their keys.
     pub core_balancing: bool,
-    /// Whether each data core's own port acts as a separate shard for SCAN, KEYS, DBSIZE and FUNCTION.
+    /// Whether each data core's own port acts as a separate cluster node for SCAN, KEYS, DBSIZE and FUNCTION.
     pub core_port_shards: bool,
     /// Microseconds that a core with hops in flight polls its queues before it sleeps.
     pub hop_spin_us: u32,
     /// The maximum time in microseconds that a saturated core waits to collect more requests into a batch; 0: no waiting.
     pub batch_wait_us: u32,
-    /// Microseconds that an idle core polls its ring before it sleeps.
+    /// Microseconds that an idle core polls for socket I/O before it sleeps.
     pub busy_poll_us: u32,
     /// Reject data commands while any slot is uncovered.
     pub cluster_require_full_coverage: bool,

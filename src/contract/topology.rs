@@ -149,8 +149,8 @@ pub struct NodeView {
     pub replicaof: u16,
     /// Its configuration epoch. For a replica, this is the primary's epoch.
     pub config_epoch: u64,
-    /// The `host:port` that is reported to clients. The host is the preferred endpoint. If the node has both a TLS port and a
-    /// plaintext port, this uses the TLS port.
+    /// The `host:port` that is reported to clients. `cluster-preferred-endpoint-type` selects the host. If the node has both a
+    /// TLS port and a plaintext port, this uses the TLS port.
     pub endpoint: Box<str>,
     /// The endpoint for clients without TLS, if it differs from `endpoint`.
     pub plain_endpoint: Option<Box<str>>,
@@ -160,7 +160,7 @@ pub struct NodeView {
     pub core_ports: CorePorts,
     /// A hash of its `availability-zone`; 0: none.
     pub zone: u32,
-    /// Whether it runs Redis, Valkey or an older release of coreslot.
+    /// Whether it runs Redis, Valkey or a release of coreslot without leader leases (`cluster/lease.rs`).
     pub is_foreign: bool,
 }
 
@@ -209,10 +209,12 @@ pub struct Topology {
     pub importing: Vec<(Slot, u16)>,
     /// Why the cluster is down; `None` when it is not.
     pub down: Option<DownReason>,
-    /// The number of nodes without lease support: Redis, Valkey and older releases of coreslot.
+    /// The number of nodes that do not support leader leases (`cluster/lease.rs`): Redis, Valkey and older releases of
+    /// coreslot.
     pub foreign_nodes: usize,
-    /// The slots that this replica's primary is importing key by key. `hidden_slots` excludes them. `None` unless this node is
-    /// a replica and its primary may support atomic imports.
+    /// The slots that this replica's primary is importing key by key. Their keys stay visible to clients, unlike the keys of an
+    /// atomic import (see `hidden_slots`). `None` if there is nothing to hide, because this node is a primary or its primary
+    /// cannot import atomically.
     pub visible_imports: Option<Vec<Slot>>,
     /// On a replica, the slots that the primary has newly acquired, in ascending order. Their keys may not have been replicated
     /// yet.
@@ -280,7 +282,7 @@ impl Topology {
     }
 }
 
-/// Returns the peer of a migrating or importing slot. The list is almost always empty, so that is checked first.
+/// Returns the peer of a migrating or importing slot. `open` is almost always empty, so that case is checked first.
 #[inline]
 fn lookup(open: &[(Slot, u16)], slot: Slot) -> Option<u16> {
     if open.is_empty() {

@@ -1,7 +1,8 @@
 //! The listeners of a data core.
 //!
 //! The core's I/O ring polls an epoll descriptor instead of the listeners themselves. Files held by io_uring briefly outlive a
-//! killed process, so a listener would stay bound and keep accepting connections. Epoll does not keep its sockets alive.
+//! killed process, so a listener that the ring polled directly would stay bound and keep accepting connections. Epoll does not
+//! keep its sockets alive.
 
 use crate::data::plane::message::{ClientListener, ListenerKind};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
@@ -19,8 +20,9 @@ pub(crate) const MAX_ACCEPTS: usize = 512;
 /// The number of file descriptors that data cores keep free for snapshots, the AOF, nodes.conf and the server log.
 pub const SPARE_DESCRIPTORS: u64 = 32;
 
-/// Returns whether a new socket uses one of the highest `SPARE_DESCRIPTORS` numbers, in which case it must be closed. The
-/// kernel assigns the lowest free number, so a number this high shows that all unreserved descriptors are in use.
+/// Returns whether a new socket's descriptor is within `SPARE_DESCRIPTORS` of the open file limit, in which case the socket
+/// must be closed. The kernel assigns the lowest free number, so a number this high shows that all unreserved descriptors are
+/// in use.
 pub(crate) fn is_reserved_descriptor(fd: &impl AsRawFd) -> bool {
     getrlimit(Resource::Nofile).current.is_some_and(|limit| fd.as_raw_fd() as u64 + SPARE_DESCRIPTORS >= limit)
 }

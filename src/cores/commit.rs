@@ -1,9 +1,10 @@
 //! Group commit: locks the [commit log](crate::replication::commit), changes it, and does the resulting work outside the lock.
 //!
 //! At the end of its turn, a data core submits its log batch. If that batch is the last one of a round, the core also
-//! interleaves the round's commands. The AOF and each replica have a writer with its own thread, which writes all pending data.
-//! If a writer is idle and little is pending, the core does the write itself, which saves two context switches. Replies wait
-//! until the *committed* watermark passes their batch.
+//! *interleaves* the round: it sorts the commands from all cores back into input order. The AOF and each replica have a writer
+//! with its own thread, which writes all pending data. If a writer is idle and little is pending, the core does the write
+//! itself, which saves two context switches. Replies wait until their batch is *committed*: written to the AOF and sent to the
+//! replicas.
 
 use super::wake::Waker;
 use crate::base::lock::lock;
@@ -98,7 +99,8 @@ impl GroupCommit {
     pub fn wake_at(&self, position: u64, waker: &Arc<Waker>) -> bool {
         let mut sleepers = lock(&self.sleepers);
         sleepers.retain(|(_, other)| !Arc::ptr_eq(other, waker));
-        // No wakeup is lost, because `update` raises the watermark before it locks `sleepers`.
+        // No wakeup is lost, because `update` raises `committed` before it locks `sleepers`: either this check sees the new
+        // position, or `update` finds this waker.
         let waits = self.committed() < position;
         sleepers.extend(waits.then(|| (position, waker.clone())));
         waits

@@ -31,7 +31,8 @@ const WAKE_TOKEN: u16 = 0;
 /// Poll token of the acceptor.
 const ACCEPT_TOKEN: u16 = 1;
 
-/// The I/O driver of one `Plane`. It must be created on the thread that runs it, because a ring cannot move between threads.
+/// The I/O driver of one `Plane`. It must be created on the thread that runs it, because its *ring* (the interface to io_uring
+/// or epoll) cannot move between threads.
 pub struct DataCore {
     plane: Plane,
     ring: Ring,
@@ -53,8 +54,9 @@ pub struct DataCore {
     input_budget: input_budget::InputBudget,
     /// Messages to retry because their mesh queue was full.
     backlog: VecDeque<(ThreadId, Message)>,
-    /// Whether unsent messages need an ordered flush, because they include a round of cross-core commands or lock requests. A
-    /// full queue or the reply gate can delay them for several turns.
+    /// Whether the unsent messages include a round of cross-core commands, or lock requests. All cores must receive those in
+    /// the same order, which requires an ordered mesh flush. The flag can stay set for several turns, because a full queue or
+    /// the reply gate can delay the messages.
     has_round: bool,
     reply_gate: ReplyGate,
     group_commit: Arc<GroupCommit>,
@@ -62,7 +64,7 @@ pub struct DataCore {
     uncommitted: VecDeque<(u64, u64)>,
     /// Lets the commit log wake this core.
     waker: Arc<Waker>,
-    /// How many reads and forwarded batches this turn has handled.
+    /// The number of socket reads and hop batches that this turn has handled.
     inputs: usize,
     next_tick_ns: u64,
     /// The monotonic time (ns) at which the last turn finished its work.
@@ -182,7 +184,7 @@ impl DataCore {
         let completed = self.completions.len();
         if self.take_messages(started)? {
             if self.plane.replication.confirmations.has_confirmed() && completed > 1 {
-                // Send the confirmed replies now. Otherwise they would also wait for this turn's writes to be logged.
+                // Send the replies whose `ack-policy` is now met. Otherwise they would also wait for this turn's writes.
                 self.plane.replication.confirmations.postpone();
                 self.send_in_mid_turn()?;
             }
@@ -240,7 +242,7 @@ impl DataCore {
         Ok(())
     }
 
-    /// Prefetches keys for the received input.
+    /// Prefetches the keys that the received commands will access into the CPU cache.
     fn prefetch_inputs(&self) {
         let inputs = self.completions.iter().take(limits::INPUTS_AHEAD).filter_map(|completion| match completion {
             Completion::Received(socket, buffer, length) if !self.secure.has(*socket) => {
@@ -436,7 +438,8 @@ impl DataCore {
         if self.has_round {
             self.port.order_next_flush();
         }
-        // Replicated batches are applied in groups. The bus core needs a wakeup only when a whole group is applied.
+        // Replicated batches are applied in groups, and the bus core needs a wakeup only when a whole group is applied. The
+        // batches of a group share an `Arc`, so the core that drops the last reference sends the wakeup.
         let (mut groups, mut is_lazy) = (SmallVec::<[_; 4]>::new(), true);
         for (_, message) in self.backlog.iter_mut().filter(|(to, _)| *to == bus) {
             match message {

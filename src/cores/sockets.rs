@@ -1,4 +1,4 @@
-//! Allocation and state of the sockets in a ring's file table.
+//! Allocation and state of the sockets in an I/O ring's file table. Here, a *slot* is an index in that table, not a hash slot.
 //!
 //! Closing a socket takes several steps, because the kernel may have requests in flight. The socket's receive and any *owned
 //! send* (an asynchronous send that owns its buffer) must complete first. Its slot in the file table is reused only after the
@@ -15,7 +15,7 @@ struct State {
     receiving: bool,
     /// Whether the receive is single-shot or has been cancelled.
     receive_ends_soon: bool,
-    /// Whether the last bytes received were part of a long argument.
+    /// Whether the last bytes received were part of a *long argument*: a command argument large enough to get its own buffer.
     in_long_argument: bool,
     sending: bool,
     closing: bool,
@@ -63,7 +63,7 @@ impl Sockets {
 
     /// Like `receive`, but can receive a long argument directly into its own buffer. To request that, `take_buffer` returns the
     /// buffer and the number of bytes to read. The first receive after a long argument is single-shot, because another long
-    /// argument is likely to follow.
+    /// argument is likely to follow, and a multishot receive would then have to be cancelled.
     pub fn receive_or_land(
         &mut self,
         ring: &mut Ring,
@@ -83,7 +83,8 @@ impl Sockets {
         }
     }
 
-    /// Cancels the multishot receive at the start of a long argument.
+    /// Cancels the multishot receive at the start of a long argument, so that the rest of the argument can be received directly
+    /// into its own buffer.
     pub fn expect_long(&mut self, ring: &mut Ring, socket: Socket) {
         let Some(state) = self.state(socket) else { return };
         state.in_long_argument = true;

@@ -9,7 +9,7 @@ use crate::contract::log::{Audience, LogBatch, LogEnd, LogMark, LogPart, Place, 
 use crate::resp::{Proto, Reply};
 use std::sync::Arc;
 
-/// The maximum bytes preallocated for a new batch's commands, and likewise for its parts.
+/// The maximum bytes preallocated for each of a new batch's two buffers, `Text::bytes` and `Text::parts`.
 const RESERVED_BYTES: usize = 256 * 1024;
 
 /// A pub/sub message from a transaction or script. Delivery waits until the transaction or script has been logged.
@@ -30,7 +30,8 @@ pub struct Unit {
     pub(crate) messages: Vec<Publication>,
 }
 
-/// Commands encoded in RESP. `parts` records their databases and destinations, and the markers between them.
+/// Commands encoded in RESP. `parts` records their databases and destinations (the AOF, the replicas or both), and markers
+/// between the commands, such as a snapshot's cut.
 #[derive(Default)]
 pub(crate) struct Text {
     pub(crate) bytes: Vec<u8>,
@@ -76,7 +77,8 @@ pub struct Log {
     pub(crate) messages: Vec<Publication>,
     /// For each core, the last batch whose changes may be visible in this core's replies.
     seen: Vec<u64>,
-    /// The latest mesh stamp (sequence number) that this core has reached.
+    /// The *stamp* up to which this core has handled its messages and client input. Stamps are sequence numbers that the mesh
+    /// assigns to order work across all cores.
     now: u64,
     /// The current command's position in the node-wide order, if it was assigned one.
     assigned: Option<Place>,
@@ -185,8 +187,8 @@ impl Log {
         self.assigned = place;
     }
 
-    /// Records in `text` the node-wide position of what is logged next. Positions never decrease: if the log is already past the
-    /// assigned position, the command is placed after the latest round instead.
+    /// Records in `text` the node-wide position of what is logged next. Positions never decrease: if the assigned position is
+    /// below `last`, the command is instead placed after the round that `last` belongs to.
     #[inline]
     fn record_place(&mut self) {
         if self.seen.len() == 1 {
@@ -262,7 +264,8 @@ impl Log {
         }
     }
 
-    /// Returns a mark that covers everything logged so far.
+    /// Returns a mark that identifies this core's latest batch, which is the pending one unless that is empty. The mark's batch
+    /// number is 0 if logging is disabled.
     pub fn mark(&self) -> LogMark {
         let number = if self.on { self.sent + u64::from(!self.is_empty()) } else { 0 };
         LogMark { core: self.core, number }
@@ -274,7 +277,7 @@ impl Log {
         LogEnd { mark: self.mark(), stamp: self.last.stamp }
     }
 
-    /// Orders subsequent commands after `end` in another core's log.
+    /// Orders this core's subsequent commands after `end`, which is a position in another core's log.
     pub fn follow(&mut self, end: LogEnd) {
         self.last = self.last.max(Place::behind(end.stamp));
         if self.on && end.mark.number > 0 {
@@ -298,8 +301,8 @@ impl Log {
         }
     }
 
-    /// Returns whether there is nothing to send. A batch that only has dependencies on other cores' batches must still be sent,
-    /// so that anything ordered after this core is also ordered after those batches.
+    /// Returns whether there is nothing to send. A batch without commands must still be sent if it depends on other cores'
+    /// batches, so that anything ordered after this core's latest batch is also ordered after those batches.
     pub(crate) fn is_empty(&self) -> bool {
         self.text.parts.is_empty() && self.after.is_empty()
     }

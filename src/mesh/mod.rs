@@ -30,7 +30,7 @@
 //!    [`Endpoint::take`] returns the messages in stamp order.
 //!
 //! A full queue does not break causal order: [`Endpoint::push_all`] stages all messages or none, and a data core withholds its
-//! replies until they are published.
+//! replies to clients until those messages are published.
 //!
 //! # Total order
 //!
@@ -40,9 +40,9 @@
 //!
 //! # Cuts
 //!
-//! A [`Cut`] is a consistent point in time across the process. A node obtains one by reading the stamps as in rule 3, but for all
-//! published messages, including messages to other nodes. Each core can then determine whether it has processed all its messages
-//! up to that point.
+//! A [`Cut`] is a consistent point in time across the process. It is unrelated to the cut of a snapshot. A node obtains one by
+//! reading the stamps as in rule 3, but for all published messages, including messages to other nodes. Each core can then
+//! determine whether it has processed all its messages up to that point.
 //!
 //! Invariants:
 //! - This is the only module with atomics. Messages are moved between threads, never shared. The mesh shares only the counters
@@ -305,7 +305,8 @@ impl<T: Send> Endpoint<T> {
         self.ordered_stamp = Some(Arc::new(AtomicU64::new(NO_STAMP)));
     }
 
-    /// Sets whether the next flushes are *passive*. [`Cut::is_ahead_of`] ignores passive flushes.
+    /// Sets whether the next flushes are *passive*: they carry no commands, only messages such as lock requests and grants.
+    /// [`Cut::is_ahead_of`] ignores passive flushes.
     pub fn set_passive(&mut self, is_passive: bool) {
         self.is_passive = is_passive;
     }
@@ -404,8 +405,9 @@ impl<T: Send> Endpoint<T> {
         Cut(nodes.map(|(any, node)| Progress { any, active: node.0.active.load(Ordering::Relaxed).min(any) }).collect())
     }
 
-    /// Rereads every published stamp that is below `horizon`, until none changes. This is needed because a peer may publish a
-    /// cause just after its stamp is read, and the effect may then be found in another peer's queue.
+    /// Rereads every published stamp that is below `horizon`, until none changes. A peer may publish a message just after this
+    /// node has read that peer's stamp. The message may cause a second peer to send one, which this node does find. Without the
+    /// reread, this node would take the effect before its cause.
     fn refresh_dependencies(&mut self) {
         while (0..self.nodes()).filter(|peer| self.seen[*peer] < self.horizon && self.refresh(*peer)).count() > 0 {}
         self.heads.clear();

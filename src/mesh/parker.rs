@@ -1,4 +1,5 @@
-//! A sleep flag for each node, and the protocol that prevents lost wake-ups.
+//! A sleep flag for each *node* of the mesh (a data core or the bus core), and the protocol that prevents lost wake-ups. A
+//! producer publishes messages by advancing the `tail` of its queue to that node.
 //!
 //! ```text
 //!   sleeper (Parker)                       producer (Unparker)
@@ -13,9 +14,9 @@
 //! sleep. A producer that loses the race for the flag is covered too: the sleeper repeats S1 to S3 before its next sleep, and by
 //! the same argument S3 sees that producer's messages.
 //!
-//! All writes to the flag are swaps. Plain stores would suffice for the sleeper: a producer's swap directly follows the value
-//! that it read in modification order, so it cannot overwrite a later S1. However, loom does not model this and would report a
-//! stale flag.
+//! All writes to the flag are swaps, although plain stores would suffice for the sleeper. A producer's swap is atomic: no write
+//! can come between its read and its write, so it cannot overwrite an S1 that it has not seen. However, the loom model checker
+//! does not model this for plain stores, and would report a stale flag.
 //!
 //! A wake-up can arrive when the sleeper is already awake; callers treat it as spurious. The kernel must retain a wake-up that
 //! arrives between S3 and S4, as it does for both an io_uring completion and an eventfd.

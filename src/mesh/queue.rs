@@ -1,4 +1,5 @@
-//! A bounded single-producer single-consumer queue: a ring of slots and two counters.
+//! A bounded single-producer single-consumer queue: a ring of slots and two counters. A pushed message is only *staged*: the
+//! receiver cannot see it until a flush *publishes* it.
 //!
 //! ```text
 //!   slots    . . . . [m][m][m][s][s] . . .      m: published, s: staged, .: free

@@ -1,4 +1,5 @@
-//! State that mesh nodes share without messages: a global [`Sequence`], shared [`Counts`], and per-node [`SharedStats`].
+//! State that mesh nodes share without messages: a global [`Sequence`], shared [`Counts`], and per-node [`SharedStats`]. A
+//! *node* here is a data core or the bus core, not a cluster node.
 //!
 //! These types do not order other memory accesses. A node that must act on a change is sent a message.
 

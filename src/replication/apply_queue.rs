@@ -59,8 +59,8 @@ pub struct QueuedFrame {
 }
 
 impl QueuedFrame {
-    /// Wraps a frame. If the frame is small or there is only one data core, routes it on this thread, which is then faster than
-    /// sending it to a data core.
+    /// Wraps a frame. If the frame is small or there is only one data core, routes the frame on this thread. In those cases, that
+    /// is faster than sending it to a data core.
     pub fn new(frame: Frame, router: &Arc<Router>) -> QueuedFrame {
         let (start, is_small) = (Cursor::start(&frame), frame.size.1 < Threshold::RoutedByCores.get());
         let routing = (is_small || router.cores() == 1).then(|| Routing::Done(router.route(&frame, start)));

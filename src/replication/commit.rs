@@ -91,7 +91,8 @@ pub struct Progress {
     pub wakes_bus: bool,
 }
 
-/// The commit condition of `position`: the stream is sent up to `offset`, and the AOF is written up to append number `append`.
+/// `position` is committed once the replication stream is sent up to `offset`, and the AOF has written the append numbered
+/// `append`. An *append* is a chunk of commands queued for the AOF.
 struct Mark {
     position: u64,
     offset: u64,
@@ -101,7 +102,7 @@ struct Mark {
 /// The node's log: the sequencer, the backlog, and the progress of each sink.
 #[derive(Default)]
 pub struct CommitLog {
-    /// The number of each core's last batch.
+    /// For each core, the number of its last submitted batch. This is the core's own count, not a position.
     received: Vec<u64>,
     sequencer: Sequencer,
     /// The jobs in log order. A finished job is paired with the part of its output that has not been assigned offsets yet.
@@ -164,7 +165,8 @@ impl CommitLog {
         self.sequenced
     }
 
-    /// Makes the log wait for a round that the bus core is sending. `stamp` is the current value of the mesh's clock.
+    /// Makes the log wait for all batches of a round that the bus core is sending to the data cores. `share` identifies the
+    /// round. `stamp` is the current value of the mesh's clock.
     pub fn expect(&mut self, share: Share, stamp: u64) {
         self.sequencer.expect(share, stamp);
     }
@@ -252,7 +254,8 @@ impl CommitLog {
         }
     }
 
-    /// Queues an AOF append, and records the offset and append number at which the sequenced position is committed.
+    /// Queues the newly sequenced commands for the AOF. Records how far the replicas' writers and the AOF writer must get before
+    /// those commands count as committed.
     fn end_step(&mut self) {
         let (position, offset) = (self.sequenced, self.stream.end());
         let append = self.disk.flush((!self.is_copy).then_some(offset));
@@ -355,8 +358,8 @@ impl CommitLog {
         self.trim();
     }
 
-    /// Retains the last `size` bytes of the stream and everything from offset `reserved` on, in addition to
-    /// what the replicas need.
+    /// Sets how much of the stream is retained besides what the replicas need: the last `size` bytes, and everything from offset
+    /// `reserved` onward.
     pub fn set_backlog(&mut self, size: u64, reserved: Option<u64>) {
         (self.backlog_size, self.reserved) = (size, reserved);
         self.trim();
@@ -455,8 +458,8 @@ impl CommitLog {
         self.followers.interrupted_at(self.stream.end(), is_online)
     }
 
-    /// Returns whether a disconnected replica has missed writes, and the bus core has not yet reported the higher offset to the
-    /// cluster. The replies to those writes wait for that report.
+    /// Returns whether a disconnected replica has missed writes, and the bus core has not yet told the cluster that this node's
+    /// offset is ahead of that replica's. The replies to those writes wait until the cluster is told.
     pub fn has_unreported_miss(&self) -> bool {
         self.followers.has_unreported_miss(self.stream.end())
     }
@@ -472,7 +475,8 @@ impl CommitLog {
         self.acks.append_getack(&mut self.stream);
     }
 
-    /// Queues a confirmation request for all batches so far. Schedules a GETACK if the request's policy needs replicas.
+    /// Queues a data core's request to be notified once all batches submitted so far satisfy an `ack-policy`. Schedules a GETACK
+    /// if the request's policy needs replicas.
     pub fn confirm(&mut self, request: ConfirmRequest) {
         self.acks.push(self.position(), request);
         self.sequence_requests();
@@ -492,8 +496,11 @@ impl CommitLog {
 /// The spools of replicas in a full sync.
 impl CommitLog {
     /// Reads the data to spool for a replica: if more than `memory` bytes are buffered for it, appends up to `max_bytes` of them
-    /// to `out`. Returns the range of unsent offsets that are already spooled or read by the writer; the appended data starts
-    /// where that range ends. Returns `None` if the replica has caught up or disconnected.
+    /// to `out`.
+    ///
+    /// The returned range starts at the first offset not yet sent to the replica, and ends where the data for `out` starts. The
+    /// spool or the replica's writer already has the bytes in that range. Returns `None` if the replica has caught up or
+    /// disconnected.
     pub fn read_for_spool(
         &self,
         link: LinkId,
@@ -553,7 +560,7 @@ impl CommitLog {
     }
 
     /// Returns the commands collected for the slot export since the last call, with their databases. `None` marks a command that
-    /// makes the migration impossible.
+    /// makes the migration impossible, such as FLUSHALL.
     pub fn take_exported(&mut self) -> Vec<(Db, Option<Vec<u8>>)> {
         self.exported_bytes = 0;
         std::mem::take(&mut self.exported)

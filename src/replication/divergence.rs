@@ -7,7 +7,7 @@
 
 use super::{LinkId, Replication};
 
-/// The delay before each automatic resynchronization, in ms. After the last one the replica stays diverged.
+/// The delay before each automatic resynchronization, in ms. A replica that diverges again after the last attempt stays diverged.
 const RESYNC_DELAYS: [u64; 3] = [0, 60_000, 600_000];
 
 /// The attempt counter is reset after this many ms without divergence.
@@ -20,7 +20,7 @@ pub enum Cause {
     Skipped,
     /// A command failed. A resynchronization should repair that.
     Failed,
-    /// The data came from a diverged replica, which will disconnect this node after its own resynchronization.
+    /// The data came from a node that is itself a diverged replica. When that node resynchronizes, it disconnects this one.
     Inherited,
     /// The primary has data that this node cannot load. A resynchronization would delete the old data and then fail.
     Unloadable,
@@ -111,7 +111,8 @@ impl Divergence {
 }
 
 impl Replication {
-    /// Records a write that was not applied. Must be called before [`applied`](Self::applied) for its window.
+    /// Records a write that was not applied. Must be called before [`applied`](Self::applied) is called for the window that
+    /// contains the write.
     pub fn write_lost(&mut self, cause: Cause) {
         if self.is_replica() {
             self.divergence.record(cause, 1, self.offset(), self.now);

@@ -15,7 +15,7 @@ pub(super) struct Failover {
     deadline: Option<u64>,
     /// Whether to promote the target at the deadline even if it has not caught up.
     force: bool,
-    /// Whether this node has started to replicate the target.
+    /// Whether this node has started to become a replica of the target.
     handing_over: bool,
 }
 
@@ -96,7 +96,7 @@ impl Replication {
         self.failover.is_some()
     }
 
-    /// Returns whether this node replicates a target that has not accepted its promotion yet.
+    /// Returns whether this node has demoted itself, and the failover's target has not yet accepted the promotion.
     pub(super) fn is_handing_over(&self) -> bool {
         self.failover.as_ref().is_some_and(|failover| failover.handing_over)
     }

@@ -1,4 +1,4 @@
-//! Checks that the stream, the replicas, the upstream and the state sent to the data cores agree.
+//! Checks the consistency of the stream, the replicas, the link to this node's primary, and the state sent to the data cores.
 
 use super::Replication;
 

@@ -89,7 +89,7 @@ pub enum Action {
     ForgetKept,
     /// Close the link.
     Close(LinkId),
-    /// Drain the link's input and close it, then call [`Replication::closed`].
+    /// Read the link's remaining input, close the link, then call [`Replication::closed`].
     HearOut(LinkId),
     /// Pause (`true`) or resume (`false`) reading from the link.
     Pause(LinkId, bool),
@@ -145,8 +145,8 @@ pub struct Replication {
     history: ReplicationIds,
     /// The commit log. On a primary, data cores append to it concurrently, so the offset can change whenever the log is unlocked.
     log: SharedLog,
-    /// Whether the commit log must be drained once the data cores confirm the latest state. Set when the cores stop logging, or
-    /// change their role while they are logging.
+    /// Whether `drain_log` must be called once the data cores confirm the latest state. Set when the cores stop logging, or when
+    /// the node's role changes while they are logging.
     needs_drain: bool,
     replicas: Replicas,
     file_cut: FileCut,
@@ -361,7 +361,7 @@ impl Replication {
         self.node_state.log && self.router.cores() > 1
     }
 
-    /// Sequences everything that the cores have logged, without waiting for the missing batches of incomplete rounds.
+    /// Assigns offsets to everything that the cores have logged, without waiting for the missing batches of incomplete rounds.
     pub fn drain_log(&mut self) {
         self.log().drain();
         self.poll_log();

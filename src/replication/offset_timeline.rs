@@ -1,8 +1,8 @@
 //! Maps times to replication offsets, so that WAIT does not wait for later writes by other clients.
 //!
-//! Each data core timestamps its batches. If a client received the reply to a write by time T, the write is in a batch that was
-//! created by time T. Batches that have been evicted from the timeline are treated as older than any queried time. This can make
-//! a client wait longer than necessary, but never ends its wait too early.
+//! Each data core timestamps the batches of writes that it submits to the commit log. If a client received the reply to a write
+//! by time T, the write is in a batch that was created by time T. Batches that have been evicted from the timeline are treated as
+//! older than any queried time. This can make a client wait longer than necessary, but never ends its wait too early.
 
 use crate::base::limits;
 use std::collections::VecDeque;

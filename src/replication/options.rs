@@ -5,8 +5,8 @@ use crate::contract::settings::OutputLimit;
 /// `repl-diskless-load`: how the primary's snapshot replaces the old data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
-    /// `disabled`: spool the snapshot to a file. The old data is served until the file is complete, and flushed before it
-    /// is loaded.
+    /// `disabled`: spool the snapshot to a file. The old data is served until the file is complete, and is flushed before the
+    /// file is loaded.
     Spooled,
     /// `on-empty-db`: load from the socket if there are no keys, otherwise spool.
     DirectIfEmpty,
@@ -61,7 +61,7 @@ pub struct Options {
     /// only if `ack-policy` waits for replicas. While it is set, a primary retains the unacknowledged part of the stream, so that
     /// a reconnecting replica can resynchronize partially.
     pub stall_timeout: Option<u64>,
-    /// The pause between reads of a fast stream: twice `batch-wait-us`.
+    /// How long a replica pauses between socket reads while its primary sends commands at a high rate: twice `batch-wait-us`.
     pub read_delay: std::time::Duration,
     /// The pause that a [standby](super::pacing) replica uses instead of `read_delay`.
     pub standby_delay: std::time::Duration,

@@ -4,8 +4,8 @@
 //! So a replica that is caught up with a fast stream waits briefly before the next read. The data stays in the socket meanwhile,
 //! and is not lost on a promotion, which drains the socket first.
 //!
-//! By default, only a *standby* delays its reads. A replica is a standby if no client reads from it or waits for its
-//! acknowledgements, and it has no replicas of its own.
+//! Unless `batch-wait-us` is set, only a *standby* delays its socket reads. A replica is a standby if no client reads from it or
+//! waits for its acknowledgements, and it has no replicas of its own.
 
 use std::time::Duration;
 

@@ -36,7 +36,7 @@ pub use wait::{DiskWait, OwnDisk};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FileCut {
     None,
-    /// Waiting for the windows in flight to be applied.
+    /// Not requested from the data cores yet. A replica first waits until they have applied the primary's commands in flight.
     Wanted(u64),
     /// Requested from the data cores.
     InFlight(u64),
@@ -342,7 +342,8 @@ impl Replication {
         });
     }
 
-    /// Disconnects the replicas that have stopped reading a stalled snapshot. If there are none, disconnects all its recipients.
+    /// Handles a snapshot that has stalled: disconnects the replicas that have stopped reading it. If no replica has stopped
+    /// reading, disconnects all of the snapshot's recipients.
     pub fn snapshot_stalled(&mut self, number: u64) {
         let is_blocked = |replica: &Replica| replica.state() == State::Receiving && replica.in_flight() > 0;
         let has_blocked = self.replicas.iter().any(is_blocked);
@@ -373,8 +374,8 @@ impl Replication {
 
 // WAIT and WAITAOF.
 impl Replication {
-    /// Implements WAIT. Emits [`Action::Waited`] once `wanted` replicas have acknowledged all writes up to `last_reply_ns`, the
-    /// time of the client's last reply, or after `timeout` ms. A timeout of 0 waits indefinitely.
+    /// Implements WAIT. Emits [`Action::Waited`] after `timeout` ms, or as soon as `wanted` replicas have acknowledged all writes
+    /// made up to `last_reply_ns` (the time of the client's last reply). A timeout of 0 waits indefinitely.
     pub fn wait(&mut self, ticket: u64, wanted: usize, timeout: u64, last_reply_ns: u64) {
         self.wait_for_disks(ticket, wanted, None, timeout, last_reply_ns);
     }

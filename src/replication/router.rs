@@ -91,7 +91,7 @@ struct Unit {
     spans: usize,
 }
 
-/// Routes commands according to a snapshot of slot ownership.
+/// Routes commands according to a fixed assignment of slots to cores.
 pub struct Router {
     cores: usize,
     target: TargetOf,

@@ -6,15 +6,15 @@
 //!            one round, with stamp 7   core 1 logs: b (7, 2)
 //! ```
 //!
-//! **The rule.** Each command has a [`Place`], which consists of a *stamp* (a node-wide sequence number) and an index. Commands
-//! are released to the log in order of their places, with ties in arrival order. A *round* is a sequence of commands sent to
-//! several cores at once. Each core's part is a [`Share`]. While any share of a round is missing, nothing at or after the round's
-//! stamp is released.
+//! **The rule.** Each command has a [`Place`], which consists of a *stamp* (a node-wide sequence number) and an index that orders
+//! the commands with that stamp. The diagram shows places in parentheses. Commands are released to the log in order of their
+//! places, with ties in arrival order. A *round* is a sequence of commands sent to several cores at once. Each core's part is a
+//! [`Share`]. While any share of a round is missing, nothing at or after the round's stamp is released.
 //!
 //! **Why it holds.** Batches arrive in causal order, and a command never has a later place than a command that depends on it.
-//! Sorting therefore preserves the order of commands on one key, and of commands that a client sent after receiving a reply. A
-//! client's concurrent in-flight commands are either on one core or in one round, whose commands are numbered in the order they
-//! were read.
+//! Sorting therefore preserves the order of commands on one key, and of two commands of which a client sent the second after
+//! receiving the reply to the first. A client's concurrent in-flight commands are either on one core or in one round, whose
+//! commands are numbered in the order they were read.
 //!
 //! A command can execute too late for its place if another core had locked its shard, or if it is a script that runs for several
 //! turns. It then gets a later place, and its round is *tangled*: everything from the round's stamp to that place is released as
@@ -54,7 +54,7 @@ pub enum Piece {
     Exported(Db, Option<Vec<u8>>),
     /// The cut (point in time) of the snapshot with this number.
     Cut(u64),
-    /// The end of a primary's batch, with its creation time in monotonic nanoseconds.
+    /// The end of a batch that this node logged as a primary, with the batch's creation time in monotonic nanoseconds.
     BatchEnd(u64),
 }
 

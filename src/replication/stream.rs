@@ -9,7 +9,7 @@ use crate::base::simulation::Threshold;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// If the backlog needs less than a quarter of a buffer larger than this, it copies that part and drops the buffer.
+/// If the backlog needs less than a quarter of a buffer larger than this, it copies the needed part and drops the buffer.
 pub(super) const LARGE_BUFFER: usize = 8 << 20;
 
 /// The maximum number of buffers in one vectored write (`IOV_MAX`).

@@ -9,8 +9,11 @@
 //! have acknowledged it to a client. For the same reason, a promotion first reads the remaining input from the link, if the link
 //! is up. Only switching to another primary, discarding the data or a protocol error drops queued commands.
 //!
-//! [`Upstream`] owns the state, with its `Handshake`, `Transfer`, `Applier` and `DiskAck`. This file passes events to it and
-//! applies the effects on the rest of the node.
+//! [`Upstream`] owns the state, with its `Handshake`, `Transfer`, `Applier` and `DiskAck`. This file passes events to `Upstream`,
+//! and applies their effects to the rest of the node.
+//!
+//! A replica has *diverged* if it is missing writes from its primary, for example because it could not apply them. Its data is
+//! then *complete* only up to the offset before the first missing write.
 
 mod applier;
 mod disk_ack;
@@ -55,7 +58,8 @@ impl Replication {
         self.upstream.as_ref().is_none_or(Upstream::is_consistent)
     }
 
-    /// Returns whether the data was flushed for a snapshot that is not loaded yet. The empty data set must not be saved.
+    /// Returns whether all keys were deleted in preparation for a snapshot that is not loaded yet. The empty data set must not be
+    /// saved.
     pub fn is_emptied(&self) -> bool {
         self.upstream.as_ref().is_some_and(Upstream::is_flushed)
     }
@@ -75,7 +79,7 @@ impl Replication {
         self.upstream.as_ref().is_some_and(Upstream::is_promoting)
     }
 
-    /// Returns whether neither a state change nor a promotion is in progress.
+    /// Returns whether every data core has confirmed the latest node state, and no promotion is in progress.
     pub fn is_calm(&self) -> bool {
         self.is_settled() && !self.is_leaving()
     }
@@ -138,8 +142,8 @@ impl Replication {
     }
 
     /// Restores the stream position of the data loaded at startup, which allows partial resynchronizations. `expired` lists the
-    /// keys that were not loaded because they had expired. A primary appends a DEL for each to the stream, because its replicas
-    /// still have them.
+    /// keys that were not loaded because they had expired. If this node is a primary, it appends a DEL for each to the stream,
+    /// because its replicas still have them.
     pub fn resume(&mut self, position: SnapshotFacts, replica: bool, expired: &[(Db, Vec<u8>)]) {
         if replica && !expired.is_empty() {
             // The load started in the primary role, so it skipped expired keys. Do not resume: the new primary's stream may
@@ -454,8 +458,8 @@ impl Replication {
         if self.standby.is_on() { self.options.standby_delay } else { self.options.read_delay }
     }
 
-    /// Records whether a client or a downstream replica needs this replica to be up to date. An unused replica becomes a standby,
-    /// and reads the stream with `Options::standby_delay`.
+    /// Records whether a client or a downstream replica needs this replica to be up to date. An unused replica becomes a
+    /// *standby*: it delays its reads of the stream by `Options::standby_delay` instead of `Options::read_delay`.
     pub fn record_use(&mut self, is_used: bool) {
         if self.standby.update(is_used, self.now) {
             self.reframe();
@@ -476,7 +480,7 @@ impl Replication {
         }
     }
 
-    /// Continues applying the stream after a data core has routed a frame.
+    /// Continues applying the stream after a data core has parsed a frame and split it into windows.
     pub fn routed(&mut self) {
         self.dispatch();
         self.finish_promotion();

@@ -1,4 +1,7 @@
 //! Availability under one network fault: which nodes may stop serving or be replaced, and how soon every shard recovers.
+//!
+//! Here, a *shard* is a primary with its replicas, and the *voters* are the primaries. A *lease* is a time-limited permission to
+//! serve, which a primary must keep renewing.
 
 use crate::chance::Chance;
 use crate::net::{HostIx, Verdict};
@@ -33,13 +36,14 @@ enum Mode {
 enum Cut {
     Everything,
     BetweenShards,
-    /// Two sites are partitioned from each other. One has the primary and the first replica of every other shard. The other has
-    /// all remaining hosts.
+    /// Two sites are partitioned from each other. One site has host 0 and, from each of the other shards, the first replica. The
+    /// other site has all remaining hosts.
     TwoSites,
     Primary,
     Replica,
     Shard,
-    /// The primary and its first replica are isolated together. Its second replica, if any, may then lack acknowledged writes.
+    /// The primary and its first replica are isolated together. The primary's second replica, if any, may then lack acknowledged
+    /// writes.
     PrimaryAndReplica,
     PrimaryFromVoters,
     PrimaryFromOneVoter,

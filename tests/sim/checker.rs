@@ -28,7 +28,7 @@ pub struct Checker {
     votes: HashSet<(HostIx, u64)>,
     /// The host elected in each epoch.
     winners: HashMap<u64, HostIx>,
-    /// Each host's last published role, and its view of the epoch and owner of each share.
+    /// For each host: its last published role, and the epoch and owner that it attributes to each share.
     seen: Vec<HostView>,
     /// Every claim so far, as (node, epoch, share).
     claims: HashSet<(NodeId, u64, usize)>,

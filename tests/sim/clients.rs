@@ -21,7 +21,8 @@ pub struct Ledger {
     writes: Vec<Write>,
     /// Keys that may legitimately be missing, for example after a failover.
     may_be_lost: BTreeSet<u32>,
-    /// The highest result of `World::lost_replicas` at any failover of the first shard.
+    /// The largest number of lost replicas at any failover among host 0 and its initial replicas. A replica is *lost* if it is
+    /// marked as failed, or if it has not synced yet.
     pub max_lost_replicas: usize,
 }
 
@@ -118,7 +119,8 @@ impl World {
         self.hosts[primary].data.succeeded_by = Some(host);
     }
 
-    /// Clears the host's `succeeded_by` once the host's own topology shows that the successor is a primary.
+    /// Checks whether `host`, a primary that a failover replaced, now sees its successor as a primary in `topology`. If so,
+    /// clears `succeeded_by`, so that later writes to `host` are no longer allowed to be lost.
     pub fn note_successor(&mut self, host: HostIx, topology: &Topology) {
         let Some(successor) = self.hosts[host].data.succeeded_by else { return };
         let id = self.hosts[successor].id;

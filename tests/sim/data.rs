@@ -40,7 +40,7 @@ pub struct Data {
     pub unread: Option<(u64, Keys)>,
     pub paused: bool,
     pub keys: Keys,
-    /// The offsets acknowledged by this primary's eligible replicas.
+    /// The offsets acknowledged by this primary's replicas. Only acknowledgements that count for `ack-policy` are recorded.
     pub acks: BTreeMap<HostIx, u64>,
     /// The host that replaced this primary. It is set only until this primary learns of the failover. Writes that this primary
     /// accepts in that interval are lost.

@@ -79,8 +79,8 @@ impl Driver {
         self.last
     }
 
-    /// Returns whether the action list `number` succeeded, or `None` while it is queued. A command's client receives its reply
-    /// only after the command's list has finished.
+    /// Returns whether the action list `number` succeeded, or `None` while it is queued. If a command produced the list, the
+    /// command is answered only after the list has finished.
     pub fn has_done(&self, number: u64) -> Option<bool> {
         let waits = self.lists.front().is_some_and(|(first, _)| *first <= number);
         (!waits).then_some(self.dropped != number)

@@ -35,7 +35,7 @@ enum Repair {
     RestoreLatency(crate::net::Delays),
     /// Completes or aborts the migration of a slot.
     Close(u16),
-    /// Sends the slot's new owner to all other nodes.
+    /// Tells all other nodes which node now owns the slot.
     Spread(u16, NodeId),
     /// Adds a removed node back with CLUSTER MEET.
     Meet(HostIx),
@@ -208,7 +208,7 @@ impl Faults {
         }
     }
 
-    /// Injects a fault that loses no data and cannot promote a node without data.
+    /// Injects a fault that neither loses data nor causes an empty node to be promoted.
     pub fn inject_lossless(&mut self, world: &mut World) {
         self.count += 1;
         let host = world.chance.below(world.hosts.len() as u64) as HostIx;
@@ -229,7 +229,8 @@ impl Faults {
         }
     }
 
-    /// Injects a fault that leases must tolerate. Either targets `host`, or calls `inject_lossless`, which picks a random host.
+    /// Injects a fault that the primaries' leases (`cluster-lease-time`) must tolerate. Either targets `host`, or calls
+    /// `inject_lossless`, which picks a random host.
     pub fn inject_lease_fault(&mut self, world: &mut World, host: HostIx) {
         let until = world.time + 50 + world.chance.below(12_000);
         match world.chance.below(12) {

@@ -48,7 +48,7 @@ pub struct Host {
     pub topology: Option<Arc<Topology>>,
     /// The time of the wakeup that the node has requested between ticks.
     pub wake_at: Option<u64>,
-    /// Commands that wait for replica confirmation, with their deadlines.
+    /// CLUSTER commands that are retried until this node's replicas have confirmed the change, each with its deadline.
     pub postponed: Vec<(u64, Vec<String>)>,
 }
 

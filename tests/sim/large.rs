@@ -18,7 +18,8 @@ use coreslot::contract::topology::{NO_NODE, NodeId, Topology};
 pub const DELAYS: Delays = Delays { usual: 1, jitter: 1, long_once_in: 1000, long: 20, disk: 10, slow_disk_once_in: 0 };
 /// The resolution of the reported times.
 const STEP_MS: u64 = 10;
-/// The time allowed for a new cluster to reach its steady state. Every node is pinged again within this time.
+/// The time allowed for a new cluster to reach its steady state. Within this time, every node is pinged again after the initial
+/// ping on its new bus connections.
 const WARMUP_MS: u64 = 10_000;
 const IDLE_MS: u64 = 15_000;
 /// The time for the traffic caused by a failure to subside.

@@ -5,7 +5,8 @@ use crate::host::{PORT, address};
 use crate::world::{Shape, share};
 use coreslot::contract::topology::NodeId;
 
-/// Returns each node's ID and nodes.conf: first the primaries, with equal slot ranges, then the replicas and spares.
+/// Returns each node's ID and nodes.conf: first the primaries, with equal slot ranges, then the replicas, and last the *spares*,
+/// which are primaries without slots.
 pub fn nodes_confs(shape: &Shape, chance: &mut Chance) -> Vec<(NodeId, String)> {
     let members = shape.primaries * (1 + shape.replicas);
     let count = members + shape.spares;

@@ -69,7 +69,7 @@ impl Sum {
 /// A trial's totals, or its failure message.
 type Outcome = Result<Sum, String>;
 
-/// Runs trials with consecutive seeds on all cores until their total virtual time reaches `time`. Reports every failure.
+/// Runs trials with consecutive seeds on all CPUs until their total virtual time reaches `time`. Reports every failure.
 fn trials(time: u64, trial: impl Fn(u64) -> Outcome + Sync) -> Sum {
     if let Some(seed) = number("SIM_SEED") {
         trace::begin();
@@ -119,8 +119,8 @@ fn failed(world: &World, problem: &str) -> Outcome {
     Err(format!("at {} ms: {problem}", world.time))
 }
 
-/// Simulates an hour of random faults. Every 15 minutes all faults are repaired, and the nodes must agree ten node timeouts
-/// later.
+/// Simulates an hour of random faults. Every 15 minutes all faults are repaired, and ten node timeouts later the nodes must agree
+/// on the state of the cluster.
 fn random_faults(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     // Prefer small clusters: 30 nodes take ten times as long to simulate as 6.
@@ -166,8 +166,8 @@ fn cluster_survives_random_faults() {
     assert!(sum.failovers > 0 || number("SIM_SEED").is_some());
 }
 
-/// Checks that no healthy primary is marked FAIL. Injects replica crashes, and also delays, process pauses, partitions and
-/// connection resets that last less than the node timeout.
+/// Checks that no healthy primary is marked FAIL. Injects replica crashes, connection resets, and faults that last less than the
+/// node timeout: delays, process pauses and partitions.
 fn false_alarms(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let options = Options { node_timeout_ms: 5000, ..Options::default() };
@@ -283,7 +283,7 @@ fn atomic_migration_loses_no_keys_and_resumes_writes() {
 }
 
 /// Runs clients that use `ack-policy replicas` and `read-policy lease`, under faults that mostly hit their primary. The trial
-/// stops early if, at a failover, more replicas are lost than the `ack-policy` tolerates.
+/// stops early if, at a failover, more replicas are failed or not yet synced than the `ack-policy` tolerates.
 fn strict_clients(seed: u64) -> Outcome {
     let mut chance = chance::Chance::new(seed);
     let node_timeout_ms = chance.pick(&[2000, 15_000]);

@@ -3,8 +3,9 @@
 //! `SIM_CRASHES="1000:10 1000:33 1000:49" cargo test --profile quick --test sim mass_crash -- --ignored --nocapture` runs one
 //! trial for each PRIMARIES:PERCENT. Every primary has one replica. `SIM_SEED` selects another seed.
 //!
-//! To fit 2000 nodes in one process, the world is [lean](World::lean), the crashes are spread over [`SPREAD_MS`], and periodic
-//! pings are rare. Processing takes no virtual time, so the result includes only timers, network latency and fsync.
+//! To fit 2000 nodes in one process, the simulation [omits its costliest bookkeeping](World::lean), the crashes are spread over
+//! [`SPREAD_MS`], and periodic pings are rare. Processing takes no virtual time, so the result includes only timers, network
+//! latency and fsync.
 
 use crate::host::Host;
 use crate::large::DELAYS;
@@ -21,7 +22,8 @@ const STARTUP_MS: u64 = 3500;
 /// The period over which the crashes are spread. After each crash, every node asks several peers whether they still reach the
 /// crashed node. Simultaneous crashes would put millions of those packets in flight at once.
 const SPREAD_MS: u64 = 50;
-/// Keeps periodic pings rare. All links open at the same time, so the default interval would make all their pings due together.
+/// Keeps periodic pings rare. All cluster bus connections (*links*) open at the same time, so the default interval would make all
+/// their pings due together.
 const PING_INTERVAL_MS: u64 = 60_000;
 const STEP_MS: u64 = 10;
 const PROGRESS_MS: u64 = 250;

@@ -33,8 +33,8 @@ enum Step {
     Known,
 }
 
-/// A command awaiting its reply. `host` and `incarnation` identify the process that received it. The process replies once it has
-/// executed the command's action list, whose sequence number is `list`.
+/// A command awaiting its reply. `host` and `incarnation` identify the process that received it. `list` is the sequence number of
+/// the list of actions that the command caused, such as saving nodes.conf. The process replies once it has executed that list.
 #[derive(Clone, Copy, Debug)]
 struct PendingCommand {
     host: HostIx,
@@ -51,7 +51,7 @@ struct Move {
     steps: VecDeque<Step>,
     pending: Option<PendingCommand>,
     next: u64,
-    /// When the next step started waiting for replica confirmation.
+    /// When the next step's SETSLOT started waiting for the receiving node's replicas to confirm the migration state.
     waits_since: Option<u64>,
 }
 
@@ -59,7 +59,8 @@ struct Move {
 #[derive(Default)]
 pub struct Moves {
     in_progress: Vec<Move>,
-    /// Slots that `fix` assigned or closed based on possibly stale views. Their keys may be on any node until `fix` runs again.
+    /// Slots that `fix` assigned to a node, or closed with SETSLOT STABLE, based on the nodes' possibly stale views of the
+    /// cluster. Their keys may be on any node until `fix` runs again.
     force_fixed: BTreeSet<u16>,
 }
 

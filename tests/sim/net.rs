@@ -47,7 +47,7 @@ struct Stall {
 #[derive(Clone, Copy, Debug)]
 pub struct Side {
     pub host: HostIx,
-    /// The incarnation of the process that owns this side.
+    /// Identifies the process that owns this side. A host's *incarnation* number increases each time its process exits.
     pub incarnation: u32,
     /// The host's ID for the connection; `None` until it is accepted.
     pub link: Option<LinkId>,

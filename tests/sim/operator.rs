@@ -25,7 +25,8 @@ impl World {
         Some(slot as u16)
     }
 
-    /// Sends SETSLOT NODE to the importing node first, as redis-cli does. Returns that node if the command succeeds.
+    /// Sends SETSLOT NODE to the importing node only. As in redis-cli, the other nodes get it afterwards (see `spread`). Returns
+    /// that node if the command succeeds.
     pub fn hand_over(&mut self, slot: u16) -> Option<NodeId> {
         let importing = |host: &&crate::host::Host| {
             host.topology.as_ref().is_some_and(|seen| seen.importing.iter().any(|(open, _)| open.number() == slot))

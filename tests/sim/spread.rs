@@ -15,8 +15,8 @@ fn configure(world: &mut World, host: HostIx, change: impl FnOnce(&mut Options))
     world.feed(host, |cluster, now| cluster.reconfigure(options, now).unwrap());
 }
 
-/// Starts three shards. `zones` and `machines` give each node's zone or machine as one letter. Spaces separate the shards, and
-/// each shard's primary comes first. An empty string leaves the attribute unset.
+/// Starts three *shards*, each a primary with `replicas` replicas. `zones` and `machines` give each node's zone or machine as one
+/// letter. Spaces separate the shards, and each shard's primary comes first. An empty string leaves the attribute unset.
 fn cluster(replicas: usize, zones: &str, machines: &str, seed: u64) -> World {
     let options = Options { node_timeout_ms: 3000, ..Options::default() };
     let mut world =

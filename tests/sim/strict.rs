@@ -1,5 +1,6 @@
-//! Clients with `ack-policy replicas N` and `read-policy lease`. Checks that each confirmed read sees all writes that were
-//! confirmed, on any node, before the read began.
+//! Clients with `ack-policy replicas N` and `read-policy lease`. A reply is *confirmed* once its node holds the *lease* (a
+//! majority's promise not to elect another primary) and, for a write, N replicas have acknowledged it. Checks that each confirmed
+//! read sees all writes that were confirmed, on any node, before the read began.
 //!
 //! The control plane is the real one. Replies are confirmed as in `node/controller/replication/confirmations.rs`.
 

@@ -18,7 +18,7 @@ const MESSAGE_DELAY_MS: u64 = 10;
 /// The next step of a handover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// The source pauses writes once its offer is persisted. The target then has all keys.
+    /// The source pauses writes once it has persisted its offer of the slot to the target. The target then has all keys.
     PauseWrites,
     /// The target requests the slot.
     Request,
@@ -33,9 +33,11 @@ struct Handover {
     slot: u16,
     source: HostIx,
     target: HostIx,
-    /// The incarnations of the source and target processes when the migration began.
+    /// The incarnation numbers of the source and target when the migration began. A host's number increases when its process
+    /// exits.
     incarnations: [u32; 2],
-    /// The sequence number of the action list that persists the offer on the source. `has_done` reports whether it succeeded.
+    /// The sequence number of the list of actions that `Cluster::offer` returned on the source. Executing the list persists the
+    /// offer, and `Driver::has_done` reports whether that succeeded.
     offer: u64,
     /// The keys copied to the target.
     keys: Arc<BTreeSet<u32>>,

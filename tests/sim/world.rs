@@ -33,7 +33,7 @@ pub enum Event {
     Wake,
     /// A save of nodes.conf completes.
     Saved,
-    /// All completed writes reach the disk.
+    /// All completed writes of nodes.conf become durable.
     Synced,
     /// An inbound connection arrives.
     Dialed(ConnIx),
@@ -103,7 +103,7 @@ pub struct World {
     pub chance: Chance,
     pub checker: Checker,
     pub ledger: Ledger,
-    /// Whether background writes are continuous. Otherwise they come in bursts, to limit the bus traffic that writes cause.
+    /// Whether primaries get simulated client writes on every tick. If not, writes come in bursts, to limit bus traffic.
     pub is_busy: bool,
     queue: BinaryHeap<Reverse<Due>>,
     order: u64,
@@ -120,7 +120,7 @@ impl World {
     }
 
     /// Creates a cluster that omits the costliest bookkeeping. Saves of nodes.conf take time but store nothing, so nodes cannot
-    /// restart. A node publishes a new topology only when its primary or the cluster state changes.
+    /// restart. A node publishes a new topology only when its primary or the cluster state (up or down) changes.
     pub fn lean(shape: &Shape, seed: u64) -> World {
         World::create(shape, seed, true)
     }
@@ -227,7 +227,7 @@ impl World {
         self.hosts[host].condition = Condition::Stopped;
     }
 
-    /// Resumes a stopped process and delivers its queued events in order.
+    /// Resumes a process that `stop` has paused, and delivers its queued events in order.
     pub fn resume(&mut self, host: HostIx) {
         self.hosts[host].condition = Condition::Running;
         for event in std::mem::take(&mut self.hosts[host].inbox) {
@@ -558,7 +558,8 @@ impl World {
         }
     }
 
-    /// Runs a CLUSTER command. Returns false if the host is down, or the command is rejected or postponed.
+    /// Runs a CLUSTER command. Returns false if the host is down, if the command is rejected, or if it is postponed until the
+    /// node's replicas have confirmed the node's migration state.
     pub fn command(&mut self, host: HostIx, argv: &[&str]) -> bool {
         let done = self.try_command(host, argv);
         if done.is_none() {
@@ -568,7 +569,7 @@ impl World {
         done == Some(true)
     }
 
-    /// Retries the commands that wait for replica confirmation, as the controller does.
+    /// Retries the commands that wait for replica confirmation, as a real node's `Controller` does.
     fn retry_postponed(&mut self, host: HostIx) {
         for (until, argv) in std::mem::take(&mut self.hosts[host].postponed) {
             let args: Vec<&str> = argv.iter().map(String::as_str).collect();

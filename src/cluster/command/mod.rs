@@ -144,8 +144,10 @@ impl Cluster {
         Ok(self.finish_command(now))
     }
 
-    /// Atomically executes CLUSTER commands that need no [`Facts`], with one reply each. If `may_wait` is set and a BUMPEPOCH
-    /// among them needs a replica's confirmation first, executes nothing and returns an error, so that the caller can retry.
+    /// Atomically executes CLUSTER commands that need no [`Facts`], with one reply each.
+    ///
+    /// Before BUMPEPOCH can raise the epoch, this node's replicas must confirm that they know the current one. If that
+    /// confirmation is missing and `may_wait` is set, executes no command and returns an error, so that the caller can retry.
     pub fn commands(
         &mut self,
         all: &[Vec<&[u8]>],

@@ -25,7 +25,8 @@ use crate::slot::Slot;
 /// holds every shard lock.
 const MAX_TIMEOUT_MS: u64 = 60_000;
 
-/// Returns how long the CLUSTER command `args` may wait for confirmations.
+/// Returns how long the CLUSTER command `args` may wait for this node's replicas, or the source of a migration, to confirm that
+/// they know of a change.
 pub fn confirmation_timeout_ms(args: &[&[u8]]) -> u64 {
     let is_setslot = args.get(1).is_some_and(|name| name.eq_ignore_ascii_case(b"setslot"));
     let parsed = args.get(3..).filter(|_| is_setslot).and_then(|action| split_timeout(action).ok());

@@ -1,4 +1,4 @@
-//! CLUSTER SLOTS and CLUSTER SHARDS.
+//! CLUSTER SLOTS and CLUSTER SHARDS. Here, a *shard* is a primary with its replicas.
 //!
 //! If a primary has a port for each data core (*core ports*), its slot ranges are split by data core so that clients can connect
 //! to the owning core. CLUSTER NODES, which redis-cli uses, reports each node's canonical (node-wide) port. Replicas are always

@@ -4,15 +4,17 @@
 //! therefore collects their offsets before serving, and sends TAKE_OVER to the one furthest ahead, which starts a forced manual
 //! failover. The primary normally stops waiting after a timeout, because a replica that runs Redis ignores TAKE_OVER.
 //!
-//! In a strict shard (see `eligibility.rs`), the replicas may hold confirmed writes, and the primary may be the partitioned node.
-//! The primary therefore keeps trying until the majority has either marked the replicas FAIL or had time to elect one. Elections
-//! need a majority, so the primary restarts its timeout while a replica is known to be ahead and no majority is reachable.
+//! A primary and its replicas form a *strict shard* once any of them has used `ack-policy` or `read-policy`. The replicas may
+//! then hold writes that were confirmed to clients, and a replica may be silent only because the primary itself is partitioned.
+//! The primary therefore keeps trying until the majority of primaries has either marked the replicas FAIL or had time to elect
+//! one. Elections need that majority, so the primary restarts its timeout while a replica is known to be ahead and no majority is
+//! reachable.
 
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
 
-/// The timeout for collecting offsets. It equals a primary's startup delay.
+/// The timeout for collecting offsets. It equals the time for which a primary waits after startup before it serves clients.
 const COLLECT_TIMEOUT_MS: u64 = 2000;
 
 /// How long to wait for a replica that refuses connections. The replica may be restarting too.

@@ -1,13 +1,15 @@
 //! The election delay, which lets the replica with the highest offset request votes first, and avoids split votes.
 //!
-//! Redis waits 0.5 to 1 s plus 1 s per rank, partly for FAIL to propagate; Valkey 9 scales this by the node timeout. Here FAIL
-//! precedes the vote request on the same link, so the fixed delay only covers a partitioned primary that still accepts writes.
-//! After a crash or lease expiry, [`ElectionDelay::DEAD`] waits only for the offsets of the *siblings*, the other replicas of the
-//! same primary.
+//! A replica's *siblings* are the other replicas of its primary, and its *rank* is the number of siblings with a higher offset.
+//! Redis waits 0.5 to 1 s, partly for FAIL to propagate, plus 1 s per rank; Valkey 9 scales this by the node timeout. Here FAIL
+//! needs no time to propagate, because it precedes the vote request on the same link. The fixed delay is thus needed only in case
+//! the primary is partitioned and still accepts writes. If the primary has crashed, or has stopped serving because its lease
+//! expired, [`ElectionDelay::DEAD`] applies, which waits only for the siblings' offsets.
 //!
-//! If several primaries fail, their shards take turns, in cyclic order of the primaries' IDs. Every node receives each vote
-//! request, and the order starts after the shard that sent the latest one. The first shard in that order starts immediately. Each
-//! later shard waits one more turn (at most `TURN_MS`), so that a stalled candidate cannot block the rest.
+//! If several primaries fail, their *shards* (each a primary with its replicas) hold elections one after another, in cyclic order
+//! of the primaries' IDs. Every node receives each vote request, and the order starts after the shard that sent the latest one. A
+//! shard waits one *turn*, a fixed time of at most `TURN_MS`, for each shard before it. It does not wait for their elections to
+//! finish, so a stalled candidate cannot block the rest.
 
 use crate::cluster::lease::promised_until;
 use crate::cluster::nodes::{Node, NodeIx};
@@ -15,8 +17,8 @@ use crate::cluster::now::Now;
 use crate::cluster::view::View;
 use crate::contract::topology::NodeId;
 
-/// The length of one shard's turn when several shards hold elections. It is enough to persist and broadcast a vote request, and
-/// exceeds the jitter. Valkey 9 uses 500 ms.
+/// The length of one shard's turn when several shards hold elections. It is long enough to persist and broadcast a vote request,
+/// and exceeds the random part of the election delay. Valkey 9 uses 500 ms.
 const TURN_MS: u64 = 50;
 const FIRST_RETRY_MS: u64 = 250;
 

@@ -40,8 +40,8 @@ struct Attempt {
 
 #[derive(Debug)]
 enum Stage {
-    /// `until` is the monotonic time at which to request votes. It is `u64::MAX` while this replica is not in sync, or is waiting
-    /// for a sibling that may be ahead.
+    /// `until` is the monotonic time at which to request votes. It is `u64::MAX` while the election is blocked, either because
+    /// this replica may lack writes of its primary, or because another replica of that primary may have a higher offset.
     Waiting { until: u64 },
     /// Votes were requested in `epoch`.
     Requesting { epoch: u64, at: Now, voters: BTreeSet<NodeId> },
@@ -115,7 +115,7 @@ impl Election {
         Ok(Step::RequestVotes(epoch))
     }
 
-    /// Suspends the election delay timer while this replica is not in sync.
+    /// Suspends the election delay timer while this replica may lack writes of its primary (see `in_sync.rs`).
     pub fn await_sync(&mut self) -> Blocker {
         if let Some(Attempt { stage: Stage::Waiting { until }, .. }) = &mut self.attempt {
             *until = u64::MAX;
@@ -188,7 +188,8 @@ impl Election {
 
     /// Ends the election because there is no primary to replace.
     pub fn withdraw(&mut self, view: &mut View) {
-        // Announce the withdrawal, because voters grant the primary no lease until they learn that their votes are void.
+        // Announce the withdrawal. Nodes that voted for this replica refuse its primary a leader lease (`lease.rs`) for as long
+        // as they believe that their votes could still elect this replica.
         view.pending.announce |= self.is_requesting();
         self.cancel(view);
         self.last_logged = None;

@@ -1,16 +1,17 @@
 //! Election eligibility, and fencing under `ack-policy replicas N`.
 //!
 //! [`Evidence::check`] is the eligibility rule. A replica applies it to itself, and other nodes apply it to what they observe of
-//! that replica. Manual failovers bypass it. Rankings skip replicas marked FAIL ([`Node::is_electable`]) even while they may be
-//! eligible.
+//! that replica. Manual failovers bypass it. Candidates are ranked using a different test, [`Node::is_electable`]: a replica is
+//! *electable* if it has failover enabled and is not marked FAIL. A replica that is marked FAIL may still be eligible.
 //!
-//! A shard is *strict* once any of its nodes has used `ack-policy` or `read-policy`. The winner of an election must then also
-//! have the highest offset among its *siblings*, the replicas of the same primary:
+//! A shard (here, a primary with its replicas) is *strict* once any of its nodes has used `ack-policy` or `read-policy`. The
+//! winner of an election must then also have the highest offset among its *siblings*, the replicas of the same primary:
 //!
 //! 1. A write is confirmed only by acknowledgements from replicas with failover enabled. A replica that marks its primary FAIL is
 //!    *fenced*: its acknowledgements stop confirming writes, and it reports the fence together with its offset.
 //! 2. A replica requests votes only when every sibling is either marked FAIL, or fenced and not ahead.
-//! 3. A voter denies a candidate that does not assert that rule 2 holds. It also denies a candidate that it knows to be behind.
+//! 3. A candidate states in its vote request whether rule 2 holds. A voter (a primary with slots) denies the request if that
+//!    statement is missing, or if the voter knows that a fenced sibling is ahead of the candidate.
 //! 4. If the primary recovers, the fence stays until every sibling reports being unfenced or all votes have expired.
 //!
 //! Each confirmed write was acknowledged by N replicas before they were fenced (rule 1), and all replicas hold prefixes of one
@@ -169,8 +170,8 @@ impl Fence {
     }
 }
 
-/// Returns whether to wait for siblings that became unreachable together with the primary. This applies if there are enough of
-/// them to have confirmed a write, and the partition may still heal.
+/// Returns whether to wait for siblings that became unreachable together with the primary. The wait applies if they are numerous
+/// enough to have confirmed a write on their own. It lasts for a limited time, to give the partition a chance to heal.
 fn awaits_lost_siblings(view: &View, primary: NodeIx, now: Now) -> bool {
     let last_packet = view.nodes[primary].data_received.map_or(0, |at| at.mono_ms);
     let is_recent = |at: Now| at.mono_ms > last_packet && now.since(at) < view.vote_timeout_ms();

@@ -1,12 +1,14 @@
-//! Before the node timeout, only a replica that is in sync may be elected: the primary may still return with more data.
+//! Until a primary has been down for the node timeout, it may still return with more data than its replicas have. During that
+//! time, a replica may be elected only if it is *in sync*: it has reached the last offset that the primary reported.
 //!
 //! A replica cannot detect by itself that its stream has stalled. The primary therefore reports its offset over the bus
 //! ([`OffsetReports`]), and the candidate and every voter compare the candidate's offset with the last report. The primary sends
 //! stream data before it reports an offset that includes the data, so a healthy replica always reaches that offset.
 //!
-//! Offsets are not comparable across a restart of the primary. A running replica stops trusting its own offset if the primary
-//! answers a ping after the replication link went down. A paused or partitioned replica may not notice the restart, so voters
-//! distrust a replica's offset until that replica has sent another packet.
+//! Offsets are not comparable across a restart of the primary. If the primary answers a ping after the replication link went
+//! down, it may have restarted or continued alone, so the replica stops trusting its own offset. A paused or partitioned replica
+//! may not notice a restart. Voters that see one therefore distrust each replica's offset until that replica sends another
+//! packet.
 
 use crate::cluster::LinkId;
 use crate::cluster::gossip::Bus;
@@ -16,8 +18,8 @@ use crate::cluster::view::View;
 use crate::cluster::wire::{Contact, GossipKind, Header};
 use crate::contract::topology::NodeFlags;
 
-/// The number of voters that receive each report. That is enough to block an election in a cluster of up to 34 primaries. In a
-/// larger cluster, it takes several ticks to reach enough voters.
+/// The number of voters (primaries with slots) that receive each report. In a cluster of up to 34 primaries, the remaining voters
+/// are too few to elect a replica that is behind. In a larger cluster, it takes several ticks to reach enough voters.
 const FANOUT: usize = 16;
 
 impl SyncEvidence {
@@ -77,8 +79,9 @@ impl View {
 
 /// Returns the offset that a replica needs to be in sync, if it is known.
 ///
-/// With a short lease (see `lease.rs`), the writes of a partitioned primary may be discarded. A primary that can send but not
-/// receive still announces offsets that include those writes, so only the offsets in its replies to pings are used.
+/// A primary with a *short lease* (see `lease.rs`) can be replaced before the node timeout when it is partitioned, and the writes
+/// that it accepts during the partition may be discarded. If it can send but not receive, it still announces offsets that include
+/// those writes. Only the offsets in its replies to pings are therefore used, because a reply proves that it could receive.
 fn required_offset(view: &View, primary: NodeIx) -> Option<u64> {
     let node = &view.nodes[primary];
     let is_partitioned = node.terms().lapses && view.contact(primary) != Contact::Closed;
@@ -93,7 +96,7 @@ pub fn is_before_timeout(view: &View, primary: NodeIx, now: Now) -> bool {
 }
 
 /// Returns whether a candidate at `offset` must wait for the node timeout. If it must, and `primary` is disconnected, also sets
-/// the primary's `is_awaited` flag.
+/// the primary's `is_awaited` flag, so that the failover ends if the primary returns.
 fn must_wait(view: &mut View, primary: NodeIx, offset: Option<u64>, now: Now) -> bool {
     let is_in_sync = required_offset(view, primary).zip(offset).is_some_and(|(required, offset)| offset >= required);
     let must_wait = !is_in_sync && is_before_timeout(view, primary, now);

@@ -64,7 +64,8 @@ impl Failover {
         self.manual.catch_up(view)
     }
 
-    /// Advances the startup offset comparison (`comparison.rs`), and lifts this replica's fence once that is safe
+    /// On a restarted primary, advances the check for a replica that has more data (`comparison.rs`). On a replica whose primary
+    /// has recovered, lifts the *fence* once that is safe. While a replica is fenced, its acknowledgements confirm no writes
     /// (`eligibility.rs`).
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         self.poll_comparison(view, bus, now);
@@ -92,11 +93,11 @@ impl Failover {
         match step {
             Ok(Step::Schedule) => {
                 let (jitter, last_ping) = (bus.random.next_u64(), bus.links.last_ping());
-                // On a retry, broadcast a pong. It releases the earlier votes, and corrects voters that have the wrong role for
-                // this node.
+                // On a retry, broadcast a pong. It tells the voters that their votes for the previous attempt are void, and
+                // corrects voters that have the wrong role for this node.
                 view.pending.announce |= election.schedule(view, primary, jitter, last_ping, now);
                 if !view.own.force_ack {
-                    // Exchange offsets with the siblings to determine the rank.
+                    // Exchange offsets with the primary's other replicas, so that the one with the most data goes first.
                     bus.gossip_with(view, GossipKind::Ping, |node| {
                         node.replicaof() == Some(primary) && !node.is_myself()
                     });
@@ -141,10 +142,11 @@ impl Failover {
         if is_new && view.options().fast_failover {
             bus.broadcast(view, view.packet(Body::Fail(failed.id)));
         }
-        // Send to the voters first. The next failed shard starts its election on receiving this request, and voters would deny
-        // this request if that shard's higher epoch reached them earlier.
+        // Send to the voters first. If another primary has failed too, its replica starts an election in a higher epoch on
+        // receiving this request. Voters would deny this request if that higher epoch reached them first.
         bus.broadcast_primaries_first(view, view.packet(Body::AuthRequest));
-        // Skip the fsync if several failed shards are taking turns, because it would delay the elections of all later shards.
+        // If the replicas of several failed primaries hold elections one after another, save the new epoch without an fsync,
+        // which would delay all the later elections.
         let takes_turns = view.options().fast_failover && !view.own.force_ack;
         match takes_turns && self.election.follows_other_shard(view, primary, now) {
             true => view.pending.votes_requested(),
@@ -200,8 +202,9 @@ impl Failover {
         view.myself().replicaof().is_some() && Evidence::own(view).is_enabled && !is_fenced && !view.own.force_ack
     }
 
-    /// Sends FAIL to unfenced siblings, and pings the siblings for their offsets and fence states. Does nothing unless this
-    /// replica needs their replies to request votes or to lift its fence.
+    /// Pings the primary's other replicas for their offsets, and to learn whether they are fenced (have marked the primary FAIL).
+    /// Sends FAIL to those that are not. Does nothing unless this replica needs their replies to request votes or to lift its own
+    /// fence.
     pub fn poll_siblings(&self, view: &mut View, bus: &mut Bus, now: Now) {
         let waits = view.own.election_ping.is_some() && view.must_yield();
         let waits = waits && view.is_fenced() || self.fence.is_lifting();
@@ -233,8 +236,8 @@ impl Failover {
 }
 
 impl View {
-    /// Returns whether to accept TAKE_OVER from a primary that restarted with less data. The request overrides any coordinated
-    /// failover, whose target offset was lost in that restart.
+    /// Returns whether to accept TAKE_OVER from a primary that restarted with less data. The request overrides a CLUSTER FAILOVER
+    /// that is still waiting to reach the primary's offset, because the restart has invalidated that offset.
     pub fn accept_take_over(&self, primary: NodeIx) -> bool {
         let is_able = !self.replication.data_missing && !self.own.force_ack && self.slots.count(primary) > 0;
         if is_able {

@@ -1,9 +1,10 @@
 //! Replica migration to orphaned primaries, which have lost all their replicas.
 //!
-//! Each replica applies the same rule. If the choice affects how a shard is spread over zones or machines, candidates take turns
-//! in the order of [`spread::rank`], so a candidate that fails to migrate only delays the next candidate. Otherwise Redis's rule
-//! applies: among the shards with the most healthy replicas, the replica with the lowest ID migrates. If nodes have different
-//! views of the cluster, two replicas may migrate, which is harmless.
+//! Each replica decides for itself whether to migrate, by the same rule. The choice of replica may affect how a primary and its
+//! replicas are spread over zones or machines. If so, candidates take turns in the order of [`spread::rank`], so a candidate that
+//! fails to migrate only delays the next candidate. Otherwise Redis's rule applies: the primaries with the most healthy replicas
+//! are selected, and of their replicas, the one with the lowest ID migrates. If nodes have different views of the cluster, two
+//! replicas may migrate, which is harmless.
 
 use super::spread;
 use crate::cluster::nodes::{Node, NodeIx};

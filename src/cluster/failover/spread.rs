@@ -1,4 +1,5 @@
-//! Ranks replica migrations by how well they keep each shard's copies in different zones, then on different machines.
+//! Ranks replica migrations by how well they spread each *shard* (here, a primary with its replicas) over *failure domains*:
+//! first over zones, then over machines.
 //!
 //! Ties are broken by node IDs, never by table order, so nodes with the same information compute the same ranking.
 
@@ -24,7 +25,7 @@ pub struct Move {
 struct Cost {
     /// How many of the two shards (donor and orphan) the move confines to a single failure domain.
     confined_shards: [u8; 2],
-    /// Whether the donor loses its only copy in a failure domain.
+    /// Whether the migrating replica is in a failure domain that has no other node of the donor's shard.
     narrows_donor: [bool; 2],
 }
 

@@ -1,4 +1,7 @@
-//! The voter's side of an election. It follows Redis 7.0's `clusterSendFailoverAuthIfNeeded`, with these differences:
+//! The voter's side of an election. A *voter* is a primary with slots. A candidate is *in sync* if it has reached the last offset
+//! that its primary reported (`in_sync.rs`).
+//!
+//! Voting follows Redis 7.0's `clusterSendFailoverAuthIfNeeded`, with these differences:
 //!
 //! - A primary that may have been replaced does not vote. If its successor also voted, one epoch could have two winners.
 //! - A candidate that retries in a later epoch may receive the vote again.
@@ -173,7 +176,8 @@ impl Voter {
         assert_eq!(primaries.len(), self.ballots.len(), "two outstanding votes to replace one primary");
     }
 
-    /// Grants or denies a lease request. Returns the timestamp to echo, which is 0 for a denial.
+    /// Grants or denies the request of `primary` for a *lease*: a promise not to help replace it for a limited time (`lease.rs`).
+    /// Returns the timestamp for the reply: the request's timestamp for a grant, or 0 for a denial.
     pub fn grant_lease(&self, view: &mut View, primary: NodeIx, header: &Header, now: Now) -> u64 {
         let extras = header.extras.unwrap_or_default();
         // A primary that was partitioned may still own some slots while others have a new owner. So if it reports the cluster

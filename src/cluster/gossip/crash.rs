@@ -4,10 +4,11 @@
 //!
 //! 1. It closed a connection with a FIN, as the kernel does when a process exits. A firewall sends RST or ICMP errors instead.
 //! 2. No connection with it is left, in either direction, including the replication link.
-//! 3. No witness is still connected to it. The witnesses are the nodes of its shard and a few random voters.
+//! 3. No *witness* is still connected to it. The witnesses are the peer's primary (or the peer, if it is a primary), that
+//!    primary's replicas, and a few random primaries with slots.
 //!
-//! The detector does not wait for witnesses that fail to reply. If the evidence is incomplete, the peer is still suspected after
-//! the node timeout or its lease time.
+//! The detector does not wait for witnesses that fail to reply. If the evidence is incomplete, the usual timeout applies: the
+//! peer is marked PFAIL once it has been silent for the node timeout, or for the duration of its short lease (`lease.rs`).
 
 use super::Bus;
 use super::send::choose;

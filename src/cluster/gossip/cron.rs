@@ -16,7 +16,8 @@ use crate::contract::topology::NodeId;
 const RANDOM_PING_MS: u64 = 1000;
 const PING_SAMPLE_SIZE: usize = 5;
 
-/// The number of voters that receive a report of overdue nodes.
+/// The number of voters (primaries with slots) that receive a report of *overdue* nodes: nodes whose reply to a ping is late, but
+/// that are not marked PFAIL yet (`inquiry.rs`).
 const FANOUT: usize = 4;
 
 impl Bus {
@@ -144,7 +145,8 @@ impl Bus {
         }
     }
 
-    /// Handles a pong on the outbound link. Returns whether it is fresh (see `Link::stale_pings`).
+    /// Handles a pong on the outbound link. Returns false if the pong may predate a known epoch or slot change (see
+    /// `Link::stale_pings`).
     pub fn pong_received(&mut self, view: &mut View, node: NodeIx, header: &Header, now: Now) -> bool {
         let is_fresh = record_pong(view, node, header, now);
         let takes_batches = header.extras.is_some() && header.message_flags.batches;

@@ -1,4 +1,5 @@
-//! Exchanges shard IDs, node attributes and forgotten nodes, in the [`Dialect`] of each peer.
+//! Exchanges shard IDs, node attributes and forgotten nodes as gossip extensions. A peer's [`Dialect`] determines which
+//! extensions it understands. A shard ID identifies a primary together with its replicas.
 
 use super::Bus;
 use crate::cluster::LinkId;
@@ -31,7 +32,8 @@ impl Bus {
         }
     }
 
-    /// Records a ban that `sender` reports. Returns the node to forget.
+    /// Records the report of `sender` that node `id` was removed with CLUSTER FORGET, and must not be re-added for `seconds`.
+    /// Returns the node to forget.
     pub fn apply_ban(&mut self, view: &View, sender: NodeIx, id: NodeId, seconds: u64, now: Now) -> Option<NodeIx> {
         let node = view.nodes.find(id);
         let is_exempt = node.is_some() && [Some(view.me()), Some(sender), view.myself().replicaof()].contains(&node);
@@ -53,8 +55,8 @@ impl View {
             node.hostname = hostname;
             self.pending.config_changed();
         }
-        // A peer omits extensions until it knows this node's dialect. Their absence is therefore meaningful only in a reply from
-        // a peer that has also connected to this node.
+        // A peer omits extensions until it has learned this node's dialect from a packet. Missing extensions thus mean that the
+        // peer has none only if this packet is a reply, and the peer already knows this node, as its inbound link shows.
         if shard.is_some() || !link.is_inbound() && node.inbound_link.is_some() {
             self.pending.publish |= node.attributes != attributes;
             (node.shard, node.attributes) = (shard.map_or(ShardId::Unsupported, ShardId::Known), attributes);

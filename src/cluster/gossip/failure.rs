@@ -6,8 +6,8 @@
 //!   reports `cluster_state:fail`. That primary may reach its replica but not the voters, and must then be replaced.
 //! - A node that could not reach a quorum gives its peers time to reconnect before it marks any of them FAIL.
 //!
-//! Redis's rules apply in a cluster with Redis or Valkey nodes. Those nodes keep the FAIL flag even if the primary answers again,
-//! so only a failover ends the outage quickly.
+//! In a cluster with Redis or Valkey nodes, Redis's rules apply instead of these two. Those nodes keep a primary marked FAIL for
+//! a while after it answers again, so only a failover ends the outage quickly.
 
 use crate::cluster::lease::Lease;
 use crate::cluster::nodes::{FailureReport, Link, Node, NodeIx, Reply};
@@ -120,13 +120,14 @@ impl FailureDetector {
     }
 }
 
-/// Updates whether `node` has timed out. Returns whether it has been silent for the node timeout or its lease time.
+/// Updates whether `node` has timed out. Returns whether it has been silent for the node timeout, or for so long that its leader
+/// lease has expired and it must have stopped serving (`lease.rs`).
 pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> bool {
     let silence = view.nodes[node].silence_ms(now);
     let is_late = silence > view.options().node_timeout_ms;
     let entry = &mut view.nodes[node];
-    // PFAIL and FAIL flags from nodes.conf or from gossip about a new node are of unknown age, so the node counts as timed out
-    // until it sends a packet.
+    // A PFAIL or FAIL flag is of unknown age if it came from nodes.conf, or from the gossip that introduced the node. A node with
+    // such a flag therefore counts as timed out until it sends a packet.
     let had_timed_out = entry.has_timed_out();
     entry.is_within_timeout = !is_late && (entry.data_received.is_some() || !had_timed_out);
     view.pending.evaluate |= entry.has_timed_out() != had_timed_out;
@@ -176,7 +177,8 @@ pub fn mark_failed(view: &mut View, node: NodeIx, now: Now) {
     view.pending.failure_changed();
 }
 
-/// Handles a pong on the outbound link. Returns whether it is fresh (see [`Link::stale_pings`]).
+/// Handles a pong on the outbound link. Returns false if the pong may predate a known epoch or slot change (see
+/// [`Link::stale_pings`]).
 pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> bool {
     let is_my_primary = view.myself().replicaof() == Some(node);
     let entry = &mut view.nodes[node];

@@ -33,7 +33,8 @@ impl Bus {
 
     /// Learns this node's address from a PING or MEET, and answers a new node's MEET with a handshake.
     pub fn ping_received(&mut self, view: &mut View, is_known: bool, is_meet: bool, incoming: &Incoming<'_>) {
-        // Relearn our address from the first known peer's ping, because the one in nodes.conf may belong to a previous container.
+        // Relearn this node's address from the first ping that any known peer sends after startup, because the address in
+        // nodes.conf may belong to a previous container.
         let is_first_peer = is_known && !std::mem::replace(&mut self.has_confirmed_address, true);
         self.links.learn_own_address(view, incoming.link, is_meet || is_first_peer);
         let Incoming { header, ip, now, .. } = *incoming;

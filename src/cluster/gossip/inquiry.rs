@@ -1,4 +1,5 @@
-//! Cooperative probing, which starts all voters' timeouts for an unresponsive node at about the same time.
+//! Cooperative probing, which makes all *voters* (primaries with slots) start their timeouts for an unresponsive node at about
+//! the same time.
 //!
 //! Redis pings are up to half a node timeout apart, so reaching a quorum can take 1.5 node timeouts. Here, a node whose ping is
 //! overdue reports the silent peer to a few voters. They ping that peer, and forward the report if they get no reply either. Each

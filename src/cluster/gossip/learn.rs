@@ -59,7 +59,8 @@ impl Bus {
             view.pending.write_later = true;
         }
         if is_newer && header.replicaof.is_none() {
-            // Slots that the sender has released must not be advertised under its new epoch.
+            // Slots that the sender no longer claims stay assigned to it in the slot map. Mark them, so that this node does not
+            // advertise them under the sender's new epoch.
             view.slots.disclaim_others(sender, &header.slots);
         }
         if is_newer || has_new_port {

@@ -199,7 +199,8 @@ impl Links {
         // The node is up, so reset the backoff.
         view.nodes[node].dialing.failures = 0;
         self.connect_if_due(view, node, now);
-        // Repeat a stalled ping: the peer may have dropped our outbound link too, and only sending on that link reveals it.
+        // If a ping has long been unanswered, repeat it. The peer has just reconnected, so it may also have dropped this node's
+        // outbound link, and only sending on that link reveals whether it has.
         view.nodes[node].ping_sent.is_some_and(|sent| now.since(sent) >= STALL_TIMEOUT_MS)
     }
 
@@ -220,7 +221,8 @@ impl Links {
         }
     }
 
-    /// Returns the sequence number of the last ping. If a [`Node::reply`] has a higher number, its pong was sent after this call.
+    /// Returns the sequence number of the last ping on any link. If a [`Node::reply`] later has a higher ping number, the peer
+    /// sent that reply after this call.
     pub fn last_ping(&self) -> u64 {
         self.pings
     }

@@ -52,7 +52,7 @@ pub(super) struct Bus {
     last_random_ping: Option<Now>,
     /// Shuffled nodes for upcoming gossip sections. May include removed nodes.
     deck: Vec<NodeIx>,
-    /// Whether gossip omits the random sample. Only simulations set this.
+    /// Whether gossip packets omit their usual entries about a random sample of nodes. Only simulations set this.
     pub omits_sample: bool,
     /// Whether a known node has pinged this one since the process started.
     has_confirmed_address: bool,

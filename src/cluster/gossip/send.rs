@@ -27,8 +27,8 @@ impl View {
     pub fn packet(&self, body: Body) -> Packet {
         let (myself, options) = (self.myself(), self.options());
         let owner = myself.replicaof().unwrap_or(self.me());
-        // A vote request also lists the slots that the primary has released, because voters must check every slot that the winner
-        // would take.
+        // A vote request also lists the slots that are still assigned to the primary although it no longer claims them, because
+        // voters must check every slot that the winner would take.
         let asks_for_votes = matches!(body, Body::AuthRequest) && owner != self.me();
         let paused = myself.is_primary() && self.own.in_manual_failover && self.replication.writes_paused;
         let header = Header {
@@ -166,8 +166,8 @@ impl Bus {
         view.packet(Body::Gossip { kind, entries, extensions })
     }
 
-    /// Sends gossip about the suspected and overdue nodes, plus a random sample of the others. The sample is drawn from a
-    /// shuffled list (`deck`), which is cheap and covers all nodes evenly.
+    /// Sends gossip about the nodes that are marked PFAIL or are *overdue* (late in answering a ping), plus a random sample of
+    /// the others. The sample is drawn from a shuffled list (`deck`), which is cheap and covers all nodes evenly.
     pub fn send_gossip(&mut self, view: &mut View, links: &[LinkId], kind: GossipKind, to: Option<NodeIx>) {
         let known = view.nodes.len();
         let wanted = (known / GOSSIP_DIVISOR).max(MIN_GOSSIP_ENTRIES).min(known.saturating_sub(2));

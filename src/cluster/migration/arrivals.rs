@@ -4,13 +4,15 @@
 //! a failover. Under Redis's rules, the target would then give the slot back and delete the only copy of its keys.
 //!
 //! The slot therefore stays in `Phase::Arrived`, even across restarts, until the source and then each of its eligible replicas
-//! has *released* the slot by sending a fresh reply (see `Link::stale_pings`) that does not claim it. In the meantime:
+//! has *released* the slot by sending a fresh reply that does not claim it. A reply is *fresh* if its ping was sent after the
+//! last known epoch or slot change (`Link::stale_pings`). In the meantime:
 //!
 //! - No other node's claim can take the slot. This node overrides the claim with a higher epoch, which Redis nodes also accept.
-//! - The slot cannot migrate again, so a target only ever defends against one shard.
+//! - The slot cannot migrate again, so a target only ever defends against one source and its replicas.
 //!
-//! A node that was replaced in a failover must not defend slots. A node therefore does not bump its epoch during the rejoin
-//! delay. It also stops defending at any sign of a failover: a replica leaves it, or it loses slots that were not migrating.
+//! A node that was replaced in a failover must not defend slots. A node therefore does not bump its epoch while it waits to learn
+//! whether it was replaced (the rejoin delay in `state.rs`). It also stops defending at any sign of a failover: a replica leaves
+//! it, or it loses slots that were not migrating.
 
 use crate::cluster::Action;
 use crate::cluster::gossip::Bus;

@@ -1,7 +1,8 @@
 //! Slots that a replica's primary has gained, but whose keys the replica may not have yet.
 //!
-//! The cluster bus can overtake the replication stream. When a header from the primary claims a new slot, the replica redirects
-//! reads of that slot until it has reached the header's offset. It would otherwise return nil for keys that exist.
+//! The cluster bus can overtake the replication stream. When a bus packet's header from the primary claims a new slot, the
+//! replica redirects reads of that slot until it has reached the replication offset in that header. It would otherwise return nil
+//! for keys that exist.
 
 use crate::cluster::slots::has_slot;
 use crate::cluster::view::View;

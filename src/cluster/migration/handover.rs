@@ -6,9 +6,10 @@
 //!    +---withdrawn----+
 //! ```
 //!
-//! The target T builds a hidden copy of the slots, and requests them from the source S once it has caught up.
+//! The target T builds a hidden copy of the slots, and requests ownership from the source S once the copy has caught up. S
+//! answers with a *grant*, which permits T to claim the slots. Before that, S persists an *offer*, which names T and the slots.
 //!
-//! 1. S accepts no writes to the slots from before it sends the last change until it knows the outcome of the grant.
+//! 1. S stops writes to the slots before it sends the last change to T, and accepts none until it knows the outcome of the grant.
 //! 2. T claims the slots only if the grant arrives on the link that carried the changes, within [`LEASE_MS`] of its request.
 //!    T persists the claim under a new epoch before it serves the slots or announces the claim.
 //! 3. S accepts that claim regardless of epochs. If no claim arrives, S queries T after `ASK_AFTER_MS`. S resumes writes
@@ -22,8 +23,9 @@
 //! the slots against S's old claim (`arrivals.rs`).
 //!
 //! If T is replaced in a failover, S takes a higher epoch than T can have, and queries T's successor. T may return with a claim
-//! that it never announced, but it takes no new epoch during the rejoin delay. Limitation: if T cannot reach its successor within
-//! that delay, T wins the slots back, and the writes that S accepted in the meantime are lost.
+//! that it never announced, but that claim loses to S's epoch. T takes no new epoch during its *rejoin delay*, the time that a
+//! returning primary waits to learn whether it was replaced. Limitation: if T cannot reach its successor within that delay, T
+//! wins the slots back, and the writes that S accepted in the meantime are lost.
 
 use crate::base::simulation::RarePath;
 use crate::cluster::Action;
@@ -44,8 +46,8 @@ pub const ASK_AFTER_MS: u64 = 2 * LEASE_MS;
 const MAX_WRITE_PAUSE_MS: u64 = LEASE_MS;
 const QUERY_INTERVAL_MS: u64 = 500;
 
-/// The interval for repeating `Action::HandedOver` until the driver acknowledges it. The action can be lost, because a failed
-/// save drops the actions that follow it.
+/// The interval for repeating `Action::HandedOver` until the *driver* (the bus core or the simulator) acknowledges it. The action
+/// can be lost, because a failed save of nodes.conf drops the actions queued after the save.
 const ACK_TIMEOUT_MS: u64 = 500;
 
 #[derive(Debug, Default)]
@@ -61,7 +63,7 @@ pub(in crate::cluster) struct Handover {
 struct Transfer {
     target: NodeIx,
     slots: SlotSet,
-    /// The first replica sync version that includes the offer.
+    /// The first version of the migration state that includes the offer. The replicas must confirm this version before the grant.
     sync_version: u64,
     stage: Stage,
 }
@@ -173,7 +175,7 @@ impl Handover {
     }
 
     /// Takes a new epoch after the target was replaced, to supersede any claim that the old target made but did not announce.
-    /// This is postponed while this node may itself have been replaced.
+    /// This is postponed until this node knows that no failover has replaced it too.
     pub fn supersede_old_target(&mut self, view: &mut View, now: Now) {
         if let Some(Transfer { stage: Stage::Granted { query: query @ Query::NeedsEpoch, .. }, .. }) =
             &mut self.transfer

@@ -1,11 +1,12 @@
 //! A replica's copy of its primary's migration state.
 //!
-//! In Redis 7.0 a promoted replica knows nothing of open slots, so migrated keys appear to be missing. Here, a promoted replica:
+//! In Redis 7.0 a promoted replica knows nothing of *open* (migrating or importing) slots, so migrated keys appear to be missing.
+//! Here, a promoted replica:
 //!
 //! - reopens migrating and importing slots;
 //! - takes slots whose import was about to complete, because the primary may have claimed them just before failing;
-//! - treats a handover offer as granted;
-//! - skips slots that the primary has released, even if their new owner is not known yet.
+//! - assumes that the target of an atomic migration was allowed to claim the slots that the primary offered to it;
+//! - does not take migrating slots that the primary has stopped claiming, even if their new owner is not known yet.
 //!
 //! The other node in each migration continues with the promoted replica, even if that replica runs Redis.
 
@@ -20,7 +21,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub struct Inherited {
     open: OpenSlots,
-    /// Migrating slots that the primary has released, and their targets.
+    /// Migrating slots that the primary has stopped claiming, and their targets.
     departed: BTreeMap<Slot, NodeId>,
 }
 
@@ -50,7 +51,7 @@ impl Inherited {
         (slots_in(view.slots.bits(old)).filter(|slot| !has_left(slot)).collect(), inherited.open)
     }
 
-    /// Returns whether this shard is migrating `slot` to `target`.
+    /// Returns whether this node or its primary is migrating `slot` to `target`.
     pub fn is_migrating_to(&self, view: &View, slot: Slot, target: NodeIx) -> bool {
         let (id, OpenSlots { per_key, offer }) = (view.nodes[target].id, &self.open);
         view.slots.opened(slot, Direction::Migrating) == Some(target)
@@ -58,8 +59,8 @@ impl Inherited {
             || offer.as_ref().is_some_and(|(other, slots)| *other == id && has_slot(slots, slot))
     }
 
-    /// Returns whether this shard is importing slots. If so, it has the only copy of some keys, and its nodes must not become
-    /// replicas in another shard.
+    /// Returns whether this node or its primary is importing slots. If so, the importing primary and its replicas have the only
+    /// copy of some keys, so they must not become replicas in another cluster shard.
     pub fn imports_slots(&self, view: &View) -> bool {
         let is_import = |open: &OpenSlot| open.direction == Direction::Importing;
         view.slots.all_open(Direction::Importing).next().is_some() || self.open.per_key.iter().any(is_import)
@@ -70,13 +71,15 @@ impl Inherited {
         self.open.per_key.iter().filter(|open| open.direction == Direction::Importing).map(|open| open.slot).collect()
     }
 
-    /// Maps each slot whose keys may already be on another node to that node. Offered slots are included, because the primary's
-    /// deletions can arrive before this replica learns that the handover has completed.
+    /// Returns the migration target of each slot whose keys may already have moved. This includes the slots offered in an atomic
+    /// migration: the primary deletes their keys when the migration completes, and the deletions can reach this replica before it
+    /// learns of the completion.
     pub fn exports(&self) -> BTreeMap<Slot, NodeId> {
         self.departed.clone().into_iter().chain(self.open.leaving()).collect()
     }
 
-    /// Replaces a migration peer, in case the primary fails before reporting the change.
+    /// Replaces `old` with `successor` as the other node of each migration, in case this replica's primary fails before it
+    /// reports that change.
     pub fn redirect(&mut self, old: NodeId, successor: NodeId) {
         let OpenSlots { per_key, offer } = &mut self.open;
         let others = per_key.iter_mut().map(|open| &mut open.other).chain(offer.iter_mut().map(|(target, _)| target));

@@ -9,10 +9,10 @@
 //!           Remote --handover: take*----------------------------------> Arrived
 //! ```
 //!
-//! SETSLOT STABLE reverts Migrating and Importing. Transitions marked `*` wait for [`replica_sync`], so that a promoted replica
-//! resumes in the same phase (`inherited`). `arrivals` protects an Arrived slot until the source shard has released it. `strays`
-//! deletes keys that remain in a Remote slot. `catch_up` makes a replica redirect reads of its primary's new slots until it has
-//! their keys.
+//! SETSLOT STABLE reverts Migrating and Importing. Transitions marked `*` wait until the replicas have confirmed them
+//! ([`replica_sync`]), so that a promoted replica resumes in the same phase (`inherited`). `arrivals` protects an Arrived slot
+//! against stale claims until the source and its replicas have *released* (stopped claiming) it. `strays` deletes keys that
+//! remain in a Remote slot. `catch_up` makes a replica redirect reads of its primary's new slots until it has their keys.
 
 pub(super) mod arrivals;
 mod catch_up;
@@ -97,7 +97,7 @@ impl Migration {
         Ok(())
     }
 
-    /// Resumes an offer after a restart or promotion, assuming that it was granted.
+    /// Resumes an atomic handover after a restart or promotion. Assumes that `target` was already allowed to claim `slots`.
     pub fn resume_handover(&mut self, view: &mut View, target: NodeId, slots: SlotSet, now: Now) {
         let is_due = view.myself().is_primary() && !slots.is_empty();
         let Some(target) = view.nodes.find(target).filter(|target| is_due && *target != view.me()) else {
@@ -127,7 +127,8 @@ impl Migration {
         slots.iter().for_each(|slot| view.assign(slot, view.me()));
         view.slots.arrive_atomic(slots.iter(), source);
         view.nodes[source].mark_pings_stale();
-        // Always take a new epoch, so that voters do not elect a replica that missed this claim.
+        // Always take a new epoch, so that any replica of this node that missed this claim advertises an outdated epoch, and
+        // voters do not elect it.
         view.take_next_epoch();
         view.pending.config_changed();
         view.pending.announce = true;
@@ -153,7 +154,8 @@ impl Migration {
         self.sync.drop_intents(|other, _| other == node);
     }
 
-    /// Handles a fresh reply (see `Link::stale_pings`). The caller must have applied the reply's slot claims.
+    /// Handles a reply to a ping that was sent after the last known epoch or slot change (see `Link::stale_pings`). The caller
+    /// must have applied the reply's slot claims.
     pub fn replied(&mut self, view: &mut View, bus: &mut Bus, sender: NodeIx, header: &Header, now: Now) {
         settle_arrivals(view, bus, sender, header, now);
         self.handover_event(view, Event::Replied(sender));
@@ -248,7 +250,7 @@ impl Migration {
         }
     }
 
-    /// Redirects all migrations from `old` to the node that replaced it.
+    /// Replaces `old` with `successor` in all migrations that have `old` as their source or target.
     pub fn redirect_open_slots(&mut self, view: &mut View, old: NodeIx, successor: NodeIx) {
         self.handover_event(view, Event::Replaced { old, successor });
         self.inherited.redirect(view.nodes[old].id, view.nodes[successor].id);

@@ -1,12 +1,13 @@
-//! Synchronous replication of migration state and epochs to eligible replicas.
+//! Synchronous replication of migration state and epochs to *eligible* replicas: those that could be elected.
 //!
 //! Before a partition is detected, two primaries in the minority could migrate a slot while the majority elects a replica that is
 //! unaware of the migration. A primary therefore sends its migration state in a versioned `OpenSlots` packet. It waits for all
 //! eligible replicas to confirm that version at these points:
 //!
-//! 1. Before it opens or grants a slot, so that a successor accepts no writes that the target could miss.
-//! 2. Before it completes a key-by-key import, so that a successor also takes the slot. Otherwise the returning primary would
-//!    hide writes that the successor accepted through ASK.
+//! 1. Before it marks a slot as migrating or importing, or lets the target of an atomic migration claim it. This ensures that a
+//!    *successor* (a promoted replica) accepts no writes that the target could miss.
+//! 2. Before it completes a key-by-key import, so that a successor also takes the slot. Otherwise the old primary could return as
+//!    the slot's owner, and clients would no longer see the writes that the successor accepted through ASK.
 //! 3. Before it bumps its epoch without votes, so that a replica elected meanwhile gets at least the same epoch. The elected
 //!    node wins a tie. A replica confirms nothing while it requests votes.
 //!

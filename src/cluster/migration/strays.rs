@@ -1,8 +1,8 @@
 //! Deferred deletion of *strays*: keys in slots that another node reportedly owns.
 //!
-//! These keys may be the only copy: a former primary may have claimed the slots just before failing, or this node may have lost
-//! the slots to a stale claim. The keys are deleted once the owner confirms its claim. Otherwise they are kept for `redis-cli
-//! --cluster fix`.
+//! These keys may be the only copy: this node's former primary may have claimed the slots just before failing, or this node may
+//! have lost the slots to a stale claim. The keys are deleted once the owner confirms its claim. Otherwise they are kept for
+//! `redis-cli --cluster fix`.
 
 use crate::cluster::Action;
 use crate::cluster::nodes::NodeIx;
@@ -43,7 +43,8 @@ impl Strays {
         self.slots.iter().filter_map(|slot| view.slots.owner(*slot)).collect()
     }
 
-    /// Deletes the keys of the slots that `sender` claimed in a fresh reply.
+    /// Deletes the keys of the slots that `sender` has just claimed in a reply. The reply must answer a ping that was sent after
+    /// the slots were added.
     pub fn owner_replied(&mut self, view: &mut View, sender: NodeIx) {
         if view.saves_fail() {
             return; // Keep the keys: while saves fail, the data cores may still route these slots to this node.

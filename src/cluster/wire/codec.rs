@@ -9,8 +9,9 @@
 //! 2246 secondary port 2, bus port 2, flags 2, state 1, message flags 3 | 2256 body
 //! ```
 //!
-//! [`need`] finds the end of a packet in a stream, [`decode`] reads one, [`encode`] writes one. A framing error
-//! closes the link ([`NotBus`]); an invalid frame is skipped ([`Malformed`]).
+//! [`need`] finds the end of a packet in a stream, [`decode`] reads one, [`encode`] writes one. Here, a *frame* is the bytes of
+//! one packet. An invalid signature or packet length closes the link ([`NotBus`]); a frame with invalid content is skipped
+//! ([`Malformed`]).
 //!
 //! Invariant: decoding validates every length, count, ID and address.
 
@@ -41,7 +42,8 @@ const MODULE: &[u8; 8] = b"coreslot";
 const OPEN_SLOTS: u8 = 0;
 const TAKE_OVER: u8 = 1;
 const OPEN_SLOTS_KNOWN: u8 = 2;
-/// The payload is the target ID and slot bitmap of a handover offer, followed by the open slots.
+/// The payload is the target ID and slot bitmap of an atomic slot migration, followed by the *open* slots: those that are
+/// migrating or importing key by key.
 const OFFER_AND_OPEN_SLOTS: u8 = 3;
 /// The payload is a node ID, followed in the reply by one byte of [`Contact`].
 const CONTACT_REQUEST: u8 = 4;
@@ -49,7 +51,7 @@ const CONTACT_REPLY: u8 = 5;
 const PUBLISH_BATCH: u8 = 6;
 const STEP_DOWN: u8 = 7;
 
-/// The magic bytes of the header extras.
+/// The magic bytes that mark the *extras*: coreslot's own fields, in header bytes that Redis leaves zero.
 const EXTRAS: &[u8; 2] = b"cs";
 
 /// The encoded size of an open slot: slot number (2 bytes), direction (1), reserved (1) and the peer's ID.
@@ -58,7 +60,7 @@ const OPEN_SLOT: usize = 4 + NodeId::LENGTH;
 /// The node flags that the decoder keeps. Other flags, which newer peers may set, are ignored.
 const KNOWN_FLAGS: u16 = 0x3ff | NodeFlags::LIGHT_HEADERS.0 | NodeFlags::PRIMARY_FAILED.0;
 
-/// The bits of `mflags[0]`.
+/// The bits of the first byte of the message flags (`mflags[0]` in Redis).
 const PAUSED: u8 = 1;
 const FORCE_ACK: u8 = 2;
 const EXTENSIONS: u8 = 4;

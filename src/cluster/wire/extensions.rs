@@ -26,7 +26,7 @@ pub enum Dialect {
     /// Type 0 only. Assumed until the peer's packets show that it supports more.
     #[default]
     Redis70,
-    /// Types 0 to 3. Redis 8 uses type 4 for its internal secret.
+    /// Types 0 to 3. This also applies to Redis 8, where type 4 is an internal secret instead of Valkey's `CLIENT_IPV4`.
     Redis72,
     /// Types 0 to 8.
     Valkey,
@@ -41,9 +41,9 @@ pub struct Extensions {
     pub hostname: Option<String>,
     /// The sender's shard ID.
     pub shard: Option<NodeId>,
-    /// The sender's attributes.
+    /// The sender's name, zone and machine ID, and the addresses and ports that it announces to clients.
     pub attributes: Attributes,
-    /// Forgotten nodes, with the remaining seconds of their bans.
+    /// The nodes removed by CLUSTER FORGET, each with the number of seconds until it may be added again.
     pub forgotten: Vec<(NodeId, u64)>,
 }
 

@@ -69,7 +69,8 @@ impl Header {
         self.extras.map_or(0, |extras| extras.stamp)
     }
 
-    /// Returns the sender's secondary client port from whichever field carries it, or 0.
+    /// Returns the sender's secondary client port: from `extras` if it is set there, otherwise from `secondary_port`. Returns 0
+    /// if neither has it.
     pub fn announced_secondary_port(&self) -> u16 {
         self.extras.map(|extras| extras.secondary_port).filter(|port| *port != 0).unwrap_or(self.secondary_port)
     }
@@ -86,16 +87,18 @@ pub struct Extras {
     pub zone: u32,
     /// The sender's lease and election state.
     pub terms: Terms,
-    /// A value for the reply to echo: a lease timestamp, the version of [`Body::OpenSlots`], or 0.
+    /// A value for the reply to echo: the timestamp of a lease request, the version number of the migration state in a
+    /// [`Body::OpenSlots`] packet, or 0.
     pub stamp: u64,
 }
 
-/// A node's state for leases (`lease.rs`) and elections (`failover/eligibility.rs`).
+/// A node's state for leases (`lease.rs`) and elections (`failover/eligibility.rs`). A *lease* is a period during which a
+/// quorum of primaries has promised not to replace a primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     /// The duration of the node's leases.
     pub lease_ms: u32,
-    /// Whether the node's shard has used `ack-policy` or `read-policy`.
+    /// Whether the node's cluster shard (a primary and its replicas) has used `ack-policy` or `read-policy`.
     pub is_strict: bool,
     /// Whether the node stops serving when its lease expires. If so, peers may suspect it after the lease time instead of the
     /// node timeout.
@@ -154,7 +157,7 @@ pub enum Body {
         /// The message.
         message: Vec<u8>,
     },
-    /// A batch of messages, for a peer with [`MessageFlags::batches`]. A module packet.
+    /// A batch of pub/sub messages, for a peer that sets [`MessageFlags::batches`]. A module packet.
     PublishBatch(Publications),
     /// A replica asks for votes.
     AuthRequest,
@@ -201,7 +204,7 @@ pub enum Contact {
 pub struct OpenSlots {
     /// Key-by-key migrations.
     pub per_key: Vec<OpenSlot>,
-    /// The target and slots of the handover offer.
+    /// The target node of an atomic slot migration, and the slots that the primary has offered to hand over to it.
     pub offer: Option<(NodeId, Box<SlotBits>)>,
 }
 

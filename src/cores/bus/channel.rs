@@ -42,7 +42,7 @@ impl<F: AsRef<[u8]> + Default> Channel<F> {
         }
     }
 
-    /// Writes queued frames until the queue is closed. Calls `written` with each frame after writing it.
+    /// Writes queued frames (encoded packets) until the queue is closed. Calls `written` with each frame after writing it.
     pub(super) async fn write(&self, stream: &SharedStream, written: impl Fn(F)) -> io::Result<()> {
         while let Some(frame) = self.queue.next().await {
             stream.write_all(frame.as_ref()).await?;

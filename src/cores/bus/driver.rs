@@ -1,8 +1,8 @@
 //! The event loop of the bus core.
 //!
-//! It receives mesh messages, owns the cluster bus and replication connections, runs timers and handles signals. It passes
-//! each event to the [`ControlPlane`] and sends the resulting [`Outgoing`]. Client load cannot starve it: it has its own
-//! thread and, if there are enough CPUs, its own CPU.
+//! It receives mesh messages, owns the cluster bus connections (*links*) and replication connections (*streams*), runs timers
+//! and handles signals. It passes each event to the *controller*, which implements [`ControlPlane`], and sends the resulting
+//! [`Outgoing`]. Client load cannot starve the loop: it has its own thread and, if there are enough CPUs, its own CPU.
 
 use crate::base::limits;
 use crate::base::simulation::Threshold;
@@ -158,7 +158,7 @@ struct Bus {
     group_commit: Arc<GroupCommit>,
     port: Endpoint<Message>,
     wakers: Vec<Waker>,
-    /// Wakes this thread's own mesh task.
+    /// Wakes `serve_mesh`, which runs on this thread.
     own_waker: Waker,
     outgoing: Outgoing,
     /// Messages that are waiting for room in a mesh queue.
@@ -251,7 +251,8 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
             runtime::yield_if_needed().await;
             continue;
         }
-        // Try a short wait before parking only while wakeups are frequent. Otherwise the short wait would just time out.
+        // Parking in glommio is costly, so first wait briefly in epoll. Do so only while wakeups are frequent, because
+        // otherwise that wait would just time out.
         let (waits_briefly, idle_since) = (runtime::prefers_short_waits() && is_busy, Instant::now());
         if waits_briefly {
             // Let tasks with pending output run before blocking.
@@ -392,7 +393,7 @@ impl Bus {
             self.group_commit.update(|log| log.mark_reported());
         }
         if !self.backlog.is_empty() {
-            // Wake our own mesh task to retry the backlog, because nothing signals when a full queue has room again.
+            // Wake `serve_mesh` to retry the unsent messages, because nothing signals when a full queue has room again.
             self.own_waker.ring();
             std::thread::yield_now();
         }
@@ -425,8 +426,8 @@ impl Bus {
     fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {
         self.backlog.extend(messages);
         if self.backlog.iter().any(|(_, message)| matches!(message, Message::Apply(_))) {
-            // Use an ordered flush, so that every core sees these replicated writes and a client's round of reads in the same
-            // order.
+            // All cores receive ordered flushes in the same order. Use one, so that the cores agree on whether these replicated
+            // writes come before or after a client's round of reads.
             self.port.order_next_flush();
         }
         self.port.push_all(&mut self.backlog);
@@ -449,7 +450,8 @@ impl Bus {
         }
     }
 
-    /// Arms a timer for the controller's deadline. Stale timers are harmless.
+    /// Arms a timer for the controller's deadline. Timers for previous deadlines are not cancelled, because an extra call to
+    /// `alarm` is harmless.
     fn set_alarm(&mut self) {
         let wanted = self.controller.alarm_at();
         if std::mem::replace(&mut self.alarm, wanted) == wanted {

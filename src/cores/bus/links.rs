@@ -1,4 +1,4 @@
-//! Cluster bus connections and their framing.
+//! Cluster bus connections (*links*) and their framing. In this module, a *frame* is one encoded packet.
 //!
 //! Each link is one task on the bus core, which connects, reads and writes until an error or a close. Events go to the
 //! [event loop](crate::cores::bus::driver), and the control plane sends [`LinkCommand`]s.
@@ -49,13 +49,14 @@ pub enum LinkCommand {
 /// The settings of cluster bus links.
 #[derive(Clone, Debug, Default)]
 pub struct LinkSettings {
-    /// The identity for new links, if they use TLS.
+    /// The TLS certificate and settings for new links, or `None` if they do not use TLS.
     pub tls: Option<Identity>,
     /// The local address of connections that this node makes.
     pub source: Option<IpAddr>,
     /// The limit on queued output per link, in bytes. 0 means [`limits::MAX_LINK_OUTPUT`].
     pub output_limit: usize,
-    /// See [`Options::stall_timeout_ms`](crate::cluster::options::Options::stall_timeout_ms).
+    /// How long sent data may stay unacknowledged before the link is closed. See
+    /// [`Options::stall_timeout_ms`](crate::cluster::options::Options::stall_timeout_ms).
     pub stall_timeout_ms: Option<u64>,
 }
 

@@ -1,4 +1,5 @@
-//! The bus core's side of replication and slot migration connections.
+//! The bus core's side of replication and slot migration connections, called *streams* here. A stream is *incoming* if this
+//! node receives the payload and *outgoing* if it sends the payload, regardless of which side connected.
 //!
 //! Each connection has [dedicated threads](crate::cores::stream) that transfer its payload. The bus core only opens and closes
 //! the connection and, on an outgoing stream, reads the peer's short replies. Events go to the [event
@@ -58,7 +59,7 @@ pub enum StreamCommand {
     Spool(LinkId, SpoolOptions),
     /// Start splitting the input into frames, given the selected database and the bytes already received.
     StartFraming(LinkId, Framing, Db, Vec<Bytes>),
-    /// Change the framing.
+    /// Replace the settings with which the reader thread reads and routes frames.
     Reframe(LinkId, Framing),
     /// Pause or resume the input.
     Pause(LinkId, bool),
@@ -88,7 +89,7 @@ pub(crate) struct Streams {
 
 #[derive(Default)]
 struct Stream {
-    /// Used only to wake or cancel the stream's task. It never holds frames.
+    /// Used only to wake or cancel the stream's task. No data is ever queued in it.
     signal: SendQueue,
     handles: OnceCell<Handles>,
     paused: Cell<bool>,
@@ -255,7 +256,8 @@ impl Streams {
         self.has_input
     }
 
-    /// Returns whether a reader is delaying its next read, and will therefore wake the bus core shortly.
+    /// Returns whether a reader thread is pausing briefly between reads. It wakes the bus core after the pause, even if no
+    /// input has arrived.
     pub fn is_delaying(&self) -> bool {
         self.all.values().filter_map(|stream| stream.reader()).any(Reader::is_delaying)
     }

@@ -80,7 +80,7 @@ pub(super) async fn yield_if_needed() {
     if IS_GLOMMIO.get() { glommio::yield_if_needed().await } else { tokio::task::yield_now().await }
 }
 
-/// Returns whether parking is so costly that a [`short_wait`] should come first.
+/// Returns whether parking in this runtime is so costly that the thread should first wait briefly in epoll ([`short_wait`]).
 pub(super) fn prefers_short_waits() -> bool {
     IS_GLOMMIO.get()
 }
@@ -126,7 +126,8 @@ impl ListenSocket {
 }
 
 impl Connection {
-    /// Closes this descriptor, so that input for a duplicate of it no longer wakes the bus core.
+    /// Removes this descriptor from the runtime and closes it. The socket may stay open through a duplicate descriptor, but its
+    /// input no longer wakes the bus core.
     pub fn deregister(self) {
         if IS_GLOMMIO.get() {
             short_wait::unwatch(&self);

@@ -1,4 +1,5 @@
-//! The output queue of one connection. Frames are removed by the connection's task or by `flush`, both on the bus core.
+//! The output queue of one connection. Its *frames* (encoded packets) are removed by the connection's task or by `flush`, both
+//! on the bus core.
 //!
 //! Invariant: `bytes` is the total size of the queued frames, plus the size of the frame that the task is writing.
 

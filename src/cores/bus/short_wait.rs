@@ -1,8 +1,11 @@
 //! A short `epoll_wait` before the bus core parks in glommio.
 //!
 //! On a replica, or with an `ack-policy`, nearly every turn of a data core wakes the bus core. Parking in glommio takes several
-//! system calls, including a `membarrier` that interrupts every core. A readable socket ends the short wait immediately; timers
-//! and blocked writers are delayed by at most twice [`MAX_WAIT`].
+//! system calls, including a `membarrier` that interrupts every core. The short wait avoids that cost if the next wakeup comes
+//! soon.
+//!
+//! A readable socket ends the short wait immediately. Timers and sockets that become writable do not, so their tasks are
+//! delayed, by at most twice [`MAX_WAIT`].
 
 use rustix::event::{Timespec, epoll};
 use std::mem::MaybeUninit;

@@ -21,8 +21,8 @@ fn send_nonblocking(socket: impl AsFd, bytes: &[u8]) -> io::Result<usize> {
     SockRef::from(&socket).send_with_flags(bytes, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
 }
 
-/// A connection that one task owns, and that other code on this thread may write to directly. Duplicating the descriptor instead
-/// would cost two thousand extra descriptors in a large cluster.
+/// A connection that one task owns, and that other code on this thread may write to directly. Giving that code a duplicate of
+/// each connection's descriptor instead would cost two thousand extra descriptors in a large cluster.
 pub(super) struct SharedStream {
     stream: RefCell<Connection>,
     /// How the connection ended. The first error is kept, because the kernel reports it only once, to a read or a write, and

@@ -10,7 +10,8 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
 
-/// A connection's session, or `None` for plaintext. A setup error is reported by the handshake.
+/// A connection's session, or `None` for plaintext. If the session could not be created, this holds the error, which
+/// `handshake` then returns.
 #[derive(Default)]
 pub(crate) struct Tls(Option<Result<RefCell<Session>, Error>>);
 

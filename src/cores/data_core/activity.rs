@@ -9,24 +9,24 @@
 
 use std::time::Duration;
 
-/// The measurement window.
+/// The length of a *window*: the interval over which load and active clients are measured.
 const WINDOW_NS: u64 = 1_000_000;
 
 /// The assumed ratio of a write's duration with fsync to its duration without. When batching for an fsync, both the load and
 /// the timeout are multiplied by this factor.
 const SYNC_FACTOR: u32 = 4;
 
-/// The batch size is the number of active clients divided by this.
+/// The batch size (the number of requests to wait for) is the number of active clients divided by this.
 const BATCH_DIVISOR: usize = 2;
 
 /// The minimum batch size. Smaller batches were measured to cost more than they save.
 const MIN_BATCH: usize = 4;
 
-/// The maximum number of completions to wait for.
+/// The maximum batch size. It is counted in I/O completions, such as socket reads.
 const MAX_BATCH: usize = 32;
 
-/// The timeout is divided by this after recent lock requests or queries, because a core that waits for a shard stalls all its
-/// clients.
+/// The timeout is divided by this if another core recently sent a lock request or a query. Sleeping would delay that core's
+/// next request, and a core that waits for a shard stalls all its clients.
 const CORE_REQUEST_DIVISOR: u32 = 4;
 
 /// Counts active sockets in the current and previous windows.
@@ -36,11 +36,11 @@ pub struct Activity {
     /// The number of sockets that have had input in the current window.
     senders: usize,
     previous_senders: usize,
-    /// The last window in which each socket had input, indexed by socket slot.
+    /// The last window in which each socket had input, indexed by `Socket::slot` (not a hash slot).
     last_input_window: Vec<u64>,
     /// The last window with a request from another core.
     last_request_window: u64,
-    /// The last window in which batching is disabled because of a long batch of forwarded commands.
+    /// The core does not wait for more requests until this window has ended. Set by `record_long_batch`.
     skip_wait_until: u64,
     /// The window's start time, and the thread's CPU time at that point.
     window_start_ns: u64,

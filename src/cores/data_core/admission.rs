@@ -136,8 +136,8 @@ impl DataCore {
     }
 }
 
-/// Rejects a connection that uses one of the reserved `SPARE_DESCRIPTORS`. Call this before the next accept, or a burst of
-/// connections would use them all.
+/// Rejects a connection that uses one of the `SPARE_DESCRIPTORS`, which are reserved for files such as the AOF. Call this
+/// before the next accept, or a burst of connections would use them all.
 fn reject_if_reserved(plane: &mut Plane, fd: OwnedFd, kind: ListenerKind) -> Option<(OwnedFd, ListenerKind)> {
     if !is_reserved_descriptor(&fd) {
         return Some((fd, kind));

@@ -7,7 +7,8 @@ use crate::replication::sequencer::batch::Prepared;
 use smallvec::SmallVec;
 
 impl DataCore {
-    /// Submits this turn's log batches and confirmation requests, and reports committed batches to the reply gate.
+    /// Submits this turn's log batches to the commit log, along with any requests to be notified when an `ack-policy` is met.
+    /// Then tells the reply gate which batches are committed.
     pub(super) fn commit(&mut self) {
         let (core, made_ms) = (self.plane.core(), self.plane.now.mono_ns / 1_000_000);
         let (mut batches, mut requests, mut number) = (SmallVec::<[Prepared; 1]>::new(), Vec::new(), None);

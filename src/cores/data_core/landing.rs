@@ -1,8 +1,9 @@
 //! *Landing*: receives a non-TLS client's long argument directly into the argument's own buffer
 //! ([`Ring::receive_into`](crate::ring::Ring)).
 //!
-//! A multishot receive would drain the socket into the ring's buffers before the data is parsed. That receive is therefore
-//! cancelled when a long argument starts, and rearmed after the first received buffer that is not part of a long argument.
+//! Sockets normally use a multishot receive, which keeps reading into the ring's shared buffers without waiting for the parser.
+//! It would consume the argument before it could land, so it is cancelled when a long argument starts. It is rearmed after the
+//! first received buffer that is not part of a long argument.
 
 use super::DataCore;
 use crate::base::limits;

@@ -68,7 +68,8 @@ impl DataCore {
         }
     }
 
-    /// Starts a nonblocking connect. The first send waits for it and reports any failure.
+    /// Starts a nonblocking connect. The first send on the socket completes only after the connect, and fails if the connect
+    /// did.
     fn dial(&mut self, link: LinkId, address: SocketAddr) -> io::Result<()> {
         let session = self.plane.settings.proxy.tls.then(|| self.secure.identity.connect()).transpose();
         let session = session.map_err(|error| io::Error::other(error.to_string()))?;

@@ -1,4 +1,5 @@
-//! Sends each turn's replies and the backlog of slow sockets.
+//! Sends each turn's replies. A client's *backlog* holds the replies that could not be sent yet, for example because its socket
+//! is full. A send is first *planned* (added to `send_buffer`), and all planned sends are then submitted together.
 
 use super::DataCore;
 use crate::base::ids::ClientRef;
@@ -27,7 +28,7 @@ impl DataCore {
         self.send(wait)
     }
 
-    /// Withholds the replies so far until batch `awaited` is committed.
+    /// Withholds the replies so far until this core's log batch with the number `awaited` is committed.
     fn withhold(&mut self, awaited: u64) {
         let mut out = std::mem::take(&mut self.plane.output.replies);
         out.close();
@@ -185,8 +186,8 @@ impl DataCore {
         self.send_rest(send.socket);
     }
 
-    /// Sends the next part of a slow client's backlog. The `unsent` bytes go first, followed by the queued `Parcel`s, one chunk
-    /// per call.
+    /// Sends the next part of a slow client's backlog. The `unsent` bytes go first. They are followed by `parcels` (the first
+    /// attachment and all replies after it), one chunk per call.
     pub(super) fn send_rest(&mut self, socket: Socket) {
         let Some(client) = self.plane.clients.get_mut(client_of(socket)) else { return };
         if client.backlog.in_flight > 0 {
@@ -205,7 +206,8 @@ impl DataCore {
         self.plane.enforce_output_limit(client_of(socket).index, 0);
     }
 
-    /// Closes or hands off finished clients whose replies are sent.
+    /// Closes the finished clients whose replies have been sent. Replication connections are handed off to the bus core
+    /// instead.
     fn close_finished(&mut self) {
         for client in std::mem::take(&mut self.plane.output.closing) {
             if self.plane.clients.get(client).is_none() {

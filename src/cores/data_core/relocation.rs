@@ -22,7 +22,8 @@ impl DataCore {
         }
     }
 
-    /// Sends a connection to its new core, or cancels the move if no descriptor is available.
+    /// Sends a connection to its new core. `fd` is the result of detaching the socket from the ring. If that failed and this
+    /// core kept no duplicate of the descriptor, cancels the move.
     pub(super) fn send_connection(&mut self, socket: Socket, fd: io::Result<OwnedFd>) {
         let client = client_of(socket);
         if !self.plane.is_relocating(client) {

@@ -1,8 +1,9 @@
 //! Hands replica connections to the bus core.
 //!
-//! The socket's pending receive must complete first, so that no bytes are lost. The ring then converts the registered file into
-//! an ordinary descriptor, which is sent to the bus core with the buffered input. Linux before 6.8 lacks this conversion, so on
-//! those kernels a duplicate descriptor is kept for every connection from the start.
+//! The socket's pending receive must complete first, so that no bytes are lost. With io_uring, a client socket is a registered
+//! file, which only this core's ring can use. The ring therefore converts it into an ordinary descriptor, which is sent to the
+//! bus core with the buffered input. Linux before 6.8 lacks this conversion, so on those kernels a duplicate descriptor is kept
+//! for every connection from the start.
 
 use crate::cores::data_core::DataCore;
 use crate::data::plane::message::replication::ReplicaHandoff;

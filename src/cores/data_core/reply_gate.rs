@@ -1,5 +1,6 @@
-//! Withholds replies until their writes have reached the AOF and the replicas' sockets, and preceding server log lines
-//! are written ([`log_barrier`](crate::cores::log_barrier)).
+//! Withholds replies until two conditions hold. First, the *log batch* with their writes has reached the AOF and the replicas'
+//! sockets. Second, the lines that this core previously sent to the server log are written. To wait for those lines, the core
+//! issues a *log barrier* ([`log_barrier`](crate::cores::log_barrier)), which the bus core completes once they are written.
 //!
 //! Messages to other data cores wait only for the server log lines, not for the writes. Instead, each receiving core is
 //! notified of the log batches that its own replies must wait for. Batches and barriers complete in the order of their sequence
@@ -32,7 +33,7 @@ pub(crate) struct ReplyGate {
     delay_ns: u64,
 }
 
-/// The write batch and log barrier that replies wait for.
+/// The numbers of the log batch and the log barrier that replies wait for.
 #[derive(Clone, Copy)]
 struct Awaited {
     batch: u64,

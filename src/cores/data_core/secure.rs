@@ -1,7 +1,7 @@
 //! TLS for client connections.
 //!
-//! Input is decrypted before the plane sees it. Output is encrypted when its send is planned, so backlogs hold
-//! ciphertext. Only replies with very long strings are queued as plaintext and encrypted chunk by chunk.
+//! Input is decrypted before the plane sees it. Output is encrypted before the first attempt to send it, so a slow client's
+//! queued output is ciphertext. Only replies with very long strings are queued as plaintext and encrypted chunk by chunk.
 //!
 //! Invariants: records are sent in the order in which they were encrypted. The only overhead for a plaintext client is one
 //! lookup in the session table, which is empty if no client has used TLS.
@@ -21,7 +21,7 @@ const ENCRYPT_CHUNK: usize = 64 * 1024;
 /// The TLS sessions of one core.
 pub(super) struct TlsSessions {
     pub(super) identity: Identity,
-    /// Indexed by socket slot.
+    /// Indexed by `Socket::slot` (not a hash slot).
     sessions: Vec<Option<Box<Session>>>,
     /// Sessions with pending protocol output, such as handshake records.
     pending_output: Vec<Socket>,
@@ -70,7 +70,7 @@ impl TlsSessions {
         }
     }
 
-    /// Encrypts a parcel if the socket uses TLS.
+    /// Encrypts a parcel (a slice of a shared buffer) if the socket uses TLS.
     pub(super) fn seal_parcel(&mut self, socket: Socket, parcel: Parcel) -> Parcel {
         if !self.has(socket) {
             return parcel;
@@ -88,7 +88,7 @@ impl TlsSessions {
     }
 }
 
-/// Appends the encrypted `part` and any other pending records to `bytes`.
+/// Encrypts `bytes[part]`, and appends the result and any other pending TLS records to `bytes`. Returns the appended range.
 fn encrypt(session: &mut Session, bytes: &mut Vec<u8>, part: Range<usize>) -> Range<usize> {
     let start = bytes.len();
     for offset in part.clone().step_by(ENCRYPT_CHUNK) {

@@ -2,7 +2,7 @@
 //! turns. This module reads no clock and makes no system call.
 //!
 //! In order of precedence, a core with nothing left to do:
-//! 1. stays awake for the next step of a slot migration, and for `busy-poll-us` after its last event;
+//! 1. stays awake while it expects the next step of a slot migration, and for `busy-poll-us` after its last event;
 //! 2. with `batch-wait-us`, gathers requests if many clients keep it busy ([`Activity`]), or if they are about to share an fsync;
 //! 3. spins for `hop-spin-us` if another core is likely to answer in less time than a sleep and wakeup would take;
 //! 4. sleeps until the next timer.
@@ -14,7 +14,8 @@ use std::time::Duration;
 
 /// A yield that takes longer than this is *slow*: it indicates that the core shares its CPU with a busy thread.
 const SLOW_YIELD_NS: u64 = 500_000;
-/// How long a core sleeps instead of yielding after a slow yield. A sleeping thread can be woken; one that yielded cannot.
+/// How long a core sleeps instead of yielding after a slow yield. New work can wake a sleeping thread at once, whereas a thread
+/// that has yielded must wait until the scheduler runs it again.
 const YIELD_BACKOFF_NS: u64 = 50_000_000;
 
 /// The maximum number of spins to skip after an unsuccessful one.
@@ -30,13 +31,15 @@ const FULL_QUEUE_SLEEP_NS: u64 = 2_000_000;
 pub(super) struct Outstanding {
     /// A short batch of forwarded commands is running on another core.
     pub short_hop: bool,
-    /// A query is unanswered, or the shard is locked.
+    /// This core is waiting for the answer to a query (a request between cores), or its shard is locked.
     pub query_or_lock: bool,
     /// Replies are withheld, so their clients send nothing.
     pub replies: bool,
-    /// Confirmation requests (for `ack-policy`) are postponed, so that more clients can share their fsync.
+    /// The core has postponed its *confirmation requests*, so that more clients can share one fsync. Such a request asks for the
+    /// fsync or the replica acknowledgements that a reply needs under its `ack-policy`.
     pub postponed: bool,
-    /// How many more clients are expected to share the next fsync, and how long an fsync takes, if known.
+    /// Set while clients are sharing fsyncs. Holds the number of additional clients expected to share the next one, and the
+    /// duration of an fsync (`None` if unknown).
     pub sync: Option<(usize, Option<Duration>)>,
 }
 

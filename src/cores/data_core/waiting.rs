@@ -23,7 +23,8 @@ impl DataCore {
         Ok(())
     }
 
-    /// Decides how to wait at the end of this turn. Before a sleep, marks this core as parked in the mesh.
+    /// Decides how to wait at the end of this turn. Before a sleep, marks this core as parked in the mesh, so that a core that
+    /// sends it a message also wakes it.
     fn plan_wait(&mut self, has_work: bool) -> Wait {
         if let Some(delay) = self.policy.retry_delay(!self.backlog.is_empty(), self.idle_since) {
             if !delay.is_zero() && !has_work && self.port.prepare_park() {
@@ -84,7 +85,8 @@ impl DataCore {
         }
     }
 
-    /// Postpones this turn's confirmation requests if more clients are about to share their fsync.
+    /// Postpones this turn's requests to confirm writes under an `ack-policy`, if more clients are expected to write soon and can
+    /// share the same fsync.
     pub(super) fn postpone_confirmations(&mut self) {
         let (confirmations, now) = (&self.plane.replication.confirmations, self.plane.now.mono_ns);
         if !confirmations.group.is_active(now) || self.plane.cross_core.awaits_more_than_hops() {

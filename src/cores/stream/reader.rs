@@ -21,8 +21,8 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// A drain (see `Reader::drain`) ends after this long without input. Data that a dead peer had already sent arrives with
-/// shorter gaps than this.
+/// A drain (see `Reader::drain`) ends after this long without input. Data that the peer sent before it died arrives with shorter
+/// gaps, so a gap this long means that no more is in transit.
 const DRAIN_IDLE: Duration = Duration::from_millis(20);
 
 /// The limit on the total time that a drain waits for input. If it is reached, the peer is alive and still sending.
@@ -58,7 +58,8 @@ struct State {
     start: Option<Db>,
     has_partial_frame: bool,
     end: Option<String>,
-    /// Whether the thread will wake the bus core after its read delay.
+    /// Whether the reader thread is in a *read delay*: a short sleep that lets the input of a fast stream accumulate. The thread
+    /// wakes the bus core after the delay, even if no input has arrived.
     is_delaying: bool,
     is_draining: bool,
     is_closed: bool,
@@ -104,8 +105,8 @@ impl Reader {
         unpinned::spawn("link-reader", move || thread.run(source, &commit)).map(|()| reader)
     }
 
-    /// Returns the next input, and whether more is queued. If so, the caller must call again, because it will not be woken for
-    /// input that is already queued.
+    /// Returns the next input, and whether more is queued. If more is queued, the bus core must call again, because it will not
+    /// be woken for input that is already queued.
     pub fn take(&self) -> Option<(Input, bool)> {
         let mut state = lock(&self.state);
         let had_room = state.has_room();
@@ -136,7 +137,7 @@ impl Reader {
         });
     }
 
-    /// Replaces the framing, if it has started.
+    /// Replaces the framing settings (the router and the read delay). Does nothing before `start_framing`.
     pub fn reframe(&self, framing: Framing) {
         lock(&self.state).framing.iter_mut().for_each(|current| *current = framing.clone());
     }

@@ -1,7 +1,8 @@
 //! Buffers the replication stream in temporary files during a full sync, until the replica has caught up.
 //!
-//! The [commit log](crate::replication::commit) frees bytes only after they are in a file, and gives the link's writer the ranges
-//! to read back. Nothing is fsynced, because the files are deleted when the connection closes.
+//! The [commit log](crate::replication::commit) keeps unsent bytes in memory until they are in a spool file. It later tells the
+//! writer thread of the replica's connection which ranges to read back from the files. Nothing is fsynced, because the files are
+//! deleted when the connection closes.
 
 use crate::base::lock::lock;
 use crate::base::simulation::{RarePath, Threshold};
@@ -28,7 +29,7 @@ pub struct SpoolOptions {
     pub dir: PathBuf,
     /// The maximum total size of the files in bytes.
     pub disk: u64,
-    /// The number of bytes to keep in memory.
+    /// The number of unsent bytes that may stay in memory before they are spooled.
     pub memory: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Writes a connection's output: first the bytes that the bus core has queued, then a replica's part of the [commit
-//! log](crate::replication::commit).
+//! Writes a connection's output: first the bytes that the bus core has queued, then, if the peer is a replica, the unsent part of
+//! the [commit log](crate::replication::commit).
 //!
 //! One thread at a time *drives* the writer, that is, writes to its socket. Any thread may send one small batch of output
 //! without blocking. The writer's own thread takes over if more output remains, or if the socket is full.
@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-/// The maximum number of queued bytes that the bus core sends on its own thread.
+/// The maximum number of queued bytes that the bus core sends itself, instead of waking the writer thread.
 const CONTROL_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -45,7 +45,7 @@ struct State {
     queue: VecDeque<Bytes>,
     /// Whether the commit log may have more to send.
     has_log: bool,
-    /// The remainder of a partial write by a calling thread.
+    /// The bytes that another thread could not send without blocking, and left for the writer thread.
     batch: WriteBatch,
     /// The number of bytes from `queue` that have been sent but not yet reported to the bus core.
     sent: usize,

@@ -1,4 +1,5 @@
-//! Authentication and ACL checks on one core. The bus core produces the user tables.
+//! Authentication and ACL checks on one core. The bus core makes all changes to the table of ACL users, and sends each new
+//! version to the data cores.
 
 use crate::base::ids::{Db, DbContext};
 use crate::base::number;
@@ -99,8 +100,8 @@ impl Access {
     /// Authenticates a new TLS client as the first enabled user among the `names` in its verified certificate.
     pub fn authenticate_by_certificate(&mut self, client: &mut Client, names: &[Vec<u8>], now: Now) {
         if let Some(user) = names.iter().filter_map(|name| self.users.get(name)).find(|user| user.is_enabled()) {
-            // The proxy logs in to other nodes with the stored password. Store an empty one rather than `None`, so that those
-            // connections either authenticate as this user or fail, and never run as the default user.
+            // The proxy logs in to other nodes with the stored password. This client has no password. Store an empty one rather
+            // than `None`, so that those connections either authenticate as this user or fail, and never run as the default user.
             client.log_in(user.clone(), Some(Arc::default()));
         } else if let Some(name) = names.last() {
             self.record(subject(name, client, now), (Reason::Certificate, b""), now);
@@ -113,7 +114,7 @@ impl Access {
         let session = &mut client.session;
         let may_stay_connected = self.users.successor(&session.login.user).is_some_and(|user| {
             let old_user = std::mem::replace(&mut session.login.user, user.clone());
-            // A running transaction keeps the permissions it had at EXEC, unless it changed its own user.
+            // A running transaction keeps the permissions it had at EXEC, unless one of its own commands modified its ACL user.
             if is_author && !Arc::ptr_eq(&old_user, user) {
                 session.renew_acting_user();
             }
@@ -212,8 +213,9 @@ impl Access {
         Grant { user: session.login.user.born, users_number: self.version, db: self.in_db(session.db) }
     }
 
-    /// Rechecks the permissions of a woken command if the user table has changed since `grant` was created. Every core installs
-    /// the new table before ACL SETUSER replies, so a later write never serves a blocked command whose permission was revoked.
+    /// Rechecks the permissions of a blocked command when it wakes, if the user table has changed since `grant` was created.
+    /// Every core installs the new table before ACL SETUSER replies, so a later write never serves a blocked command whose
+    /// permission was revoked.
     pub fn recheck(&self, grant: Grant, spec: &Spec, args: &[&[u8]]) -> Result<(), Denied> {
         if self.version <= grant.users_number {
             return Ok(());

@@ -35,7 +35,8 @@ pub fn answers(bytes: &[u8]) {
     node.disconnect(client);
 }
 
-/// Returns whether a `CLIENT PAUSE ALL` is still in effect. The test cannot end it: as in Redis, it also delays `CLIENT UNPAUSE`.
+/// Returns whether a `CLIENT PAUSE ALL` is still in effect. The test cannot end such a pause because, as in Redis, the pause also
+/// delays `CLIENT UNPAUSE`.
 fn is_paused_indefinitely(node: &mut Node) -> bool {
     let client = node.connect(0);
     let paused = node.call(client, "PING").is_empty();

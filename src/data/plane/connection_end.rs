@@ -6,7 +6,7 @@
 //! - On a socket error ([`Client::silence`]), they run and their replies are discarded.
 //! - When killed or over a limit ([`Plane::close`]), only the command, script or transaction in flight finishes.
 //!
-//! A client blocked on a key or on replicas is not kept, because it could wait forever.
+//! A client that disconnects while it is blocked on a key or waiting for replicas is not kept, because it could wait forever.
 
 use crate::base::ids::{ClientId, ClientRef, ClientSlot};
 use crate::data::acl::Users;
@@ -143,8 +143,8 @@ impl Plane {
         exceeds
     }
 
-    /// Installs new ACL users. Closes each client whose user was deleted, or may no longer access a channel that the client is
-    /// subscribed to. If `author`, the client that made the change, must be closed, it gets its reply first.
+    /// Installs new ACL users. Closes a client if its user was deleted, or if its user has lost access to a channel that the
+    /// client is subscribed to. If `author`, the client that made the change, must be closed, it gets its reply first.
     pub fn adopt_users(&mut self, users: Arc<Users>, author: Option<ClientId>) {
         self.access.install(users, self.access.version() + 1);
         for reference in self.clients.references() {

@@ -25,7 +25,7 @@ pub struct Cron {
     pub keeps_expired: bool,
     /// Whether the metrics endpoint has ever been scraped. If so, every tick scans the clients to keep their metrics current.
     pub(crate) is_scraped: bool,
-    /// The number of times this thread was suspended.
+    /// The number of times that this thread appeared to have been suspended by the OS. Counted only in cluster mode.
     suspensions: u64,
     /// The request that held the shard lock at the last tick, and the monotonic time (ns) of the first tick at which it did.
     locked: Option<(Holder, u64)>,
@@ -71,9 +71,9 @@ impl Cron {
 }
 
 impl Plane {
-    /// Called when this thread appears to have been suspended. In cluster mode, holds writes until the bus core acknowledges the
-    /// suspension. If the whole process was suspended, another node may have taken over, and the bus core reports that before it
-    /// sends the acknowledgement.
+    /// Called when this thread appears to have been suspended by the OS (for example, by SIGSTOP). In cluster mode, holds writes
+    /// until the bus core acknowledges the suspension. If the whole process was suspended, a failover may have replaced this
+    /// node. The bus core reports such a failover before it sends the acknowledgement.
     pub fn was_stopped(&mut self) {
         if self.settings.cluster_enabled {
             self.cron.suspensions += 1;

@@ -202,7 +202,7 @@ impl Plane {
         self.dispatch_guarded(at, request, command)
     }
 
-    /// Dispatches an admitted command, withholding its reply if a policy requires confirmation.
+    /// Dispatches an admitted command, withholding its reply if `ack-policy` or `read-policy` requires confirmation.
     #[inline(always)]
     fn dispatch_guarded(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let session = &self.clients[at].session;
@@ -350,7 +350,7 @@ impl Plane {
         Flow::Done
     }
 
-    /// Resumes a suspended session command. `next` writes its reply.
+    /// Resumes a command whose `SessionHandler` returned `Flow::Wait`. `next` writes the command's reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Done) -> Flow {
         let (before, bytes_before) = (self.reply_mark(at), self.reply_bytes(at));
         let result = next(self);
@@ -533,7 +533,8 @@ fn only_slot(request: &Request<'_>, command: &Command) -> Option<Slot> {
     request.key.filter(|_| matches!(command.run, Run::Keyed(_))).map(|key| key.slot)
 }
 
-/// Returns whether a command's reply depends on individual keys. Returns false for monitoring commands, including DBSIZE.
+/// Returns whether a command's reply depends on individual keys. Returns false for commands that only report statistics,
+/// including DBSIZE.
 fn reads_keys(command: &Command) -> bool {
     matches!(command.run, Run::Keyed(_) | Run::Script)
         || command.spec.is(flag::READONLY) && command.spec.full_name() != "dbsize"

@@ -14,11 +14,11 @@ use bumpalo::Bump;
 use std::sync::Arc;
 
 impl Plane {
-    /// Sets the mesh timestamp of the next message or client input.
+    /// Sets the mesh stamp (sequence number) of the next message or client input.
     pub fn set_stamp(&mut self, stamp: u64) {
         self.cross_core.stamp = stamp;
-        // Advance the log only to `stamp - 1`, because a round with the same timestamp may still arrive. This is far enough:
-        // everything that the message or input depends on has an older timestamp.
+        // The log orders this core's next writes after the stamp passed here. Pass only `stamp - 1`, because a round with the
+        // same stamp may still arrive. This is far enough: everything that the message or input depends on has a lower stamp.
         self.replication.log.pass(stamp.saturating_sub(1));
     }
 
@@ -73,7 +73,7 @@ impl Plane {
                 _ = self.drive_migrations(bump, |migrations, now| migrations.resolved(number, addresses, now))
             }
             Message::Reassign(step) => self.handle_reassign_step(step, bump),
-            // Handled by the driver or the bus core.
+            // Handled by the data core's event loop or the bus core.
             Message::Attach(..)
             | Message::Adopt(_)
             | Message::Admitted(_)
@@ -132,7 +132,7 @@ impl Plane {
             }
             Notice::RedirectionBroke(client) => self.with_tracking(|_, to| to.redirection_broke(client)),
             // `Plane::message` handles `WasStopped` and the four notices in this arm. The other notices that are ignored below
-            // are meant for the driver or the bus core.
+            // are meant for the data core's event loop or the bus core.
             Notice::Readers(_) | Notice::TrackPrefixes(_) | Notice::Evict | Notice::BusyScript(_) => {}
             Notice::Load(_)
             | Notice::Confirm(..)
@@ -193,8 +193,8 @@ impl Plane {
         self.answer_if_drained(bump);
     }
 
-    /// Moves this turn's pending messages to the outbox queue. Returns whether they need an ordered flush of the mesh, which all
-    /// cores receive in the same order relative to other ordered flushes.
+    /// Moves this turn's pending messages to the outbox queue. Returns whether they need an ordered flush of the mesh. All cores
+    /// receive ordered flushes in the same order.
     #[must_use]
     pub fn end_turn(&mut self) -> bool {
         self.flush_invalidations();

@@ -25,7 +25,7 @@ pub(crate) struct Call<'c> {
     pub proto: Proto,
     /// The command's first key if routing has hashed it already.
     pub key: Option<&'c Key<'c>>,
-    /// The per-turn arena.
+    /// The bump allocator for the turn's temporary data.
     pub bump: &'c Bump,
     /// Whether the command may block.
     pub may_block: bool,
@@ -108,9 +108,9 @@ fn run_deleting_expired(handler: Handler, exec: &mut Exec<'_>, args: &[&[u8]]) -
 impl Plane {
     /// Returns whether this is a write on a primary that may reach a store which retains expired keys.
     ///
-    /// Cores enter and leave a pause at different times, so a write can reach a paused store, which retains expired keys. The
-    /// write must then delete the expired keys that it finds. Otherwise replicas would apply it to keys that the primary treats
-    /// as absent.
+    /// While writes are paused (for example, by CLIENT PAUSE), a store treats expired keys as absent but does not delete them.
+    /// Cores enter and leave a pause at different times, so a write can still reach such a store. The write must then delete the
+    /// expired keys that it finds. Otherwise replicas would apply the write to keys that the primary treats as absent.
     #[inline(always)]
     pub(crate) fn deletes_expired(&self, command: &Command) -> bool {
         (!self.holds.is_empty() || self.stores.has_lent())

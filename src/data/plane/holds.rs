@@ -20,7 +20,7 @@ pub enum Reason {
     Failover,
     /// Slots are about to be handed over to another node.
     SlotMigration,
-    /// The thread was suspended, so a failover may have replaced this node.
+    /// This core's thread did not run for a while (for example, after SIGSTOP), so a failover may have replaced this node.
     Suspended,
     /// Not all cores have the node's new state yet.
     StateChange,
@@ -36,7 +36,7 @@ pub enum Reason {
     Eviction,
     /// The node rejects some commands: it is a replica, is loading, cannot persist, or has too few replicas.
     Restricted,
-    /// `import-mode` retains expired keys.
+    /// `import-mode` is on, so the store retains expired keys.
     Import,
     /// A client runs MONITOR.
     Monitor,

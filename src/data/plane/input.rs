@@ -1,7 +1,10 @@
 //! Client input: batch parsing, in-order execution and buffering.
 //!
-//! A batch is parsed, hashed and prefetched before it runs, so that its cache misses overlap. Precomputed results are
-//! only hints: each command acts on the state at execution time.
+//! A batch is parsed, hashed and prefetched before it runs, so that its cache misses overlap. Precomputed results are only hints:
+//! each command acts on the state at execution time.
+//!
+//! A client is *stalled* while its next command has to wait. Its input is buffered meanwhile. A *long argument* is received into
+//! its own buffer instead of the input buffer. The *driver* is the data core's event loop, which does the socket I/O.
 
 use super::Plane;
 use crate::base::bytes::are_equal;
@@ -255,8 +258,8 @@ impl Plane {
     /// Applies backpressure to a stalled client, or closes one that exceeds `client-query-buffer-limit`.
     pub(super) fn limit_input(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
-        // Backpressure ends once a client has been blocked for two ticks, so that a disconnect is detected (see
-        // `read_while_blocked`). A pipeline of commands that block only briefly stays under backpressure.
+        // Resume reading once a client has been blocked for two ticks, because a disconnect is seen only after all earlier input
+        // has been read (see `read_while_blocked`). A pipeline of commands that block only briefly stays under backpressure.
         let waiting = client.stall.is_some() && client.reading.blocked_ticks < 2;
         if client.input_bytes() as u64 > self.settings.client_query_buffer_limit {
             self.stats.counters.query_buffer_limit_disconnections += 1;
@@ -387,7 +390,7 @@ impl Plane {
     }
 
     /// Prefetches the keys of the leading commands that run on this core, and returns how many such commands there are. The
-    /// commands after them are forwarded.
+    /// caller tries to forward the commands after them to other cores or, for a proxied client, to other nodes.
     #[inline(always)]
     fn prefetch_local(&self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
         let hops =

@@ -1,5 +1,6 @@
 //! *Links* are the outbound connections of the [`proxy`](super::proxy) and [`MIGRATE`](super::cross_core::migrate). The plane
-//! does no I/O on them: the driver executes each [`Order`], and reports socket events through the methods in this module.
+//! does no I/O on them: the driver (the data core's event loop) executes each [`Order`], and reports socket events through the
+//! methods in this module.
 
 use super::Plane;
 use bumpalo::Bump;

@@ -265,7 +265,8 @@ impl Plane {
         self.clients[at].session.proto
     }
 
-    /// Returns whether commands may skip the checks for holds: no hold is active, except possibly [`Reason::Confirmation`].
+    /// Returns whether commands may skip the checks for holds: no hold is active, except possibly [`Reason::Confirmation`], which
+    /// delays only replies.
     #[inline(always)]
     fn may_skip_checks(&self) -> bool {
         self.holds.is_empty_except(Reason::Confirmation)

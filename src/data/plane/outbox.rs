@@ -1,5 +1,6 @@
-//! A core's outgoing messages. Forwarded commands are collected in one batch per destination core. Later messages are sent after
-//! those batches, except for tracking invalidations, which are sent first.
+//! A core's outgoing messages. Forwarded commands are collected in one batch per destination core. Any other message is sent
+//! after the commands that were forwarded before it. The exception is tracking invalidations, which precede everything else in
+//! the turn.
 
 use crate::base::gate::Gate;
 use crate::base::ids::CoreId;

@@ -1,6 +1,7 @@
 //! The output of a turn: replies, and socket operations for the driver (the data core's event loop).
 //!
-//! Each client's replies form one segment of a shared buffer. Long strings are attached by reference.
+//! Each client's replies form one segment of a shared buffer. Long strings are attached by reference. While a client waits for a
+//! reply, such as from another core, its later replies go to its own *reply queue* instead.
 
 use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
@@ -115,8 +116,8 @@ impl Out {
         &mut self.bytes
     }
 
-    /// Returns the length of the client's part of [`buffer_for`](Self::buffer_for). Unlike a position in that buffer, it stays
-    /// valid when other clients get output.
+    /// Returns the length of the client's part of [`buffer_for`](Self::buffer_for). The length serves as a mark for `roll_back`.
+    /// A position in that buffer would not work, because the client's segment can move after other clients get output.
     pub(super) fn mark(&mut self, client: &mut Client, unwanted: &mut Vec<u8>) -> usize {
         self.buffer_for(client, unwanted).len() - self.start_of(client)
     }
@@ -175,8 +176,8 @@ impl Out {
         Reply::new(client.tail(), proto)
     }
 
-    /// Appends a published message. Deliveries alternate between subscribers, so the message may go to a separate *spill* buffer,
-    /// which avoids moving the client's segment to the end of `bytes` for each message.
+    /// Appends a published message. Only the segment at the end of `bytes` can grow, and deliveries alternate between
+    /// subscribers. To avoid moving a segment there for each message, the message may go to a separate *spill* buffer.
     pub fn push_message(&mut self, client: &mut Client, message: &[u8]) {
         if let Some(transaction) = client.session.multi.as_mut().filter(|transaction| transaction.running.is_some()) {
             transaction.bytes += message.len();

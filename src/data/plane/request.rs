@@ -74,7 +74,7 @@ pub struct Request<'a> {
     pub args: &'a [&'a [u8]],
     /// Its first key, if any.
     pub key: Option<Key<'a>>,
-    /// The per-turn arena.
+    /// The bump allocator for temporary data of the current turn.
     pub bump: &'a Bump,
     /// The result of local execution.
     pub outcome: Cell<Outcome>,
@@ -86,7 +86,7 @@ impl Request<'_> {
         self.command.is_none_or(|command| command.quick)
     }
 
-    /// Returns the command of a request that has been admitted.
+    /// Returns the command of a request that has passed the checks before execution, which reject unknown commands.
     #[inline(always)]
     pub(crate) fn admitted(&self) -> &'static Command {
         self.command.expect("unknown commands are rejected first")

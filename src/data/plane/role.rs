@@ -1,4 +1,5 @@
-//! Admits or rejects commands based on the node's role and persistence state, and decides which replies need confirmation.
+//! Admits or rejects commands based on the node's role and persistence state, and decides which replies need *confirmation*: they
+//! are withheld until `ack-policy` or `read-policy` is satisfied.
 
 use crate::contract::ack_policy::AckPolicy;
 use crate::contract::node_state::{DiskError, NodeState};
@@ -86,8 +87,8 @@ impl Role {
         self.state.replica && !self.state.link_up && !self.settings.replica_serve_stale_data
     }
 
-    /// Returns whether expired keys are retained. They are retained on a replica and in import mode. They are also retained
-    /// during loading, because the node does not yet know whether it is a replica.
+    /// Returns whether expired keys are retained. They are retained on a replica, and under the `import-mode` setting. They are
+    /// also retained during loading, because the node does not yet know whether it is a replica.
     pub fn keeps_expired(&self) -> bool {
         self.state.replica || self.state.loading || self.is_in_import_mode()
     }
@@ -103,8 +104,9 @@ impl Role {
         self.state.disk.durable || self.state.followed
     }
 
-    /// Checks a newly received command. While a state change defers writes, the checks for a read-only replica and for disk
-    /// errors are postponed until the change completes.
+    /// Checks a newly received command. New writes may have to wait for the next node state, because this node may be a replica
+    /// that is about to be promoted. In that case, the checks for a read-only replica and for disk errors are postponed until
+    /// that state arrives.
     pub fn admit(&self, session: &Session, command: &Command, is_busy: bool, now: Now) -> Result<(), Error> {
         let flags = session.flags_in_effect(command);
         if self.lacks_replicas() && flags & flag::WRITE != 0 {
@@ -132,7 +134,7 @@ impl Role {
     }
 
     /// Returns whether a command must be redirected to the primary because its client has sent CLIENT CAPA REDIRECT. `flags`
-    /// returns the command's effective flags.
+    /// returns the command's *effective* flags, which for EXEC are the combined flags of the queued commands.
     #[inline]
     pub(crate) fn redirects(&self, session: &Session, flags: impl FnOnce() -> u32) -> bool {
         let for_primary = if session.readonly { flag::WRITE } else { flag::WRITE | flag::READONLY };
@@ -184,7 +186,8 @@ impl Role {
         }
     }
 
-    /// Checks a command with these effective flags against the node state. `is_busy` is true while a script is busy.
+    /// Checks a command with these effective flags against the node state. `is_busy` is true while a script is *busy*: it has run
+    /// for longer than `busy-reply-threshold`.
     pub(crate) fn admit_in_state(&self, command: &Command, flags: u32, is_busy: bool) -> Result<(), Error> {
         let node_state = &self.state;
         if flags & flag::WRITE != 0 || command.spec.full_name() == "ping" {
@@ -238,13 +241,14 @@ impl Role {
         Ok(())
     }
 
-    /// Returns whether import mode is in effect. A replica ignores it.
+    /// Returns whether `import-mode` is in effect, which suspends expiry and eviction while a tool copies data to this node. A
+    /// replica ignores it.
     #[inline]
     pub(crate) fn is_in_import_mode(&self) -> bool {
         self.settings.server.import_mode && !self.state.replica
     }
 
-    /// Rejects a policy that this node cannot satisfy for a write or for a read under `read-policy lease`.
+    /// Fails if this node cannot satisfy `policy`. If `is_write` is false, the command is a read under `read-policy lease`.
     pub(crate) fn check_policy(&self, policy: AckPolicy, is_write: bool, topology: &Topology) -> Result<(), Error> {
         if topology.foreign_nodes > 0 && (policy.needs_replicas() || !is_write) && !self.settings.acks_in_mixed_cluster
         {

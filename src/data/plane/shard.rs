@@ -38,8 +38,8 @@ impl Shard<'_> {
     /// Calls `read` with the store and the current time, hiding the keys that the client may not list.
     pub fn visible<T>(self, read: impl FnOnce(&mut Store, u64) -> T) -> T {
         let before = std::mem::replace(&mut self.store.policy.ignore_expiry, self.sees_expired);
-        // A replica receives the keys of an unfinished slot import as ordinary writes, so it uses slot ownership to decide which
-        // keys to hide.
+        // The keys of an unfinished atomic slot import must be hidden. A replica receives them as ordinary writes and cannot tell
+        // them apart, so it hides keys by slot: those in slots that belong to a primary other than its own.
         let result = self.store.while_hiding(self.routes.hidden_slots(self.topology), |store| read(store, self.now));
         self.store.policy.ignore_expiry = before;
         result
@@ -89,8 +89,8 @@ pub(crate) fn has_slot(settings: &Settings, topology: &Topology, slot: Slot) -> 
     !settings.cluster_enabled || topology.is_mine(slot) || topology.is_my_primarys(slot)
 }
 
-/// Rejects a cross-database MOVE or COPY in a migrating or importing slot, because the target database may already have
-/// been migrated. Both nodes of the migration apply this rule.
+/// Rejects a cross-database MOVE or COPY in a migrating or importing slot, because the slot's keys in the command's destination
+/// database may already have been migrated. Both nodes of the migration apply this rule.
 pub(crate) fn check_other_database(settings: &Settings, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
     let moves = match command.spec.full_name() {
         "move" => true,

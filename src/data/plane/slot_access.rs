@@ -18,8 +18,8 @@ use bumpalo::Bump;
 type KeyCheck = Box<dyn Fn(Shard<'_>) -> Result<(), Error> + Send + Sync>;
 
 impl Plane {
-    /// Returns the access mode of a script. The script is treated as a write if it declares flags and `no-writes` is not among
-    /// them.
+    /// Returns the properties of a script call that determine whether its slot is served or redirected. The script is treated as
+    /// a write if it declares flags and `no-writes` is not among them.
     pub(crate) fn script_slot_access(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> SlotAccess {
         let flags = self.scripts.runtime.declared_flags(args, command);
         let writes = |flags: Flags| !flags.any(Flags::NO_WRITES);

@@ -47,8 +47,9 @@ impl Plane {
         }
     }
 
-    /// Resumes reading from a client that stays blocked, up to `client-query-buffer-limit`. A disconnect is seen only after all
-    /// earlier input has been read. Without this, a disconnected client would stay blocked and consume the element it waits for.
+    /// Resumes reading from the socket of a client that stays blocked, buffering up to `client-query-buffer-limit`. A disconnect
+    /// is seen only after all earlier input has been read. If reading stayed paused, the command of a disconnected client (BLPOP,
+    /// for example) would remain blocked, and later consume an element that nobody receives.
     pub(crate) fn read_while_blocked(&mut self, at: ClientSlot) {
         if self.clients[at].reading.is_paused && self.may_wait_forever(at) {
             self.clients[at].reading.blocked_ticks += 1;

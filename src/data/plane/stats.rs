@@ -1,7 +1,8 @@
 //! One core's statistics: command counts and timings, the command logs, CLUSTER SLOT-STATS and HOTKEYS.
 //!
-//! The executing core records costs, and the client's core logs slow and large commands. With profiling off, the
-//! overhead is one comparison in [`Stats::is_notable`].
+//! *Profiling* records each command's *costs* (execution time, request bytes and reply bytes) for CLUSTER SLOT-STATS and HOTKEYS.
+//! The executing core records the costs, and the client's core logs slow and large commands. With profiling off, the overhead is
+//! one comparison in [`Stats::is_notable`].
 
 use crate::base::limits::SLOTS;
 use crate::contract::settings::Settings;

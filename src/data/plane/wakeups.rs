@@ -77,8 +77,8 @@ impl Wakeups {
                 return None;
             }
             position.next = found + 1;
-            // Skip a waiter that is missing from its first shard: it was cancelled, and the cancellation has not reached this
-            // queue yet.
+            // A waiter is registered in every shard that it needs, and a cancellation removes it from the first of them before
+            // the others. If it is missing there, skip it: the cancellation has not reached this queue yet.
             if stores.at(waiter.cores[0]).is_some_and(|store| store.has_waiter(&waiter.id)) {
                 return Some(waiter);
             }
@@ -100,7 +100,8 @@ impl Wakeups {
 #[derive(Default)]
 pub struct Position {
     next: u64,
-    /// The cohorts (groups of equivalent waiters) in which a member found no data during this pass.
+    /// The cohorts to skip for the rest of this pass. A *cohort* is a group of waiters that wait for the same condition, so once
+    /// one of them has found no data, the others would find none either.
     exhausted: BTreeSet<Box<[u8]>>,
 }
 
@@ -143,7 +144,8 @@ pub fn take_ready(stores: &mut Stores, held: &[CoreId]) -> Option<(Db, Box<[u8]>
     }
 }
 
-/// Returns whether a command writes to a key in `stores` that has a multi-core waiter. If so, the write must lock all shards.
+/// Returns whether a command writes to a key in `stores` that has a waiter needing several shards. If so, the write must lock all
+/// shards.
 pub fn wakes_multi_core(stores: &mut Stores, hasher: KeyHasher, db: Db, spec: &Spec, args: &[&[u8]]) -> bool {
     let is_awaited = |key: Key<'_>| match spec.name() {
         _ if !stores.holds(key.slot) => false,

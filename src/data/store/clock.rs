@@ -35,7 +35,8 @@ pub struct AccessClock {
     pub log_factor: u32,
     /// Redis's `lfu-decay-time`, in minutes.
     pub decay_minutes: u32,
-    /// The time to use when `now` is 0, as it is while a replica applies the replication stream.
+    /// The Unix time in milliseconds to use when a method's `now` argument is 0. A replica applies the replication stream at time
+    /// 0 so that no key appears expired, but access clocks still need the real time.
     pub at_zero: u64,
 }
 

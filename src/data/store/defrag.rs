@@ -1,8 +1,8 @@
 //! Defragmentation of a store, in bounded steps that are invisible to commands, SCAN cursors and snapshots.
 //!
-//! Each step of an *arena pass* empties one sparse run. The reference to a moved cell is found by looking up the cell's key. A
-//! heap allocation cannot be traced back to its key, so a *heap pass* visits all keys, and asks the allocator whether each
-//! allocation of their values is worth moving.
+//! Each step of an *arena pass* empties one sparse run. Moving a cell requires updating the handle that refers to it, which is
+//! found by looking up the key stored in the cell. A heap allocation cannot be traced back to its key in this way. A *heap pass*
+//! therefore visits all keys, and asks the allocator whether each allocation of their values is worth moving.
 
 use super::Store;
 use super::cells::arena::offset;
@@ -36,7 +36,8 @@ impl Store {
         self.arena.fragmented()
     }
 
-    /// Returns two sizes in bytes: the values on the heap, and the vacant object table entries that a heap pass would release.
+    /// Returns two sizes in bytes: that of the values on the heap, and that of the vacant positions in the table that holds those
+    /// values. A heap pass would release the vacant positions.
     pub fn heap_usage(&self) -> (usize, usize) {
         (self.used.heap, self.objects.vacant_bytes())
     }
@@ -117,7 +118,7 @@ impl Store {
         true
     }
 
-    /// Advances the cursor, if needed, to a table line that exists, and returns the entries of that line.
+    /// Advances the cursor, if needed, to a *line* (hash table bucket) that exists, and returns the entries of that line.
     fn line_at(&self, cursor: &mut HeapCursor) -> Option<ArrayVec<u32, ENTRIES_PER_LINE>> {
         loop {
             let (db, start) = (cursor.db, HeapCursor::default());

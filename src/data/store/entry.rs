@@ -16,7 +16,8 @@ use crate::data::types::value::{KIND, Kind};
 
 /// The entry has a TTL.
 pub const VOLATILE: u64 = 1 << 4;
-/// The value is stored in the object table, and the cell holds its index.
+/// The value (a collection or a long string) is stored outside the cell, in a slab of the store's object table. The cell holds
+/// its index in that slab.
 pub const OUTSIDE: u64 = 1 << 5;
 /// The key is stored in the slab of long keys, and the cell holds its index.
 pub const LONG_KEY: u64 = 1 << 6;

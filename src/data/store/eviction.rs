@@ -19,8 +19,8 @@ const POOL_SIZE: usize = 16;
 
 /// The maximum number of entries sampled in one draw (one call of `draw_many`).
 const DRAW_SIZE: usize = 5;
-/// After a key with a hash tag is drawn, this many draws sample independent keys instead of adjacent ones. Adjacent keys that
-/// share a tag tend to be equally warm, so they make poor samples.
+/// After a key with a hash tag is drawn, this many draws pick each key independently, instead of taking keys that are adjacent in
+/// a hash table. Keys that share a tag are in the same table and tend to be equally warm, so they make poor samples.
 const INDEPENDENT_DRAWS_AFTER_TAG: u8 = 16;
 
 /// The fixed-point value of `Rank::turnover` that represents evicting 100% of a store's keys.
@@ -38,8 +38,8 @@ pub struct Rank {
 }
 
 impl Rank {
-    /// Returns whether this rank is below `other` by more than sampling noise. Under uniform load this is false, so each core
-    /// evicts its own keys.
+    /// Returns whether this rank is below `other` by more than sampling noise. Under uniform load, no store ranks clearly below
+    /// another, so each core evicts its own keys instead of asking another core to evict.
     pub fn is_clearly_below(self, other: Rank, policy: EvictionPolicy, now: u64) -> bool {
         let is_lfu = matches!(policy, EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu);
         let noise = if is_lfu { 0 } else { now.abs_diff(self.warmth.min(other.warmth)) / 8 };
@@ -209,7 +209,8 @@ impl Store {
         }
     }
 
-    /// Returns a random entry that is neither flushed nor hidden. With `volatile`, only entries with a TTL are drawn.
+    /// Returns a random entry, excluding slots that were flushed or are hidden during an atomic slot import. With `volatile`,
+    /// only entries with a TTL are drawn.
     fn draw(&mut self, db: Db, volatile: bool) -> Option<u32> {
         if !volatile {
             return self.random_visible(db);

@@ -40,7 +40,8 @@ impl Store {
     fn expire_at(&mut self, db: Db, positions: Range<usize>, now: u64) {
         let handles = positions.clone().filter_map(|position| self.databases[db.index()].volatile.get(position));
         handles.for_each(|handle| prefetch(&self.arena.memory()[offset(handle)]));
-        // Iterate backwards, so that no entry is skipped: a deletion moves the last entry into the gap, and schedules it there.
+        // Iterate backwards, so that no entry is skipped: a deletion moves the expiry index's last entry into the gap, and
+        // schedules that entry's next check.
         for position in positions.rev() {
             let handle = self.databases[db.index()].volatile.get(position).expect("only later entries were removed");
             let next_check = match entry::deadline(self.arena.memory(), handle) {
@@ -81,7 +82,7 @@ impl Store {
         self.place_of(db, handle).map(|(at, place)| self.delete(at, place, reason)).is_some()
     }
 
-    /// Returns the address and table position of the entry `handle`, or `None` if it has been flushed and is in no table.
+    /// Returns the `Location` and table position of the entry `handle`, or `None` if it has been flushed and is in no table.
     pub(super) fn place_of(&self, db: Db, handle: u32) -> Option<(Location, Place)> {
         let memory = self.arena.memory();
         let key = key_at(memory, &self.long_keys, handle);

@@ -1,8 +1,8 @@
 //! The keys of a database that have a TTL: an unordered list for sampling, and a tree that finds expired keys in it.
 //!
 //! Each leaf of the tree holds a lower bound of the expiry times of `FANOUT` adjacent keys in the list. Each inner node holds a
-//! lower bound of its children. Extending or removing a TTL does not raise the bounds, which only costs one unnecessary check at
-//! the old expiry time. The tree takes about one byte per key.
+//! lower bound of its children. Extending or removing a TTL does not raise the bounds. The outdated bound costs only one
+//! unnecessary check at the old expiry time. The tree takes about one byte per key.
 
 use crate::base::chunks::Chunks;
 use std::ops::Range;
@@ -62,7 +62,8 @@ impl ExpiryIndex {
         self.get(position)
     }
 
-    /// Lowers the tree's bounds so that `take_due` returns `position` once `time` has passed, or earlier.
+    /// Lowers the tree's bounds so that `take_due` returns `position` once `time` has passed. It may also return that position
+    /// earlier.
     pub fn schedule(&mut self, mut position: usize, time: u64) {
         for level in &mut self.levels {
             position /= FANOUT;

@@ -39,7 +39,8 @@ impl Store {
                     _ => 1,
                 };
                 budget = budget.saturating_sub(work);
-                // Schedule no earlier than `now`, so that a hash with expired fields left does not starve other overdue hashes.
+                // The earliest scheduled hash is checked first. Schedule no earlier than `now`, so that a hash that still has
+                // expired fields does not starve other overdue hashes.
                 let next_check = self.earliest_field(db, &key).map(|(_, time)| time.max(now));
                 self.observers.fields.schedule(db, &name, next_check);
             }

@@ -1,8 +1,9 @@
-//! Hides slots during an atomic import, when their keys are already in the tables but must not be visible.
+//! Hides slots while this node imports them in an atomic slot migration, when their keys are already in the tables but must not
+//! be visible.
 //!
 //! Routing prevents clients from accessing these keys by name. This module excludes them from DBSIZE, KEYS, SCAN and RANDOMKEY,
-//! and from expiry and eviction, which the source node handles until the import completes. Snapshots include them, to stay
-//! consistent with the log.
+//! and from expiry and eviction, which the source node handles until the import completes. Snapshots include the hidden keys, to
+//! stay consistent with the commit log.
 
 use super::Store;
 use super::change::Flush;

@@ -1,4 +1,5 @@
-//! Active expiry of the idempotent IDs (IIDs) of streams.
+//! Active expiry of the idempotent IDs (IIDs) of streams. A stream remembers these IDs for a limited time, so that `XADD IDMP`
+//! can detect duplicates.
 //!
 //! Lookups already ignore expired IIDs, so freeing them is not a write: it is not replicated, and replicas do it themselves.
 
@@ -37,8 +38,8 @@ impl Store {
         self.collection::<Stream>(handle).is_ok().then_some(handle)
     }
 
-    /// Frees a batch of a stream's expired IIDs, without updating its access clock. Returns the time at which the next IID
-    /// expires.
+    /// Frees a batch of a stream's expired IIDs, without counting as an access for LRU or LFU. Returns the time at which the next
+    /// IID expires.
     fn free_iids(&mut self, db: Db, name: &[u8], now: u64) -> Option<u64> {
         let cell = self.find_stream(db, name)?.0;
         let expire = |stream: &mut Stream| {

@@ -15,8 +15,8 @@ const SCANNED_PER_CALL: usize = 16;
 /// Limits the cost of [`Store::check_invariants`].
 #[derive(Default)]
 pub struct Schedule {
-    /// The free log's epoch and the used bytes at the last check. Every write except an in-place update changes one of them, so
-    /// the check is skipped while both are unchanged.
+    /// The number of cells freed so far (`Epoch`) and the used bytes, both as of the last check. Every write except an in-place
+    /// update changes one of them, so the check is skipped while both are unchanged.
     checked: (Epoch, usize),
     /// Calls to skip, to amortize the last scan.
     skips: usize,

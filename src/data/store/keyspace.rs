@@ -56,7 +56,8 @@ impl Store {
                 sizes.extend(sample.map(|handle| self.memory_usage(self.handle(handle))));
             }
         }
-        // Estimate the unsampled keys without the largest 1% of the samples, so that outliers do not inflate the result.
+        // Assume that each unsampled key has the average size of the samples. Leave the largest 1% out of that average, so that
+        // outliers do not inflate the result.
         sizes.sort_unstable();
         let typical = &sizes[..sizes.len() * 99 / 100];
         let unsampled = typical.iter().sum::<usize>() / typical.len().max(1) * (keys - sizes.len());
@@ -120,7 +121,8 @@ impl Store {
     fn flush_one(&mut self, db: Db) {
         let old = std::mem::take(&mut self.databases[db.index()]);
         self.used.bookkeeping -= old.bookkeeping();
-        // Entries of previously flushed slots must no longer refer to this database's expiry index.
+        // Entries of previously flushed slots may still be waiting to be freed. The expiry index that lists them is dropped here,
+        // so freeing them must no longer update the database's index.
         self.lazy_free.unlist(db);
         let (tables, volatile) = old.into_parts();
         self.lazy_free.free_list_later(volatile);

@@ -51,7 +51,7 @@ impl Store {
         probes.iter().filter_map(|probe| probe.guess()).for_each(|handle| self.prefetch_handle(handle));
     }
 
-    /// Prefetches two cache lines of an entry, because entries are rarely aligned and most span two.
+    /// Prefetches two cache lines, because an entry rarely starts at a line boundary, and most entries span two lines.
     #[inline(always)]
     pub(super) fn prefetch_handle(&self, handle: u32) {
         let start = arena::offset(handle);

@@ -1,4 +1,5 @@
-//! Key lookup and its side effects: hit and miss counts, access clock updates and lazy expiry.
+//! Key lookup and its side effects: hit and miss counts, lazy expiry, and updates of the key's *access clock* (its LRU time or
+//! LFU counter).
 
 use super::change::{Location, Removal};
 use super::entry::{self, Header, LONG_KEY, VOLATILE};

@@ -1,4 +1,4 @@
-//! The stores of the data cores: keys, values, expiry times and access clocks.
+//! The stores of the data cores: keys, values, expiry times and *access clocks* (each key's LRU time or LFU counter).
 //!
 //! A [`Store`] holds one data core's keys in all logical databases. One thread at a time accesses it: when another core locks the
 //! shard, the whole store moves to that core. This module performs no I/O and reads no clock: callers pass the time as `now`, in
@@ -17,7 +17,7 @@
 //! [`Store::reclaim`] drains in small steps.
 //!
 //! Every change passes through `seam`, which reports it to WATCH, tracking, blocked commands, the snapshot and the expiry indexes
-//! of hash fields and stream IDs.
+//! of hash fields and of streams' idempotent IDs (`XADD IDMP`).
 //!
 //! A replica applies the replication stream with `now` set to 0, so that no key appears expired.
 
@@ -209,8 +209,8 @@ pub struct Store {
     expire_next: Db,
     /// Cumulative statistics.
     pub stats: StoreStats,
-    /// How the keys' access clocks are interpreted (LRU, LFU or LRM). As in Redis, changing this does not convert the clocks of
-    /// existing keys.
+    /// How the keys' access clocks are interpreted (LRU, LFU, or LRM: least recently modified). As in Redis, changing this does
+    /// not convert the clocks of existing keys.
     pub clock: AccessClock,
     /// Behavior set by the node or by DEBUG.
     pub policy: StorePolicy,
@@ -232,7 +232,7 @@ struct Used {
 pub struct StorePolicy {
     /// Expired keys are treated as absent but not deleted. Set on replicas and while clients are paused.
     pub keep_expired: bool,
-    /// Expired keys are treated as live. Set while a command of a CLIENT IMPORT-SOURCE connection runs.
+    /// Expired keys are treated as live. Set during each command from a client that has enabled CLIENT IMPORT-SOURCE.
     pub ignore_expiry: bool,
     /// No key is evicted, regardless of `maxmemory-policy`.
     pub forbid_eviction: bool,

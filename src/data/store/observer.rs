@@ -55,7 +55,8 @@ pub trait Observer {
     /// Called once per flush. The keys are not reported individually.
     fn after_flush(&mut self, _flush: Flush) {}
 
-    /// Offers the tables of a flushed database or slot. An observer that takes them must later pass them to the lazy free list.
+    /// Called with the hash tables of a flushed database or slot. An observer that still needs their entries can take the tables
+    /// out of the `Option`. It must later pass them to `LazyFree` to be freed.
     fn retain_flushed(&mut self, _db: Db, _slot: Option<Slot>, _tables: &mut Option<FlushedTables>) {}
 
     /// Called after SWAPDB.

@@ -1,4 +1,5 @@
-//! An index for active expiry. It lists the keys of one type whose values have expiring parts, such as hash fields with a TTL.
+//! An index for active expiry. It lists the keys whose values have expiring parts, such as hash fields with a TTL. Each index
+//! covers one value type.
 //!
 //! Each listed key has a check scheduled for no later than the earliest expiry time of its parts. The keys of a flushed slot stay
 //! in the index until `sweep` finds them.

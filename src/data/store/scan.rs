@@ -4,12 +4,12 @@
 //! cursor  bits 0..14: slot; 14..24: table generation; 24..37: position in the table; 37..53: the table's first share
 //! ```
 //!
-//! Cursors stay below 2^53, because some clients store them as floats. Entries do not move within a table generation; if the
-//! generation has changed, the scan restarts that table. A very large slot has several tables
-//! ([`split_table`](crate::data::store::split_table)). Sixteen bits of a key's hash, its *share*, select the table, and each
-//! table covers a range of shares. If a split or merge has replaced the cursor's table, the scan restarts at the table that
-//! covers the cursor's share, because all lower shares have been visited. This gives Redis's guarantee: every key that exists
-//! throughout the iteration is returned at least once.
+//! Cursors stay below 2^53, because some clients store them as floats. A table's *generation* changes whenever its entries move
+//! to other positions. If it differs from the cursor's generation, the scan restarts that table. A very large slot has several
+//! tables ([`split_table`](crate::data::store::split_table)). Sixteen bits of a key's hash, its *share*, select the table, and
+//! each table covers a range of shares. If a split or merge has replaced the cursor's table, the scan restarts at the table that
+//! covers the cursor's share. This skips no keys, because all lower shares have been visited. This gives Redis's guarantee: every
+//! key that exists throughout the iteration is returned at least once.
 
 use super::lookup::key_at;
 use super::table::{ENTRIES_PER_LINE, TAGGED};

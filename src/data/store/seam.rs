@@ -21,7 +21,7 @@ use crate::slot::Slot;
 
 /// The observers of one store.
 pub struct Observers {
-    /// A cached upper bound on the interest of all observers. `refresh` recomputes it.
+    /// Selects which changes are reported. It is at least the highest level that any observer needs; `refresh` recomputes it.
     interest: Interest,
     pub watches: Watches,
     pub tracking: Tracking,
@@ -29,7 +29,7 @@ pub struct Observers {
     pub snapshot: Option<Box<Snapshot>>,
     /// Hashes with field TTLs.
     pub fields: PartExpiry,
-    /// Streams with idempotent IDs.
+    /// Streams with idempotent IDs (`XADD IDMP`), which also expire.
     pub iids: PartExpiry,
     /// The slots that are being imported atomically, if any.
     pub hidden: Option<Box<Hidden>>,
@@ -128,8 +128,8 @@ impl Store {
         }
     }
 
-    /// Reports a completed edit. `reschedules` must be true if the edit changed when the value's next part (such as a hash field)
-    /// expires.
+    /// Reports a completed edit. `reschedules` must be true if the edit changed the earliest expiry time among the value's parts
+    /// (such as hash fields).
     #[inline(always)]
     pub(super) fn after_edit(&mut self, db: Db, key: &Key<'_>, cell: u32, is_changed: bool, reschedules: bool) {
         if self.observes_edits() || reschedules {

@@ -14,9 +14,9 @@
 //!
 //! Invariant: the output contains exactly the keys that existed at the start, once each and in their state at that time.
 //!
-//! Latency: a step may exceed its budget by one collection element (about 1 ms for a few megabytes). Freezing a stream copies the
-//! pending entries of its consumer groups (1 ms for 50,000). The first write to each shared piece of a frozen value copies that
-//! piece (0.2 ms).
+//! Latency: each step has a budget of bytes to process, which it may exceed by one collection element (about 1 ms for an element
+//! of a few megabytes). Freezing a stream copies the pending entries of its consumer groups (1 ms for 50,000). The first write to
+//! each shared piece of a frozen value copies that piece (0.2 ms).
 
 mod changes;
 mod kept;
@@ -47,7 +47,7 @@ const MIN_STEP_BUDGET: usize = 2 * ENTRIES_PER_LINE * VISIT_COST;
 pub struct Snapshot {
     /// The ID assigned by the bus core.
     number: u64,
-    /// The bytes of old data that the snapshot may keep before writers have to wait.
+    /// The bytes of old data that the snapshot may keep before write commands have to wait. Unrelated to the budget of a step.
     budget: usize,
     /// The store's size at the start.
     initial_bytes: usize,
@@ -149,8 +149,8 @@ impl Store {
             .map_or(0, |it| it.queue.bytes() + it.notes.original_bytes() + it.notes.bitmap_bytes())
     }
 
-    /// Advances the snapshot by about `budget` bytes and appends the output to `out`. Each run of consecutive records begins by
-    /// selecting its database.
+    /// Advances the snapshot by about `budget` bytes and appends the output to `out`. The output selects a database before the
+    /// step's first new record, and whenever the database changes.
     pub fn snapshot_step(&mut self, budget: usize, out: &mut Vec<u8>) -> Step {
         let Some(mut snapshot) = self.observers.snapshot.take() else { return Progress::Lost.into() };
         let step = snapshot.step(self, budget.max(MIN_STEP_BUDGET), out);
@@ -200,7 +200,7 @@ impl Store {
         (snapshot.queue.charged_bytes() + snapshot.notes.original_bytes()).saturating_sub(freed)
     }
 
-    /// Returns the bytes of old data that the snapshot may retain before writers have to wait.
+    /// Returns the bytes of old data that the snapshot may retain before write commands have to wait.
     pub fn snapshot_budget(&self) -> usize {
         self.observers.snapshot.as_ref().map_or(0, |snapshot| snapshot.budget)
     }
@@ -216,8 +216,8 @@ impl Snapshot {
                     // End the step even if the value is completed with budget to spare. The output then ends at a record
                     // boundary, where another core's output can follow.
                     let mut finished = self.queue.deliver_large(out, budget - spent);
-                    // If the store still shares the finished string, drop this reference immediately instead of lazily. Otherwise
-                    // the next edit would have to copy the string.
+                    // If the finished value is a string that the store still shares, drop this reference immediately. A reference
+                    // that waited to be freed lazily would force the next edit to copy the string.
                     store.lazy_free.free_frozen_later(finished.take_if(|value| value.release(1)));
                     break;
                 }

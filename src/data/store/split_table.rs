@@ -7,8 +7,8 @@
 //!
 //! Bits 32..48 of a key's hash are its *share*, and each part covers a range of shares. A full part is split at the midpoint of
 //! its range, and two halves that have become small are merged. A part therefore always covers an aligned range of 2^n shares,
-//! and its entries stay within that range. SCAN cursors and snapshots rely on this. A new part has a higher generation than any
-//! previous part that started at the same share.
+//! and its entries stay within that range. SCAN cursors and snapshots rely on this. They detect moved entries by a change in the
+//! table's *generation* counter, so a new part has a higher generation than any previous part that started at the same share.
 //!
 //! Parts have different capacities, so that they do not all split at once: a growing slot has about one split per [`FULL`]
 //! inserts. Only the core that holds the store accesses the parts.
@@ -16,19 +16,22 @@
 use crate::data::store::cells::arena::Arena;
 use crate::data::store::table::{FULL, Place, SlotTable};
 
-/// Two sibling parts are merged when they have fewer entries than this in total. No part splits at such a small size.
+/// Two *siblings* (the halves of one split) are merged when they have fewer entries than this in total. No part splits at such a
+/// small size.
 const MERGE_THRESHOLD: usize = FULL / 4;
 
 /// The number of distinct shares.
 const SHARES: u32 = 1 << 16;
 
-/// Returns the hash bits that select a part. They are independent of the tag and the home line.
+/// Returns the hash bits that select a part. They do not overlap the bits that a part uses to select a bucket and to tell its
+/// entries apart.
 #[inline]
 pub fn share(hash: u64) -> u16 {
     (hash >> 32) as u16
 }
 
-/// The tables of a split slot, ordered by share. Only the default value, used for vacant slab entries, is empty.
+/// The tables of a split slot, ordered by share. There is at least one table, except in `Parts::default()`, which only fills the
+/// vacant positions of a `Slab<Parts>`.
 #[derive(Default)]
 pub struct Parts {
     /// The first share that each part covers, in ascending order starting at 0.

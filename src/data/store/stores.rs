@@ -176,7 +176,7 @@ impl Stores {
         self.held.iter().flatten().any(|store| store.has_news())
     }
 
-    /// Returns whether any held store retains expired keys.
+    /// Returns whether any held store is set not to delete its expired keys, as on a replica.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
         self.held.iter().flatten().any(|store| store.policy.keep_expired)

@@ -10,13 +10,13 @@
 //! A table is an array of buckets, called *lines*, in the [arena](crate::data::store::cells::arena). An entry's hash selects its
 //! *home* line. If that line is full, the entry goes into the next line with room, and increments the overflow count of each line
 //! that it skips. A lookup stops at a line whose count is zero. In tables of up to [`TAGGED`] lines, the tag determines the home
-//! line, so a resize does not have to read and rehash the keys. Tables grow by only an eighth, because that saves memory and
-//! copying a few lines is cheap. A table that outgrows `TAGGED` lines is split
+//! line, so a resize does not have to read and rehash the keys. Tables grow by only an eighth at a time, to save memory. The
+//! frequent resizes are cheap, because each copies only a few lines. A table that outgrows `TAGGED` lines is split
 //! ([`split_table`](crate::data::store::split_table)), unless hash collisions prevent it.
 //!
-//! Entries keep their positions until a resize rebuilds the table and changes its generation. SCAN cursors rely on this. An
-//! insertion may relocate the whole table out of a sparsely used arena run, which changes no positions. Only the core that holds
-//! the store accesses its tables.
+//! Entries keep their positions until a resize rebuilds the table and increments its *generation* counter. SCAN cursors rely on
+//! this. An insertion may relocate the whole table out of a sparsely used arena run, which changes no positions. Only the core
+//! that holds the store accesses its tables.
 
 use crate::base::prefetch::prefetch;
 use crate::data::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of, offset};
@@ -242,7 +242,8 @@ impl SlotTable {
         }
     }
 
-    /// Returns the placeholder for a split table with `len` entries. It has no lines; `at` is the slab index of its parts.
+    /// Returns the placeholder for a table with `len` entries that was split into smaller tables, its *parts*. The placeholder
+    /// has no lines; `at` is the index of the parts in the database's `Slab<Parts>`.
     pub fn divided(at: u32, len: usize) -> SlotTable {
         SlotTable { at, lines: 0, len: len as u32, generation: 0 }
     }
@@ -340,7 +341,8 @@ const fn capacity(lines: usize) -> usize {
 /// Allocates at least `lines` lines. Returns their handle and the actual count.
 fn reserve(arena: &mut Arena, lines: usize) -> (u32, usize) {
     if lines > TAGGED {
-        // Add an eighth on top of the eighth that `insert` adds, because rebuilding a table this large reads every entry.
+        // Add an eighth on top of the eighth that `insert` adds, to make rebuilds rarer: rebuilding a table this large reads
+        // every entry.
         let runs = (lines + lines / 8).div_ceil(TAGGED);
         return (arena.allocate_runs(runs), runs * TAGGED);
     }

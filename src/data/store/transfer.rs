@@ -1,7 +1,7 @@
-//! Moves a slot to another core's store, preserving TTLs, access clocks, watches, tracking and SCAN cursors.
+//! Moves a slot to another core's store, preserving TTLs, LRU and LFU data, watches, tracking and SCAN cursors.
 //!
-//! Collections, long strings and long keys change owner without a copy. Cells and table lines are copied, because the slots of a
-//! store share its arena.
+//! Collections, long strings and long keys change owner without a copy. Entries and hash tables are copied, because they are in
+//! the store's arena, which also holds its other slots and so cannot change owner.
 
 use super::Store;
 use super::cells::arena::offset;

@@ -103,7 +103,8 @@ impl Store {
     /// Deletes `key` and returns whether it existed. A large value is freed by [`reclaim`](Store::reclaim).
     pub fn remove(&mut self, db: Db, key: &Key<'_>, now: u64) -> bool {
         let was_live = self.locate_live(db, key, now).is_some();
-        // Also delete an expired key that `keep_expired` has retained. This is how the primary's DEL removes it on a replica.
+        // Also delete a key that has expired but is still stored. A replica retains such keys (`keep_expired`), and this is how
+        // its primary's DEL removes them.
         if let Some((place, handle)) = self.locate(db, key) {
             let reason = if was_live { Removal::Deleted } else { Removal::DeletedAfterExpiry };
             self.delete(Location::new(db, key, handle), place, reason);
@@ -123,7 +124,7 @@ impl Store {
         Some(detached)
     }
 
-    /// Returns a copy of an entry's value with its expiry time and access clock.
+    /// Returns a copy of an entry's value with its expiry time and its LRU or LFU state.
     pub fn copy_of(&self, handle: Handle) -> DetachedValue {
         let (memory, header) = (self.arena.memory(), self.header(handle));
         let content = match self.outside(handle) {
@@ -203,8 +204,8 @@ impl Store {
         match (deadline, old.has(VOLATILE)) {
             (Deadline::Keep | Deadline::Clear, false) => {}
             (Deadline::Keep, true) if !self.is_past(handle, now) => {}
-            // The expiry time can be changed in place only if it does not decrease. An earlier time requires an update of the
-            // expiry index.
+            // The expiry index holds only lower bounds of expiry times, so it stays valid if this time does not decrease. An
+            // earlier time needs an index update, and so cannot be set in place.
             (Deadline::At(at), true) if (now..=at).contains(&entry::deadline(self.arena.memory(), handle)) => {
                 entry::set_deadline(self.arena.memory_mut(), handle, at);
             }
@@ -230,9 +231,9 @@ impl Store {
     ) -> Handle {
         let found = match found {
             Some((_, handle)) if !self.is_live(handle, now) => {
-                // Expire the old entry first, so that the new value does not inherit from it. If `keep_expired` prevents the
-                // deletion, record the expiry anyway, so that replicas delete their copy before they apply this write. This
-                // happens when a command is in flight as a client pause begins.
+                // Expire the old entry first, so that the new value does not inherit its metadata. A client pause prevents the
+                // deletion (`keep_expired`), but a command that was already in flight can still get here. In that case, record
+                // the expiry anyway, so that replicas delete their copy before they apply this write.
                 self.locate_live(db, key, now);
                 self.locate(db, key).inspect(|(_, cell)| self.record(db, *cell, false)).map(|found| (found, true))
             }
@@ -365,8 +366,8 @@ impl Store {
         });
     }
 
-    /// Frees an entry that is no longer in a table. If the entry has a TTL, it is also removed from the expiry index of database
-    /// `indexed_in`, if given.
+    /// Frees an entry that is no longer in a table. If the entry has a TTL and `indexed_in` names a database, also removes the
+    /// entry from that database's expiry index.
     pub(super) fn discard(&mut self, indexed_in: Option<Db>, handle: u32) {
         self.discard_object(handle);
         self.free_cell(indexed_in, handle);

@@ -59,15 +59,15 @@ impl Names {
 
     fn create_directory(&self) -> Outcome<()> {
         let path = self.dir.join(&self.folder);
-        // Never create the working directory: if it is missing, the AOF is somewhere else.
+        // Do not create missing parents: if the working directory is gone, any existing AOF is no longer at this path.
         let created = if path.is_dir() { Ok(()) } else { fs::create_dir(&path) };
         // Always fsync, because an earlier attempt may have stopped after creating the directory.
         let created = created.and_then(|()| folder::sync(&self.dir));
         with_context(created, format_args!("Can't open or create append-only dir {}", self.folder))
     }
 
-    /// Renames an existing file at startup, so that `name` can be reused. The file is preserved because it may be all that
-    /// remains of an AOF that lost its manifest.
+    /// Makes `name` available at startup, by renaming an existing file that the manifest does not list. The file is preserved
+    /// because it may be all that remains of an AOF that lost its manifest.
     fn set_aside(&self, name: &str) -> Outcome<()> {
         let (path, kept) = (self.path(name), format!("{name}.unlisted"));
         let found =
@@ -248,7 +248,8 @@ impl Directory {
         Ok((file, size))
     }
 
-    /// Creates a new incremental file. A `temporary` one is added to the manifest only together with the base.
+    /// Creates a new incremental file, and adds it to the manifest unless it is `temporary`. A temporary file is added later,
+    /// when `rewritten` installs the base that it follows.
     ///
     /// # Errors
     /// If the file or the manifest cannot be written. The caller must then keep using the previous file.
@@ -264,9 +265,9 @@ impl Directory {
         Ok(file)
     }
 
-    /// Installs the file at `written` as the new base; `snapshot` is true for RDB format. If `writing` is set, the last
-    /// incremental file is kept, because it holds the writes after the cut. If `temporary` is also set, that file is first
-    /// renamed and added to the manifest.
+    /// Installs the file at `written` as the new base; `snapshot` is true for RDB format. `writing` means that the AOF is
+    /// enabled. The last incremental file is then kept, because it holds the writes that are not in the new base. `temporary`
+    /// means that this incremental file still has its temporary name, so it is first renamed and added to the manifest.
     ///
     /// # Errors
     /// If a file operation fails. The AOF remains complete, with either the old base or the new one.
@@ -319,8 +320,9 @@ impl Directory {
         Ok(())
     }
 
-    /// Atomically replaces the manifest. The new manifest becomes current with the rename, even if the following fsync fails. The
-    /// next startup may find it on disk, so the file names that it lists must not be reused.
+    /// Atomically replaces the manifest. `self.manifest` is updated as soon as the rename succeeds, even if the following fsync
+    /// fails. This is because the next startup may find the new manifest on disk, so the file names that it lists must not be
+    /// reused.
     fn save_manifest(&mut self, manifest: Manifest) -> Outcome<()> {
         let name = self.names.manifest();
         let temporary = self.names.path(&format!("temp-{name}"));

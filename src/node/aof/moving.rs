@@ -25,8 +25,8 @@ impl Moving {
         Ok(Moving { directory, file, size: 0 })
     }
 
-    /// Appends to the new incremental file. This is independent of the write to the old AOF, because a failing disk may be the
-    /// reason for the move.
+    /// Appends to the new incremental file. This happens even if the write to the old AOF fails, because a failing disk may be
+    /// the reason for the move.
     ///
     /// # Errors
     /// If the write fails. The move must then be abandoned.

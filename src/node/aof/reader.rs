@@ -39,7 +39,8 @@ pub enum Event {
     Frame(QueuedFrame),
     /// The number of bytes read so far.
     Progress(u64),
-    /// A lower bound on the replication offset of the commands read so far.
+    /// The last replication offset that the AOF file records. Commands may follow that record, so the actual offset can be
+    /// higher.
     Offset(u64),
     /// There is nothing to load.
     Missing,

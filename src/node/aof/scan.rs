@@ -13,7 +13,8 @@ const MAX_LINE: u64 = 1024;
 /// The maximum argument length. Real arguments are far shorter.
 const MAX_ARGUMENT: u64 = 1 << 40;
 
-/// The prefix of the annotation that records the replication offset of the preceding commands. Redis skips unknown annotations.
+/// The prefix of the annotation (a line that starts with `#`) that records the replication offset of the preceding commands.
+/// Redis skips unknown annotations, so it can still load the file.
 pub use crate::contract::log::OFFSET_ANNOTATION;
 
 /// The reason why the next unit cannot be read.
@@ -63,7 +64,8 @@ impl<R: BufRead> Scan<R> {
         self.valid
     }
 
-    /// Returns a lower bound on the replication offset of the commands so far, if the file has offset annotations.
+    /// Returns the replication offset in the last offset annotation, if any. It is only a lower bound, because commands may
+    /// follow that annotation.
     pub fn offset(&self) -> Option<u64> {
         self.offset
     }

@@ -1,4 +1,5 @@
-//! *Tickets* are requests to be notified when the AOF is fsynced. WAITAOF and a replica's acknowledgements use them.
+//! *Tickets* are requests to be notified when the AOF is fsynced. WAITAOF and a replica's acknowledgements use them. If the AOF
+//! is not yet fsynced, a ticket gets two answers: "not yet" immediately, and a confirmation after the fsync.
 
 /// The pending requests, by ticket number.
 #[derive(Default)]

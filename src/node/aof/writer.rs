@@ -5,13 +5,15 @@
 //! write is retried; meanwhile, appends are buffered and the node rejects writes. With `appendfsync always`, a failure is fatal
 //! and the process exits.
 //!
-//! Appends come from the commit log. If the writer thread is idle, a data core writes a small append itself (see `shared`).
+//! The commit log supplies the *appends*: numbered chunks of commands. If the writer thread is idle, a data core writes a small
+//! append itself (see `shared`).
 //!
 //! The AOF moves to another directory by means of a rewrite. Both AOFs receive writes until the new one has its base, so a
 //! complete AOF exists at all times (`moving`).
 //!
 //! Invariant: a base is installed only if the incremental files that follow it begin exactly at the cut of its snapshot. The
-//! writer thread enforces this, because the bus core may submit the base before it learns that the switch of files failed.
+//! switch to a new incremental file at the cut can fail, and the bus core may submit the base before it learns of that failure.
+//! The writer thread therefore enforces the invariant itself.
 
 mod deferred;
 mod shared;
@@ -48,7 +50,8 @@ pub enum Task {
     Start(bool, Vec<u8>),
     /// Write these bytes, which may combine several appends. The number is the commit log's sequence number of the last one.
     Append(Vec<Bytes>, u64),
-    /// Fsync this file and its directory entry. A restart needs the file to interpret the appends that follow.
+    /// Fsync the file at this path, and its directory entry. Used for the list of slots being imported, which a restart needs
+    /// to interpret the appends that follow.
     Keep(PathBuf),
     /// Write everything so far, then report `Flushed`.
     Flush,
@@ -63,7 +66,8 @@ pub enum Task {
     Adopt(Box<Directory>),
     /// The directory was renamed from the first path to the second.
     Renamed(PathBuf, PathBuf),
-    /// Enable or disable the deletion of history files. Enabling it also deletes existing ones.
+    /// Enable or disable the deletion of history files (those that a rewrite has made obsolete). Enabling it also deletes
+    /// existing ones.
     Collect(bool),
     /// Flush, fsync and close the file, then report `Closed`.
     Close,
@@ -94,7 +98,8 @@ pub enum Incr {
 pub enum Event {
     /// The result of opening the AOF.
     Started(Outcome<Sizes>),
-    /// The appends up to this number could not be written. Their replies are held until the data cores refuse further writes.
+    /// The appends up to this number could not be written, and stay buffered for a retry. The bus core releases their replies
+    /// once all data cores have started to reject new writes.
     Unwritten(u64),
     /// Writes are failing for this reason. `None` means that they have recovered.
     Failing(Option<String>),

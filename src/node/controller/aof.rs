@@ -16,9 +16,9 @@ use crate::node::config::key;
 use crate::node::controller::rdb::state::Purpose;
 
 impl Controller {
-    /// Enables or disables replication offset annotations in the AOF. A primary writes them if it or its replicas use
-    /// `ack-policy` or `read-policy`. After a restart, the last offset shows whether a replica has confirmed writes that are
-    /// missing from the AOF.
+    /// Enables or disables the annotations that record replication offsets in the AOF. A primary writes them if it or its
+    /// replicas use `ack-policy` or `read-policy`. After a restart, comparing the last recorded offset with the replicas'
+    /// offsets shows whether the AOF lacks writes that a replica has acknowledged.
     pub(crate) fn annotate_aof(&mut self) {
         let is_strict = self.cluster().is_some_and(|cluster| cluster.is_in_strict_shard());
         let is_wanted = is_strict && !self.replication.is_replica() && !self.loading.is_loading();
@@ -89,8 +89,8 @@ impl Controller {
                 Event::Started(Err(error)) => self.fatal(&error),
                 Event::Uncut(number, _) if self.rdb.current().is_none_or(|save| save.number != number) => {}
                 Event::Uncut(_, error) => self.end_save(Err(error), outgoing),
-                // Flush again before loading. The installation of a new base file was queued after this flush, and it will delete
-                // the old files that the load would read.
+                // A load of the AOF is waiting for this flush. However, a rewrite's new base was queued after the flush, and
+                // installing it deletes the files that the load would read. Flush again, so that the load starts after that.
                 Event::Flushed if self.aof.facts().placing => self.aof.flush(),
                 Event::Flushed if self.loading.phase() == Phase::Committing => self.request_load(outgoing),
                 Event::Flushed if self.loading.phase() == Phase::Flushing => self.open_load(outgoing),

@@ -23,8 +23,8 @@ pub enum Verdict {
     Exit(String),
 }
 
-/// Returns the cause of divergence for a failed command: `Unloadable` if a snapshot from the primary would fail to load for the
-/// same reason, otherwise `Failed`.
+/// Classifies a failed command, which has made this node's data diverge from the primary's. Returns `Unloadable` if a snapshot
+/// from the primary would fail to load for the same reason, otherwise `Failed`.
 fn cause_of(name: &str, error: &Error) -> Cause {
     // BF.INSERT is listed because Valkey uses it, with options that Redis lacks, to create its own kind of Bloom filter.
     const LOADERS: [&str; 5] = ["restore", "restore-asking", "function", "bf.loadchunk", "bf.insert"];

@@ -17,7 +17,8 @@ pub struct ChunkQueue {
     chunks: VecDeque<(u64, SnapshotPart)>,
     /// The time until which `rdb-key-save-delay` holds the last queued chunk, in monotonic microseconds.
     due: u64,
-    /// The snapshot number and core of the last released chunk, if it ended inside a record. Other cores' chunks must then wait.
+    /// The snapshot number and core of the last released chunk, if that chunk ended in the middle of a value. Other cores'
+    /// chunks must then wait.
     open_record: Option<(u64, CoreId)>,
 }
 

@@ -1,9 +1,11 @@
 //! Feeds events to the control plane and performs its actions, strictly in order.
 //!
 //! Each call into the control plane returns a list of actions. At an [`Action::SaveConfig`], the rest of the list and all later
-//! lists wait until nodes.conf is fsynced, so no vote or slot claim is sent before it is durable. Meanwhile, incoming packets are
-//! still processed, and a single later write covers all the lists that they queue. [`Action::WriteConfig`] waits only for
-//! write(2), because an fsync takes about 10 ms and moving one slot takes six sequential commands.
+//! lists wait until nodes.conf is fsynced, so no vote or slot claim is sent before it is durable. Meanwhile, incoming packets
+//! are still processed, and a single later write covers all the lists that they queue.
+//!
+//! [`Action::WriteConfig`] waits only for write(2), which keeps slot migration fast: moving one slot takes six sequential
+//! commands, and each fsync would add about 10 ms.
 //!
 //! If a write fails, the actions that depend on it are dropped: a vote is not sent, and a command gets an error. The control
 //! plane retries the write, and rejects configuration changes until it succeeds. (redis-server exits instead.)
@@ -39,8 +41,9 @@ impl Controller {
     /// Passes an event to the control plane and queues its actions.
     pub(crate) fn with_cluster(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Cluster) -> Vec<Action>) {
         if let Some(driver) = &mut self.cluster {
-            // Update the offset and failover eligibility together. Once a replica is fenced, the offset that it reports must
-            // cover every write that it acknowledged while it was eligible.
+            // Update the offset and failover eligibility together. The event may *fence* this replica: once it marks its
+            // primary FAIL, its acknowledgements no longer confirm writes under `ack-policy`. The offset that it then reports
+            // must cover every write that it acknowledged before.
             driver.cluster.replication(driver.status(&self.replication, self.pause.is_drained()));
             let actions = feed(&mut driver.cluster);
             self.replication.is_heir = driver.cluster.acks_as_eligible();
@@ -124,7 +127,8 @@ impl Controller {
         while let Some(step) = self.cluster.as_mut().and_then(ClusterDriver::next_step) {
             match step {
                 ClusterStep::Perform(action) => self.perform(action, outgoing),
-                // Wait only for the other cores: queues are FIFO, so the requester's core sees the changes before the reply.
+                // Reply once the other data cores have applied the changes. There is no need to wait for the requester's core:
+                // its queue is FIFO, so it sees the changes before the reply.
                 ClusterStep::Complete(Then::Reply(requester, bytes)) => match self.cores.count() {
                     1 => requester.answer(Answer::ReplyAfterChanges(bytes), outgoing),
                     _ => self.cores.sync_others(requester.core, Then::ReplyAfterChanges(requester, bytes), outgoing),
@@ -134,8 +138,8 @@ impl Controller {
         }
     }
 
-    /// Handles a data core's report that its thread was suspended. The core delays writes until the report is acknowledged, which
-    /// happens after any resulting cluster actions.
+    /// Handles a data core's report that its thread was suspended, in which case this node may have missed a failover. The core
+    /// delays writes until the report is acknowledged, which happens after any resulting cluster actions.
     pub(crate) fn on_core_suspended(&mut self, core: ThreadId, number: u64, outgoing: &mut Outgoing) {
         let actions = self.cluster.as_mut().map(|driver| driver.cluster.was_stopped(now()));
         self.queue_actions(actions.unwrap_or_default(), Then::AckSuspension(core, number), outgoing);
@@ -149,8 +153,9 @@ impl Controller {
             Action::Replicate { ip, port } if current_primary(&self.replication) == Some((ip.clone(), port)) => {}
             Action::Replicate { ip, port } => self.set_primary(Some((ip, port)), None, outgoing),
             Action::FlushAll => {
-                // Flush the stores directly, so that they are empty before the reply. The replicated FLUSHALL has to lock all
-                // shards, and a command inside a transaction cannot wait for that.
+                // Flush the stores directly, so that they are empty before the reply. `discard_data` also issues a FLUSHALL,
+                // which is replicated. However, that has to lock all shards, and a command inside a transaction cannot wait for
+                // the locks.
                 self.cores.ask_all(&Query::Store(StoreQuery::Flush), Then::Emptied, outgoing);
                 self.with_replication(outgoing, |replication| replication.discard_data());
             }
@@ -167,7 +172,8 @@ impl Controller {
             }
             Action::PauseWrites(until) => self.pause.set(Holder::Failover, until, &mut self.cores, outgoing),
             Action::HandedOver(number, moved) => self.handed_over(number, moved, outgoing),
-            // The target has not claimed the slots in time. Unpause the writes to those slots, so that the cores reject them.
+            // The migration target has not claimed its granted slots in time, but may already own them. Unpause the writes to
+            // those slots, so that the data cores reject them instead of keeping the clients waiting.
             Action::HandoverIsLate if self.migrations.has_granted() => {
                 self.cores.broadcast(&Query::PauseSlots(None), outgoing)
             }

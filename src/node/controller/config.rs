@@ -51,8 +51,8 @@ impl Controller {
                 }
                 self.reconfigured(outgoing);
                 if changes.contains(key!("requirepass")) {
-                    // Warn only if an ACL file would override the password at the next startup. CONFIG REWRITE updates `user`
-                    // lines, but not that file.
+                    // Warn only if an ACL file would override the password at the next startup. `user` lines in the config file
+                    // need no warning, because CONFIG REWRITE updates them. It does not update the ACL file.
                     if let Some(warning) =
                         self.config.path(key!("aclfile")).and_then(|_| self.config.password_warning())
                     {

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 
-/// The placeholder core ID used in the client IDs of connections that the bus core opens.
+/// A client ID includes the ID of a data core. Connections that the bus core opens use this placeholder instead.
 const BUS: CoreId = CoreId(u8::MAX);
 
 #[derive(Default)]

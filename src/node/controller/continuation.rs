@@ -1,4 +1,5 @@
-//! Continuations: what the controller does when a barrier or a list of cluster actions completes.
+//! Continuations: what the controller does when a barrier (a wait for the data cores, see `fan_out`) or a list of cluster actions
+//! completes.
 
 use super::slot_migration::{ExportStep, ImportStep};
 use super::{ClusterCall, Controller, Requester, monotonic_seconds, now};
@@ -15,25 +16,30 @@ use crate::replication::primary::DiskWait;
 use crate::slot::Slot;
 use std::sync::mpsc::Sender;
 
-/// A continuation: what to do when a wait completes. Below, "the sum" is the total of the counts in the data cores' answers.
+/// A continuation: what to do when a wait completes. Below, "the sum" is the total of the counts in the data cores' answers. The
+/// *change count* is the running total of changes to the data, which save points are based on.
 #[derive(Default)]
 pub(crate) enum Then {
     Reply(Requester, Vec<u8>),
-    /// Reply to a CLUSTER command. The requester's core must apply any deferred state changes before it forwards the reply.
+    /// Reply to a CLUSTER command. The requester's core may have deferred the command's changes to the node state, and must apply
+    /// them before it forwards the reply. The other cores have applied them already.
     ReplyAfterChanges(Requester, Vec<u8>),
-    /// Evict clients until the total eviction count stops changing, then reply OK.
+    /// Enforce `maxmemory-clients` after CONFIG SET: ask the cores to evict clients until the sum (all clients evicted so far)
+    /// stops changing, then reply OK. Holds the previous sum.
     Evicted(Requester, Option<u64>),
     /// Answer DEBUG SLEEP, which all data cores have finished.
     Slept(Requester),
-    /// Resume the replication streams, because the messages that the data cores sent right after DEBUG SLEEP have arrived.
+    /// Resume the replication streams after DEBUG SLEEP. The messages that the data cores sent on waking have arrived by now, so
+    /// stream input cannot overtake them.
     Awake,
-    /// Execute this CLUSTER command; the sum is the number of keys it depends on.
+    /// Execute this CLUSTER command; the sum is the key count that the command needs (of the node, or of one slot).
     Cluster(ClusterCall),
     /// Record that writes are paused and none is in flight, and continue a reload or shutdown that was waiting for this.
     WritesDrained,
     /// Answer CLIENT PAUSE, because no commands from the primary are in flight any more.
     StreamDrained(Requester),
-    /// Acknowledge a data core's report that its thread was suspended, so that the core resumes writes.
+    /// Acknowledge a data core's report that its thread did not run for a while (for example, after SIGSTOP). The core delays
+    /// writes until it gets this acknowledgement.
     AckSuspension(ThreadId, u64),
     /// Notify replication that the data cores have applied the new node state.
     StateApplied,
@@ -56,7 +62,7 @@ pub(crate) enum Then {
     Keys(u64),
     /// Record the key count of the snapshot with this number, for the progress messages in the server log.
     SnapshotKeys(u64),
-    /// Reconcile the populated slots with nodes.conf at startup.
+    /// At startup, compare the slots that hold loaded keys with the slots that nodes.conf assigns to this node.
     Populated,
     /// Log the key count at startup.
     StartupKeys,
@@ -82,7 +88,7 @@ impl Controller {
             Then::Reply(requester, bytes) => requester.reply(bytes, outgoing),
             Then::ReplyAfterChanges(requester, bytes) => requester.answer(Answer::ReplyAfterChanges(bytes), outgoing),
             Then::Evicted(requester, Some(before)) if sum == before => requester.ok(outgoing),
-            // Ask again: a core evicts a client only if it is the node's largest, and the next largest may be on another core.
+            // Ask again: a core evicts only while it has the node's largest client, and the next largest may be on another core.
             Then::Evicted(requester, _) => {
                 self.cores.ask_all(&Query::EvictClients, Then::Evicted(requester, Some(sum)), outgoing);
             }
@@ -173,7 +179,8 @@ impl Controller {
     }
 
     /// Applies CLIENT PAUSE to the primary's stream, as Redis does. The stream is paused on the bus core rather than on the data
-    /// cores, because snapshots, role changes and shutdown wait for the data cores to apply everything sent to them.
+    /// cores, because snapshots, role changes and shutdown wait for the data cores to apply everything sent to them. A pause on
+    /// the data cores would block those operations too.
     pub(super) fn pause_stream(&mut self, until: Option<u64>, outgoing: &mut Outgoing) {
         self.stream_paused_until = until;
         self.throttle_streams(outgoing);

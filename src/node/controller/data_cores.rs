@@ -1,5 +1,5 @@
-//! `CONFIG SET data-cores` and the balancer. Slots move between cores during a *halt*, a short pause of all data cores
-//! ([`reassign`](crate::data::plane::reassign)).
+//! `CONFIG SET data-cores` and the balancer, which moves slots to even out the cores' load. Slots move between cores during a
+//! *halt*, a short pause of all data cores ([`reassign`](crate::data::plane::reassign)).
 //!
 //! When `data-cores` is lowered, each surplus core gives up its slots and accepts no new clients. Its thread keeps serving its
 //! existing clients.

@@ -44,7 +44,7 @@ impl Controller {
     }
 
     /// Checks whether the node is ready, and returns the reason if not. A replica is ready only if it could take over from its
-    /// primary, so that a rolling restart never leaves a cluster shard without data.
+    /// primary, so that a rolling restart never leaves a primary and all its replicas without data.
     fn readiness(&self) -> Result<(), &'static str> {
         if self.shutdown.is_active() {
             Err("The node is shutting down.")

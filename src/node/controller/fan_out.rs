@@ -1,7 +1,9 @@
 //! Sends broadcasts to the data cores, and tracks barriers. Barriers are the bus core's only mechanism for waiting for in-flight
 //! work.
 //!
-//! A barrier holds a continuation until its conditions have been met, from left to right. There are three kinds:
+//! A barrier holds a *continuation* (a value that says what to do next) until the barrier's conditions are met. There are three
+//! kinds of barrier, each with its conditions in order below. The *sequencer* is the part of the commit log that holds the cores'
+//! log batches until it can *release* them in order.
 //!
 //! ```text
 //! ask_all:       every core answers the query
@@ -86,7 +88,8 @@ impl<T: Default> FanOut<T> {
         if let Condition::Sequenced(position) = self.barriers.first_key_value()?.0.0 { Some(position) } else { None }
     }
 
-    /// Sends a frame to a data core for routing. Cores are chosen round-robin.
+    /// Sends a frame (a run of commands from a stream or the AOF) to a data core, which parses it and splits it by owning core.
+    /// Cores are chosen round-robin.
     pub fn route(&mut self, task: RouteTask, outgoing: &mut Outgoing) {
         self.last_router = (self.last_router + 1) % self.count;
         outgoing.push((ThreadId(self.last_router as u16), Message::Route(Box::new(|| task.run()))));
@@ -122,7 +125,7 @@ impl<T: Default> FanOut<T> {
         self.ask_all(&Query::Store(StoreQuery::Size), then, outgoing);
     }
 
-    /// Continues with `then` once every core has reported its change count.
+    /// Continues with `then` once every core has reported how many changes it has made to the data.
     pub fn count_changes(&mut self, then: T, outgoing: &mut Outgoing) {
         self.ask_all(&Query::Stats(StatsQuery::Changes), then, outgoing);
     }

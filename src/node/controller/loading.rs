@@ -6,8 +6,8 @@
 //! ```
 //!
 //! During a load, clients get the LOADING error. DEBUG RELOAD pauses writes instead, and serves reads from the old data. The
-//! primary's stream, full syncs, slot imports and the deletion of keys in lost slots all wait for a load, because it would undo
-//! their changes.
+//! primary's stream, full syncs, slot imports and the deletion of keys in slots that this node no longer owns all wait until the
+//! load ends, because the load would undo their changes.
 //!
 //! After the initial load, the node checks the slots of the loaded keys against nodes.conf and compares replication offsets with
 //! its replicas. It then starts as a primary or a replica.
@@ -32,8 +32,9 @@ use crate::slot::Slot;
 use state::{LoadStep, Phase, Startup};
 
 impl Controller {
-    /// Starts DEBUG RELOAD or LOADAOF. Writes are paused first. Otherwise one core could acknowledge a write that was executed by
-    /// another core, which has already stopped logging for the load.
+    /// Starts DEBUG RELOAD or LOADAOF. Writes are paused first. A load turns logging off, but not on all cores at the same
+    /// instant. Without the pause, a core could forward a write to one that has stopped logging, and acknowledge it although it
+    /// was never logged.
     pub(super) fn begin_reload(&mut self, reload: Reload, requester: Requester, outgoing: &mut Outgoing) -> Handled {
         const IMPORTING: &str = "ERR Slots are being imported: try again when they have arrived";
         let emptied = self.replication.is_emptied().then_some(NO_DATA_YET);
@@ -75,7 +76,8 @@ impl Controller {
         self.publish_disk_state(outgoing);
     }
 
-    /// Starts the initial load, and reports a slow load to the data cores.
+    /// Starts the initial load, and tells the data cores when a load has become slow, so that they reply LOADING instead of
+    /// making clients wait.
     pub(crate) fn tick_loading(&mut self, outgoing: &mut Outgoing) {
         self.schedule_slot_deletions(outgoing);
         if self.loading.became_slow(self.config.number(key!("loading-process-events-interval-bytes"))) {
@@ -98,7 +100,7 @@ impl Controller {
         }
     }
 
-    /// Starts the requested load once all data cores have applied the loading state.
+    /// Starts the requested load once all data cores have confirmed that they know the node is loading.
     pub(crate) fn begin_loading(&mut self, outgoing: &mut Outgoing) {
         if self.loading.phase() != Phase::Requested || !self.replication.is_settled() {
             return;
@@ -199,8 +201,9 @@ impl Controller {
         slots.retain(|slot| !lost.has(*slot));
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        // If the AOF has no replication offset, either the offset was lost, or the AOF predates this cluster shard's use of
-        // confirmed writes. Assume offset 0. Under `appendfsync always` the AOF is complete, so skip the comparison instead.
+        // Compare offsets with the replicas, in case one has newer data. The AOF records offsets only once this node or its
+        // replicas use `ack-policy` or `read-policy`. An AOF without an offset thus either predates that use or has lost the
+        // record, so assume offset 0. Under `appendfsync always` such an AOF is complete, so skip the comparison instead.
         let may_be_incomplete = self.config.settings().appendfsync != Fsync::Always;
         let (has_log, log_offset) =
             (self.loading.has_log(), self.loading.log_offset().or(may_be_incomplete.then_some(0)));

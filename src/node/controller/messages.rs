@@ -67,7 +67,8 @@ impl Controller {
             Notice::FlushedAll => self.on_flushall(outgoing),
             Notice::ResetChangeCount(pending_reply) => self.rdb.reset_changes(from, pending_reply, outgoing),
             Notice::CancelWait(client) => self.waits.cancel(client.0, &mut self.replication),
-            // The answer can be queued at once, because `before_sending` flushes the server log before any message goes out.
+            // The sender waits until its lines are in the server log. The answer can be queued at once, because `before_sending`
+            // flushes the server log before any message goes out.
             Notice::LogBarrier(number) => outgoing.notify(from, Notice::Written(number)),
             Notice::WasStopped(number) => self.on_core_suspended(from, number, outgoing),
             Notice::PauseCron(on) => self.shutdown.defer_signals(on),

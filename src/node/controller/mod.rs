@@ -259,9 +259,9 @@ impl Controller {
                 self.run_replication(outgoing);
                 requester.finish(result, outgoing);
             }
-            // Normally, the wait starts once the client's writes have passed the sequencer. Inside a transaction (`keys` is set)
-            // that could deadlock, because the sequencer may be waiting for the shards that the transaction has locked. In that
-            // case, start as soon as the data cores have answered.
+            // Normally, the wait starts once the commit log has ordered the client's writes. Inside a transaction (`keys` is set)
+            // that could deadlock, because the log may be waiting for work on the shards that the transaction has locked. In that
+            // case, start as soon as the data cores have processed all earlier messages.
             b"wait" | b"waitaof" => match self.waits.begin(requester, &command, self.aof.is_off())? {
                 then if command.keys.is_some() => self.cores.ask_all(&Query::Barrier, then, outgoing),
                 then => self.cores.drain(&[], then, outgoing),

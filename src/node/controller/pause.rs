@@ -9,7 +9,8 @@ pub const INDEFINITELY: Option<u64> = Some(u64::MAX);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// FAILOVER or CLUSTER FAILOVER. They can share a holder, because one needs standalone mode and the other cluster mode.
+    /// FAILOVER or CLUSTER FAILOVER. They can share a holder, because they never run on the same node: one needs standalone mode
+    /// and the other cluster mode.
     Failover,
     /// DEBUG RELOAD or LOADAOF.
     Reload,
@@ -32,7 +33,7 @@ impl WritePause {
         self.until().is_some_and(|until| until > now().mono_ms)
     }
 
-    /// Returns whether writes are paused and all earlier writes have passed the sequencer.
+    /// Returns whether writes are paused and all earlier writes have reached the replication stream and the AOF's queue.
     pub fn is_drained(&self) -> bool {
         self.is_drained && self.is_active()
     }

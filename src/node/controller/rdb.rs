@@ -97,8 +97,8 @@ impl Controller {
         self.rdb.current().is_some() || self.replication.has_snapshot() || self.migrations.is_exporting_snapshot()
     }
 
-    /// Returns whether the dataset is complete and no snapshot is running. A partial dataset must not overwrite the files, which
-    /// may be the only full copy.
+    /// Returns whether no snapshot is running and the dataset is complete (not loading, and not flushed for a full sync). A
+    /// partial dataset must not overwrite the RDB file or the AOF, which may be the only full copy.
     pub(super) fn may_snapshot(&self) -> bool {
         !self.is_snapshotting() && !self.loading.is_loading() && !self.replication.is_emptied()
     }
@@ -108,7 +108,8 @@ impl Controller {
         self.aof.applies_backpressure() || self.snapshot.applies_backpressure()
     }
 
-    /// Aborts a snapshot whose receiver has stalled, so that client writes can resume.
+    /// Aborts a snapshot whose disk or receiving node has stalled. The snapshot has used up its memory budget, so client writes
+    /// are waiting for it.
     fn abort_stalled_snapshot(&mut self, number: u64, outgoing: &mut Outgoing) {
         log::warn!(
             "A snapshot has stalled and used up its memory. Check its disk, or the receiving node and the network."

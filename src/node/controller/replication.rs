@@ -56,8 +56,8 @@ pub fn create(
     Replication::new(options(config), log, random, header, router, check)
 }
 
-/// Checks a command that a replica sent on its replication connection, which cannot carry replies. Returns `None` if the command
-/// produces no reply.
+/// Checks a command that a replica sent on its replication connection, which cannot carry replies. Returns `None` for a command
+/// that produces no reply, and a description of the violation for any other command.
 fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaCommandError> {
     let Some(command) = registry.find(args) else {
         return Some(ReplicaCommandError { name: "unknown", error: Some("ERR unknown command") });
@@ -206,8 +206,8 @@ impl Controller {
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
             Action::Proceed(core, number) => outgoing.notify(core.into(), Notice::MakePart(number)),
             Action::Connect(link, host, port) => {
-                // Make the handshake verify the primary's node ID. A node that was promoted but has not persisted the promotion
-                // yet has no primary. It expects its own ID instead, so that every peer is rejected.
+                // Make the handshake verify the primary's node ID. A promoted node can still get here until its promotion is
+                // persisted. Having no primary, it expects its own ID instead, so that every peer is rejected.
                 if let Some(id) = self.cluster().map(|cluster| cluster.primary_id().unwrap_or(cluster.my_id())) {
                     self.replication.expect_primary(id);
                 }
@@ -279,7 +279,8 @@ impl Controller {
         self.replication.resume_log();
     }
 
-    /// Advances replication, slot imports and AOF loading, which may each be waiting for a data core to route a frame.
+    /// Advances replication, slot imports and AOF loading, which may each be waiting for a data core to parse a frame and split
+    /// it by core.
     pub(super) fn routed(&mut self, outgoing: &mut Outgoing) {
         self.with_replication(outgoing, Replication::routed);
         self.advance_imports(outgoing);
@@ -290,7 +291,8 @@ impl Controller {
         self.spool.get_or_insert_with(|| Spool::start(self.config.dir(), &self.waker)).submit(task, &self.waker);
     }
 
-    /// Passes the spool's results to replication. A read error disconnects the replica, which would otherwise keep waiting.
+    /// Passes to replication the I/O results of the snapshot spool, a temporary file for replicas that need the snapshot's length
+    /// in advance. A read error disconnects the replica, which would otherwise keep waiting.
     pub(super) fn poll_spool(&mut self, outgoing: &mut Outgoing) {
         while let Some(event) = self.spool.as_ref().and_then(Spool::event) {
             match event {
@@ -357,7 +359,7 @@ impl Controller {
             }
         }
         if self.replication.is_leaving() {
-            // Defer the new replica until the rest of the former primary's stream has been applied.
+            // This node is being promoted. Defer the new replica until the rest of the former primary's stream has been applied.
             return self.role.defer(handoff);
         }
         let link = self.replication.new_link();
@@ -456,7 +458,8 @@ impl Controller {
     pub(super) fn on_installed(&mut self, id: QueryId, result: Result<(), String>, outgoing: &mut Outgoing) {
         if let Some(Replacing { snapshot, saved, is_wanted, .. }) = self.full_sync.installed(id) {
             if saved && result.is_ok() {
-                // Record the change count as saved before the replication stream resumes: later writes are not in the RDB file.
+                // The RDB file matches the data now, so mark all changes so far as saved. Do this before the replication stream
+                // resumes, because the stream's writes are not in the file.
                 self.cores.count_changes(Then::Loaded, outgoing);
             }
             if is_wanted {
@@ -499,8 +502,9 @@ impl Controller {
         }
     }
 
-    /// Queues the confirmation requests whose writes the commit log has sequenced. Starts a lease renewal and an fsync if the
-    /// requests need them.
+    /// Queues the *confirmation requests* whose writes the commit log has ordered. A data core makes such a request for replies
+    /// that it withholds under `ack-policy` or `read-policy`. If the requests need it, starts an fsync and renews the lease that
+    /// proves that this node is still the primary.
     fn take_confirmations(&mut self, outgoing: &mut Outgoing) {
         let requests = self.replication.log().take_requests();
         if requests.is_empty() {
@@ -513,7 +517,8 @@ impl Controller {
         self.annotate_aof();
         for (mut request, offset) in requests {
             // If the policy requires an fsync on replicas, fsync locally too. After this node and its replicas all lose power,
-            // the replicas have no replication offsets, so they replace their data with this node's.
+            // the replicas have no replication offsets, so they replace their data with this node's. A write that was only on
+            // their disks would then be lost.
             request.policy.disk |=
                 request.policy.replica_disks > 0 && self.aof.is_on() && self.config.settings().appendfsync != Fsync::No;
             needs_sync |= request.policy.disk;
@@ -545,7 +550,8 @@ fn spool_options(config: &Config) -> Option<SpoolOptions> {
     (disk > 0).then(|| SpoolOptions { dir: config.dir().to_owned(), disk, memory })
 }
 
-/// Returns `repl-backlog-size`. The minimum value means one backlog block, even if a simulation overrides the block size.
+/// Returns `repl-backlog-size`. The setting's minimum equals the production size of one backlog block. If the setting is at that
+/// minimum and a simulation overrides the block size, returns the overridden block size instead.
 fn backlog_size(config: &Config) -> u64 {
     let size = config.number(key!("repl-backlog-size"));
     if size == Threshold::BacklogBlock.standard() { Threshold::BacklogBlock.get() as u64 } else { size }

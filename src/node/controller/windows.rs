@@ -14,7 +14,7 @@ use crate::slot::owner::OwnerMap;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-/// Set in the numbers of windows that come from the AOF.
+/// A flag bit that is set in a window's number if the window comes from the AOF.
 pub(crate) const FROM_DISK: u64 = 1 << 63;
 
 /// The maximum number of consecutive windows in a *group*. The bus core is woken once per completed group instead of once per
@@ -93,7 +93,8 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
     match cores.next() {
         Some(core) if cores.all(|other| other == core) => Target::Core(core),
         None if matches!(command.run, Run::Keyed(_)) => Target::Core(CoreId(0)),
-        // Database-wide commands lock all shards, to get a single log position.
+        // A command with keys on several cores locks all shards. So does a database-wide command, so that it gets a single log
+        // position.
         _ => Target::Several,
     }
 }

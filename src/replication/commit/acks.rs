@@ -44,8 +44,8 @@ impl AckRequests {
     }
 
     /// Records that the batches up to `position` are in the stream, which ends at offset `end`. Returns whether the bus core must
-    /// be woken immediately, either because a request needs an fsync, or because a request triggers no new ACK that would wake
-    /// it.
+    /// be woken immediately. That is the case if a request needs an fsync. It is also the case if no new GETACK is sent for a
+    /// request, because then no new ACK will wake the bus core.
     pub fn advance(&mut self, position: u64, end: u64, can_request_acks: bool) -> bool {
         let mut is_urgent = false;
         while let Some((_, request)) = self.unsequenced.pop_front_if(|(covered, _)| *covered <= position) {

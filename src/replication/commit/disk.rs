@@ -1,4 +1,7 @@
 //! Turns the log into appends to the AOF: adds SELECT commands and annotations, and numbers the appends.
+//!
+//! An *append* is a chunk of commands queued for the AOF's writer. An *annotation* is a comment line in the AOF, which records a
+//! timestamp or a replication offset.
 
 use super::Sink;
 use crate::base::ids::Db;
@@ -52,7 +55,7 @@ impl DiskFeed {
         self.written = self.appended;
     }
 
-    /// Drops all further commands, and never lets them be acknowledged.
+    /// Drops all further commands, and never reports them as written, so that their clients get no reply.
     pub fn close(&mut self) {
         (self.sink, self.is_closed) = (None, true);
     }
@@ -118,7 +121,8 @@ impl DiskFeed {
         self.written
     }
 
-    /// Returns the writer and the bytes queued since the last call, if any. The caller must then call `Sink::drive`.
+    /// If data was queued since the last call, returns the writer and the size of that data in bytes. The caller must then call
+    /// `Sink::drive`.
     pub(super) fn take_due(&mut self) -> Option<(Arc<dyn Sink>, usize)> {
         let size = Some(std::mem::take(&mut self.undriven)).filter(|size| *size > 0)?;
         Some((self.sink.clone()?, size))

@@ -54,8 +54,8 @@ impl Follower {
         (self.is_loaded, self.has_caught_up) = (true, self.has_caught_up || !self.is_lagging);
     }
 
-    /// Returns the range of unsent offsets that are already spooled or read by the writer, or `None` once the
-    /// replica no longer needs a spool.
+    /// Returns the part of the stream that is not yet sent to the replica, but that its spool on disk or its writer already has.
+    /// Returns `None` once the replica no longer needs a spool.
     pub fn spool_range(&self) -> Option<Range<u64>> {
         (!self.has_caught_up || self.sent < self.spooled).then(|| self.sent..self.taken.max(self.spooled))
     }
@@ -87,7 +87,7 @@ pub(super) struct Followers {
     /// The offset at which the stream was interrupted when an online replica last disconnected.
     disconnected_at: Option<u64>,
     /// Whether replies to writes after `disconnected_at` must wait. The disconnected replica misses those writes, and the bus
-    /// core must first report the new offset to the cluster.
+    /// core must first tell the cluster that this node's offset is ahead of that replica's.
     is_unreported: bool,
 }
 

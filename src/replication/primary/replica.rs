@@ -25,7 +25,7 @@ pub(super) enum State {
     AwaitingAck,
     /// Receiving the stream.
     Online,
-    /// The client requested only a snapshot, and the whole snapshot is sent or queued.
+    /// The peer requested only a snapshot (as `redis-cli --rdb` does), and the whole snapshot is sent or queued.
     Done,
 }
 
@@ -176,7 +176,8 @@ impl Replica {
     /// Records that `count` bytes were written to its socket.
     pub(super) fn sent(&mut self, count: usize, now: u64) {
         self.in_flight = self.in_flight.saturating_sub(count);
-        // Keepalives must not restart `repl-diskless-sync-delay`.
+        // For a waiting replica, `repl-diskless-sync-delay` counts from `progressed_at`. The keepalives sent to that replica must
+        // not restart the delay.
         if self.state != State::Waiting {
             self.progressed_at = now;
         }
@@ -190,7 +191,8 @@ impl Replica {
         actions.push(Action::Follow(self.link));
     }
 
-    /// Replies +FULLRESYNC. If `end_mark` is given and the replica supports it, also starts a diskless transfer.
+    /// Replies +FULLRESYNC. Also starts a diskless transfer if `end_mark`, the delimiter that ends such a transfer, is given and
+    /// the replica supports delimiters.
     pub(super) fn begin_full_sync(
         &mut self,
         position: &SnapshotFacts,

@@ -209,7 +209,8 @@ impl Replicas {
             let has_stream = replica.info().snapshot_only || lock(log).add_replica(replica.link, position.offset);
             debug_assert!(has_stream, "the commit log must be stopped at the cut");
             replica.begin_full_sync(position, options.diskless.then_some(snapshot.end_mark()), &header, now, actions);
-            // A SYNC client never acknowledges, so spooling for it would never stop.
+            // Spooling of the stream stops only after the replica's first ACK. A replica that uses the old SYNC command sends no
+            // ACKs, so do not spool for it.
             actions.extend(
                 (replica.needs_stream() && !replica.info().is_old).then_some(Action::SpoolStream(replica.link)),
             );
@@ -218,7 +219,8 @@ impl Replicas {
         snapshot.cut(header, spools, actions);
     }
 
-    /// Requests the first parts after the cut, or releases the snapshot if its replicas have disconnected.
+    /// Called after the cut. Requests the first parts of the snapshot from the data cores, or releases the snapshot if its
+    /// replicas have disconnected.
     pub fn request_first_parts(&mut self, cores: usize, actions: &mut Vec<Action>) {
         if let Some(snapshot) = &mut self.snapshot {
             snapshot.grant_initial_credits(cores);

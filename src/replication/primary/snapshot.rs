@@ -17,7 +17,7 @@ pub(super) struct Snapshot {
     end_mark: String,
     /// The number of cores that have not produced their last part.
     unfinished_cores: usize,
-    /// Each entry lets a core produce one more part once the output has drained.
+    /// The flow control credits. Each entry allows one more part to be requested from that core.
     credits: Vec<CoreId>,
     /// Bytes submitted to the spool file.
     spooled: u64,
@@ -140,8 +140,8 @@ impl Snapshot {
         self.unwritten -= count;
     }
 
-    /// Spends the credits to request more parts from the data cores. Withholds one credit for each chunk that is still queued for
-    /// the slowest destination, which is either a replica or the spool file.
+    /// Spends the credits to request more parts from the data cores. Withholds one credit for every `Threshold::SnapshotChunk`
+    /// bytes that are still queued for the slowest destination, which is either a replica or the spool file.
     pub fn request_parts(&mut self, replicas: &[Replica], actions: &mut Vec<Action>) {
         let receivers = replicas.iter().filter(|replica| replica.state() == State::Receiving);
         let queued = receivers.map(Replica::in_flight).fold(self.unwritten, usize::max);

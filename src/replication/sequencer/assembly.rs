@@ -15,13 +15,15 @@ use std::sync::Arc;
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
-/// Selects the commands that a slot migration forwards. Returns `None` if any input command makes the migration impossible.
+/// Selects the commands that a slot migration forwards. Returns `None` if any input command makes the migration impossible, as
+/// FLUSHALL does.
 pub type ExportFilter = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
-/// The runs of commands that have the same stamp.
+/// All released commands with one stamp (sequence number). Each *run* holds consecutive commands of one batch.
 pub(super) struct Group {
     pub runs: Vec<(Arc<Content>, Run)>,
-    /// Whether the runs are wrapped in a transaction, because a command of their round ran out of order (a *tangled* round).
+    /// Whether the runs are wrapped in a transaction, so that truncating the log cannot split a round in which a command executed
+    /// out of order.
     pub in_transaction: bool,
 }
 
@@ -77,16 +79,17 @@ impl Assembly {
     }
 }
 
-/// The `db`, `to` and `of_replica` fields of a `Piece::Commands`. Commands can be merged into one piece only if their keys match.
+/// The `db`, `to` and `of_replica` fields of a `Piece::Commands`. Commands can be merged into one piece only if these fields
+/// match.
 type Key = (Db, Audience, bool);
 
 struct Output<'a> {
     pieces: VecDeque<Piece>,
     filter: Option<&'a ExportFilter>,
-    /// Copied commands that will form the next piece. They all have the same `key`.
+    /// Copied commands that will form the next piece. The field `key` applies to all of them.
     open: BytesMut,
     key: Key,
-    /// The key for the closing EXEC, while a transaction is open.
+    /// The `Key` for the closing EXEC, while a transaction is open.
     transaction: Option<Key>,
 }
 

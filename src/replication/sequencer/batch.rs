@@ -37,8 +37,8 @@ pub(super) enum Step {
     Run(Run),
 }
 
-/// Consecutive parts of a batch with the same stamp. The parts either all belong to the round with that stamp, or are all ordered
-/// after that round.
+/// Consecutive parts of a batch with the same stamp (sequence number). A command with a given stamp either belongs to the round
+/// with that stamp, or is ordered after that round. A run never mixes the two kinds.
 pub(super) struct Run {
     /// The index of the run's batch, in order of arrival at the sequencer.
     pub batch: u64,

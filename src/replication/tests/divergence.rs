@@ -1,4 +1,4 @@
-//! Tests the conditions under which a diverged replica resynchronizes.
+//! Tests the conditions under which a diverged replica (one that is missing writes from its primary) resynchronizes.
 
 use super::*;
 use crate::replication::divergence::Cause;

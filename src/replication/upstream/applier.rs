@@ -1,4 +1,5 @@
-//! Dispatches the primary's stream to the data cores in windows, and appends the applied windows to this node's stream.
+//! Dispatches the primary's stream to the data cores in windows, and appends the applied windows to this node's own replication
+//! stream, which advances its offset.
 
 use crate::base::ids::Db;
 use crate::base::limits;
@@ -69,7 +70,7 @@ impl Applier {
         self.queue.push(frame);
     }
 
-    /// Frames and queues the remaining input of a closed connection.
+    /// Splits the remaining input of a closed connection into frames, and queues them.
     pub fn push_unframed(&mut self, input: Vec<Bytes>, router: &Arc<Router>) {
         let mut framer = Framer::new(self.db);
         for bytes in input {
@@ -179,8 +180,8 @@ impl Applier {
         }
     }
 
-    /// Panics unless the windows in flight are within their limit and in order. A multi-core window must be the only one in
-    /// flight.
+    /// Panics unless the windows in flight are within their limit and in order. A window that runs with all shards locked
+    /// (`spans_cores`) must be the only one in flight.
     pub fn check_invariants(&self) {
         let windows = &self.in_flight;
         assert!(windows.len() <= Threshold::PiecesUnderWay.get());

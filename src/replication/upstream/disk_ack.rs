@@ -1,4 +1,4 @@
-//! Tracks the offset that a replica has fsynced to its AOF, which it reports as `FACK`.
+//! Tracks the offset that a replica has fsynced to its AOF, which it reports to its primary in the `FACK` field of REPLCONF ACK.
 
 /// The fsynced offset. At most one fsync is in flight.
 #[derive(Default)]

@@ -79,9 +79,9 @@ impl Handshake {
             (Request::Psync, _) => return Ok(Step::HandlePsyncReply { is_valkey: self.is_valkey }),
             // Ignore a rejected `version` option: only Valkey supports it, and only Valkey's snapshots depend on it.
             (Request::Capabilities, Some(error)) if error.ends_with(": version") => {}
-            // A plain `+OK` identifies a Valkey stream: coreslot replies `+OK coreslot` unless it relays Valkey's stream. Older
-            // coreslot versions also reply `+OK`. That is harmless, because the distinction affects only JSON commands, which
-            // those versions lack.
+            // A plain `+OK` identifies a Valkey stream: Redis rejects the `version` option, and coreslot replies `+OK coreslot`
+            // unless it relays Valkey's stream. Older coreslot versions also reply `+OK`, and are mistaken for Valkey. That is
+            // harmless, because the distinction affects only JSON commands, which those versions lack.
             (Request::Capabilities, None) => self.is_valkey = line == "+OK",
             (_, Some(error)) => log::info!("(Non critical) Master does not understand REPLCONF ({request:?}): {error}"),
             (_, None) => {}
@@ -135,7 +135,9 @@ impl Handshake {
         Ok(())
     }
 
-    /// Advances the verification of the primary's identity over the cluster bus. Returns whether PSYNC must be sent now.
+    /// Advances the verification of the primary's identity over the cluster bus. `last_ping` and `answered` are the sequence
+    /// numbers of the latest ping sent and of the latest ping that the primary has answered. Returns whether PSYNC must be sent
+    /// now.
     pub fn verify_over_bus(&mut self, last_ping: u64, answered: u64) -> bool {
         match self.identity {
             _ if !self.pending.is_empty() => {}

@@ -147,7 +147,7 @@ impl Upstream {
         }
     }
 
-    /// Returns the snapshot's length, or 0 if it is unknown, and the bytes received.
+    /// Returns the snapshot's length (0 if unknown) and the number of bytes received.
     pub fn progress(&self) -> (u64, u64) {
         match &self.state {
             State::Receiving(transfer) => (transfer.length().unwrap_or(0), transfer.received()),
@@ -388,7 +388,7 @@ impl Upstream {
         matches!(self.state, State::Handshake) && self.handshake.verify_over_bus(last_ping, answered)
     }
 
-    /// Sends PSYNC. Requests a partial resynchronization from `position` only if the data is consistent.
+    /// Sends PSYNC. Requests a partial resynchronization only if the data matches `position` (a replication ID and offset).
     pub(super) fn send_psync(&mut self, position: Option<(&str, u64)>, failover: bool, actions: &mut Vec<Action>) {
         let position = position.filter(|_| self.consistent);
         self.handshake.send_psync(position, failover, |args| send_command(self.link, args, actions));
@@ -455,7 +455,7 @@ impl Upstream {
         self.state = State::Receiving(transfer);
     }
 
-    /// Passes snapshot data to the loader. Returns whether it completed the transfer.
+    /// Passes snapshot data to the loader. Returns whether the snapshot has now been received in full.
     pub(super) fn receive_snapshot(&mut self, bytes: Bytes, actions: &mut Vec<Action>) -> bool {
         let State::Receiving(transfer) = &mut self.state else { return false };
         let mut rest = Vec::new();
@@ -588,7 +588,8 @@ impl Upstream {
         }
     }
 
-    /// Sends REPLCONF ACK if the link is up. A diverged replica reports only the offset up to which its data is complete.
+    /// Sends REPLCONF ACK if the link is up. A replica that is missing writes reports only the offset up to which it has them
+    /// all.
     pub(super) fn send_ack(&self, offset: u64, divergence: &Divergence, is_eligible: bool, actions: &mut Vec<Action>) {
         if !self.is_up() {
             return;

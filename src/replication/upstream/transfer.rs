@@ -45,7 +45,8 @@ impl Transfer {
         self.received
     }
 
-    /// Passes snapshot data to the loader, and any bytes after it to `stream`. Returns whether the snapshot is complete.
+    /// Passes snapshot data to the loader, and appends any bytes that follow the snapshot to `stream`. Returns whether the
+    /// snapshot is complete.
     pub fn receive(&mut self, mut bytes: Bytes, stream: &mut Vec<Bytes>, actions: &mut Vec<Action>) -> bool {
         let is_complete = match &mut self.end {
             End::After(remaining) => {

@@ -1,7 +1,8 @@
-//! Runs a simulated thread as a coroutine with its own thread-local storage.
+//! Runs a simulated thread as a *fiber*: a coroutine with its own thread-local storage.
 //!
 //! The standard library, Tokio and jemalloc keep per-thread state, so coroutines cannot share one thread's storage. Each fiber
-//! therefore borrows the storage of a real *donor* thread, which sleeps forever and never uses it.
+//! therefore borrows the storage of a real *donor* thread, which sleeps forever and never uses it. To do so, it runs with the
+//! donor's *thread pointer*, the register value that locates a thread's storage.
 
 use arch::{set_thread_pointer, sleep_forever, thread_pointer};
 use corosensei::stack::DefaultStack;
@@ -72,7 +73,8 @@ fn start_donor() -> usize {
             *pointer = thread_pointer();
             libc::sem_post(ready);
             loop {
-                // Unlike the C library's wrapper, this touches no thread-local state. No signal is sent to a donor.
+                // Unlike the C library's `ppoll`, this raw system call touches no thread-local state. No signal is sent to a
+                // donor.
                 sleep_forever();
             }
         }

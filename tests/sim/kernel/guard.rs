@@ -3,7 +3,8 @@
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W, c_int, c_long, c_void, siginfo_t, sock_filter};
 
-/// The system calls that the allocators, the fibers' donor threads and tracing need.
+/// The system calls that are needed by the allocators, by tracing, and by the real threads that lend their thread-local storage
+/// to simulated threads (`fiber.rs`).
 const ALLOWED: &[c_long] = &[
     libc::SYS_brk,
     libc::SYS_mmap,

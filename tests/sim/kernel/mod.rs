@@ -67,7 +67,7 @@ pub struct Kernel {
     chance: Chance,
     hosts: Vec<Host>,
     processes: Vec<Process>,
-    /// Threads that have no fiber yet, with their stack sizes.
+    /// The stack size and body of each thread that has not run yet.
     unstarted: BTreeMap<ThreadId, (usize, Body)>,
     is_tracing: bool,
     /// A hash of every scheduling decision.
@@ -145,7 +145,8 @@ pub fn sleep(time: u64) {
     block(&[], Some(now() + time));
 }
 
-/// Records that the calling thread did useful work, so that the scheduler does not slow down its polls as if it were spinning.
+/// Records that the calling thread did useful work, and so is not spinning. Otherwise, the scheduler charges more and more
+/// simulated time for the thread's consecutive empty polls.
 pub fn made_progress() {
     with(|kernel| kernel.scheduler.made_progress());
 }

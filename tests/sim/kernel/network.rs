@@ -390,7 +390,8 @@ impl Network {
         self.interfaces.iter().position(|interface| interface.is_up && interface.address == address)
     }
 
-    /// Returns the verdicts for a packet that this socket sends and for the peer's answer. `None` means that the packet arrives.
+    /// Returns the fate of two packets: one that this socket sends, and the peer's answer. Each is either dropped or rejected
+    /// (`Some`), or arrives (`None`).
     fn verdicts(&mut self, id: SocketId) -> [Option<Verdict>; 2] {
         let socket = &self.sockets[&id];
         let remote = if socket.is_pair { Some(socket.host) } else { self.route(*socket.remote.ip()) };
@@ -472,7 +473,7 @@ impl Network {
         match (forward, self.live_peer(id)) {
             (Some(Verdict::Reject), _) => return self.fail(id, ECONNRESET),
             (None, None) if back.is_none() => return self.reset_by_peer(id),
-            // Without acknowledgements, only the first segment gets through.
+            // If the return path is blocked, no acknowledgement arrives, so only the first segment is delivered.
             (None, Some(peer)) if back.is_none() || self.sockets[&id].stall.is_none() => self.deliver(id, peer),
             _ => {}
         }

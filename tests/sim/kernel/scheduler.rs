@@ -41,7 +41,7 @@ pub struct Scheduler {
     waiters: BTreeMap<Wait, Vec<ThreadId>>,
     /// For each paused process, the threads that became runnable during the pause.
     paused: BTreeMap<Pid, BTreeSet<ThreadId>>,
-    /// The average number of calls between random stalls, which simulate a thread losing its CPU.
+    /// The average number of system calls and clock readings between random stalls, which simulate a thread losing its CPU.
     preemption: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Checks the invariants that must hold after a round, once its faults are removed.
+//! Checks the invariants that must hold after a simulation *round* (a few seconds of client traffic, faults and operator
+//! commands), once its faults are removed. In this file, a *shard* is a primary and its replicas.
 
 use super::client::{self, Fields};
 use super::faults::Fault;
@@ -16,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The time after which a write is durable under `appendfsync everysec`.
 const FSYNC_DELAY: u64 = 1300 * MS;
 
-/// The INFO command for checks. It omits the `server` section, whose length depends on the Git commit of the build and would
-/// change how a seed runs.
+/// The INFO command for checks. It omits the `server` section, whose length depends on the Git commit of the build. With that
+/// section, the same seed could run differently after each commit.
 const INFO: &str = "INFO clients memory persistence stats replication coreslot";
 
 /// `INFO` fields that must be 0 on an idle, healthy node.
@@ -167,7 +168,7 @@ fn describe_difference(fleet: &Fleet, one: Node, other: Node) -> String {
 
 #[derive(Default)]
 pub struct Checkpoints {
-    /// The final values of each earlier round's ledger keys.
+    /// For each earlier round, the final values of its *ledger keys*: the keys to which clients append unique IDs.
     settled: Vec<Values>,
 }
 

@@ -1,4 +1,5 @@
-//! Injects a round's faults, records the data loss that they may cause, and removes the faults again.
+//! Injects the faults of a simulation *round* (a few seconds of client traffic, faults and operator commands), records the data
+//! loss that they may cause, and removes the faults again.
 
 use super::client::{self, Client};
 use super::fleet::{BUS_PORT, Fleet, Node, PORT, eventually};
@@ -47,7 +48,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Returns the faults that apply to a plan. More important ones are listed several times, so that they are picked more often.
+    /// Returns the faults that apply to the deployment `plan`. More important ones are listed several times, so that they are
+    /// picked more often. `has_one_victim` means that all faults of the round are aimed at the same node.
     pub fn choices(plan: &Plan, has_one_victim: bool) -> Vec<Fault> {
         use Fault::*;
         let mut choices = vec![Crash, Crash, PowerLoss, PowerLoss, PowerLoss, CleanRestart, Pause, ClockJump];
@@ -390,8 +392,8 @@ impl<'a> Injector<'a> {
         Vec::new()
     }
 
-    /// Re-adds a node that lost its files. Waits until its shard has another primary, makes the peers forget the node's old ID,
-    /// and then adds the node as a replica.
+    /// Re-adds a node that lost its files. Waits until another node of its shard (a primary and its replicas) is the primary,
+    /// makes the peers forget the node's old ID, and then adds the node as a replica.
     fn readmit(&self, node: Node) {
         let (fleet, old_id) = (self.fleet, &self.round.layout.ids[node]);
         let primary = eventually("the shard of the empty node has a primary", || {

@@ -28,7 +28,7 @@ pub const BUS_PORT: u16 = 16379;
 /// The time limit for any awaited condition or reply, once all faults have been removed.
 pub const RECOVERY_TIMEOUT: u64 = 120 * SECOND;
 
-/// The index of a machine. Node `n` belongs to shard `n % shards`.
+/// The index of a machine. Node `n` belongs to shard `n % shards`, where a *shard* is a primary and its replicas.
 pub type Node = usize;
 
 /// For each process that handles SIGTERM, the descriptor that its handler writes to.
@@ -43,8 +43,8 @@ impl boot::Process for SimulatedProcess {
         Ok(vec![(Signal::Terminate, receiver)])
     }
 
-    /// Does nothing. The simulator's logger does not need to wake the bus core. All simulated nodes share one heap, so a node's
-    /// heap statistics are left at zero.
+    /// Ignores both arguments. The waker is unused because the simulator's logger does not need to wake the bus core. The heap
+    /// gauge is left at zero because all simulated nodes share one heap.
     fn attach(&self, _: Waker, _: HeapGauge) -> io::Result<()> {
         Ok(())
     }

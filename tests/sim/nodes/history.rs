@@ -1,4 +1,5 @@
-//! The history of the ledger workload, and its checker.
+//! The history of the *ledger* workload, in which clients append to shared keys and read them, and the checker of that history. A
+//! history covers one simulation *round*: a few seconds of client traffic, faults and operator commands.
 //!
 //! Ledger keys only grow, and each append adds a unique ID. A key's final value therefore lists its writes in order, and every
 //! read shows how many of those writes it saw. That gives the dependencies between transactions directly, as in Jepsen's Elle.
@@ -169,8 +170,9 @@ impl Checker<'_> {
             if self.positions.contains_key(&(key, *id)) {
                 return Err(format!("read {id} at another index than its final one in {:?}", self.values[&key]));
             }
-            // Ask `may_lose` about the later of two times: the write's reply and the read's start. An unacknowledged write is
-            // treated as arbitrarily recent, so it falls within every loss window.
+            // The read saw a write that was lost later. A fault may lose only the writes after some point in time, so ask
+            // `may_lose` about the later of two times: the write's reply and the read's start. An unacknowledged write counts as
+            // more recent than any such point.
             let time = self.transactions[*writer].completed.unwrap_or(u64::MAX).max(reader.invoked);
             let is_confirmed = self.guarantees.has_fresh_reads && !reader.may_be_stale && reader.protection.on_replica;
             let protection = Protection { on_disk: false, on_replica: is_confirmed };
@@ -282,8 +284,8 @@ impl Graph {
 
     /// Returns a short cycle, if there is one. Each element is a vertex and the label of its edge to the next vertex.
     fn find_cycle(&self) -> Option<Vec<(usize, &'static str)>> {
-        /// The maximum number of cycles from which the shortest is chosen. The limit applies to cycles found instead of start
-        /// vertices tried, because a candidate vertex may be reachable from a cycle without being part of one.
+        /// The maximum number of cycles from which the shortest is chosen. The limit counts the cycles found, not the start
+        /// vertices tried, because a start vertex may yield no cycle: it can be reachable from a cycle without being part of one.
         const MAX_CYCLES: usize = 500;
         let mut predecessors = vec![0; self.0.len()];
         self.0.iter().flatten().for_each(|(to, _)| predecessors[*to] += 1);

@@ -1,5 +1,5 @@
-//! The process-wide facilities of a simulation: thresholds, rare path counters, the logger, and the result line that the runner
-//! reads.
+//! The process-wide facilities of a simulation: the *thresholds* (production limits that are shrunk so that rare code paths run
+//! often), the counters of those rare paths, the logger, and the result line that the parent process reads (`runner.rs`).
 
 use super::plan::Plan;
 use crate::kernel;
@@ -63,7 +63,8 @@ pub fn install(plan: &Plan) {
     }));
 }
 
-/// Prints the scheduling fingerprint, the simulated time and the count of each rare path, and exits the process.
+/// Prints the fingerprint (a hash of all scheduling decisions), the simulated time and the count of each rare path, and exits the
+/// process.
 pub fn succeed() -> ! {
     let counts: Vec<_> = REACHED.iter().map(|count| count.load(Ordering::Relaxed).to_string()).collect();
     let fingerprint = kernel::with(|kernel| kernel.fingerprint());

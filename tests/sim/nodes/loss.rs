@@ -1,4 +1,5 @@
-//! Decides which acknowledged writes may be lost in a round, according to `docs/guarantees.md`.
+//! Decides which acknowledged writes may be lost in a simulation *round* (a few seconds of client traffic, faults and operator
+//! commands), according to `docs/guarantees.md`. A *loss window* is the period before a failure whose writes may be lost.
 //!
 //! The decision depends only on the injected faults, never on what the nodes report.
 
@@ -7,7 +8,8 @@ use super::plan::{Persistence, Plan};
 use crate::kernel::MS;
 use std::collections::BTreeSet;
 
-/// The documented 0.3 s loss window of an early failover, plus the delivery time of a replication offset report.
+/// The loss window of an *early* failover, which happens before the node timeout and can lose only the writes after the primary's
+/// last report of its replication offset. This is the documented 0.3 s, plus the time to deliver that report.
 const EARLY_FAILOVER_WINDOW: u64 = 400 * MS;
 /// The loss window of `appendfsync everysec` on a healthy disk: one second, plus a timer tick and an fsync.
 const FSYNC_WINDOW: u64 = 1300 * MS;
@@ -49,7 +51,7 @@ pub struct Risks {
     bad_disks: BTreeSet<Node>,
     /// Whether replication offset reports on the cluster bus may have been delayed or lost.
     has_bus_trouble: bool,
-    /// Hash tags whose slot may have moved to another shard.
+    /// The hash tags, as indexes into `round::TAGS`, whose slot may have migrated to another primary.
     moved: BTreeSet<usize>,
 }
 
@@ -71,8 +73,9 @@ impl Risks {
         let window = match (plan.persistence, stop) {
             _ if self.bad_disks.contains(&node) => Some(u64::MAX),
             (_, Stop::Clean) => None,
-            // Even these cases need a short loss window: a replica can receive and serve a write before that write reaches the
-            // primary's AOF and is acknowledged.
+            // Even these cases need a short loss window, because the checker also asks about writes that a read has seen. A
+            // replica can receive a write and show it to readers before the primary has written it to the AOF and acknowledged
+            // it.
             (Persistence::AofAlways, _) | (Persistence::AofEverySecond | Persistence::AofNoFsync, Stop::Crash) => {
                 Some(BUFFER_WINDOW)
             }

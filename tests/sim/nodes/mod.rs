@@ -1,8 +1,9 @@
 //! Runs whole nodes on the simulated [`kernel`](crate::kernel), with clients, an operator and faults. Each node runs production
 //! code, starting at `boot::start`. `docs/testing.md` describes what is checked, and how to run the simulation.
 //!
-//! A simulation derives a [`plan`] from its seed, starts a [`fleet`] of nodes, and runs several [`round`]s. Each round ends with
-//! a [`checkpoint`].
+//! A simulation derives a [`plan`] (a topology and settings) from its seed, starts a [`fleet`] of nodes, and runs several
+//! [`round`]s. Here, a *round* is a few seconds of client traffic, faults and operator commands. Each round ends with a
+//! [`checkpoint`], which checks the invariants.
 
 /// Adds a line to the trace.
 macro_rules! trace {
@@ -47,8 +48,9 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
     let plan = Plan::choose(&mut chance);
     hooks::install(&plan);
     kernel::run(chance.below(u64::MAX), is_tracing, move || {
-        // The first call fixes the origin of `monotonic_ns` for all simulated nodes. Make that call here, while the simulated
-        // clock is near zero, so that each node's clock counts from its own start, as in production.
+        // Each simulated process has a monotonic clock that starts near zero. `monotonic_ns` subtracts the reading of its first
+        // call, which is stored in a static that all simulated nodes share. Make that call here, while the reading is near zero,
+        // so that on each node `monotonic_ns` counts from the node's own start, as in production.
         coreslot::cores::clock::monotonic_ns();
         trace!("{plan}");
         let fleet = Arc::new(Fleet::start(plan, &mut chance));

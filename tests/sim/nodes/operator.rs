@@ -1,4 +1,4 @@
-//! The operator, who saves, rewrites, reshards, fails over and changes settings while the clients run.
+//! The operator, who saves snapshots, rewrites the AOF, reshards, fails over and changes settings while the clients run.
 //!
 //! The operator's commands may fail because of concurrent faults, but they must never lose data.
 
@@ -33,8 +33,8 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns the operations that apply to a plan. Some are safe only if `is_gentle` is true, which means that the round's only
-    /// faults are slow threads.
+    /// Returns the operations that apply to the deployment `plan`. Some are safe only if `is_gentle` is true, which means that
+    /// slow threads are the only faults injected while the operations run.
     pub fn choices(plan: &Plan, is_gentle: bool) -> Vec<Operation> {
         use Operation::*;
         let mut choices =

@@ -1,4 +1,6 @@
-//! The deployment that a seed selects: its topology, settings and reduced thresholds.
+//! The deployment that a seed selects: its topology, settings and *thresholds* (production limits that are shrunk so that rare
+//! code paths run often). In this file, a *shard* is a primary and its replicas, and a *round* is a few seconds of client
+//! traffic, faults and operator commands.
 
 use crate::chance::Chance;
 use coreslot::base::simulation::Threshold;
@@ -143,8 +145,9 @@ impl Plan {
         self.shards > 1 && self.replicas > 0
     }
 
-    /// Returns whether a round's faults can outlast the node timeout or, if the `ack-policy` waits for replicas, the primary's
-    /// short lease.
+    /// Returns whether a round's faults can last long enough for an unreachable primary to be replaced. That is the case if the
+    /// node timeout is short. It is also the case if the `ack-policy` waits for replicas, because the primary can then be
+    /// replaced as soon as its short lease expires (`docs/failover.md`).
     pub fn times_out(&self) -> bool {
         self.node_timeout_ms < LONG_NODE_TIMEOUT_MS || self.ack_policy.waits_for_replicas()
     }
@@ -199,7 +202,8 @@ fn choose_tunables(chance: &mut Chance) -> String {
 fn choose_thresholds(chance: &mut Chance) -> Vec<u64> {
     let once_in = chance.pick(&[1, 2, 4, 8]);
     let choose = |threshold: &Threshold| {
-        // Always shrink the script thresholds: computation takes no simulated time, so the default time slice would never expire.
+        // Always shrink the script thresholds: computation takes no simulated time, so a script's default time slice would never
+        // expire.
         match threshold {
             Threshold::ScriptSliceNs => return chance.pick(&[1, 300, 1000]),
             Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),

@@ -1,5 +1,5 @@
-//! A *round* is a few seconds of client traffic, faults and operator commands. This module holds the state shared by the threads
-//! that generate them.
+//! In the simulator, a *round* is a few seconds of client traffic, faults and operator commands. This module holds the state
+//! shared by the threads that generate them.
 //!
 //! Each round enables only a few kinds of *events* (faults and operator commands), so that particular combinations occur often.
 //! Clients are busiest around the events. Data loss is most likely when a node stops during another fault, so many rounds
@@ -21,7 +21,8 @@ use std::thread::JoinHandle;
 const BUSY_BEFORE: u64 = 2 * MS;
 const BUSY_AFTER: u64 = 8 * MS;
 
-/// The hash tags of all keys in a cluster. Initially, each of three shards owns two tags, which are on different cores.
+/// The hash tags of all keys in a cluster. Initially, each of three primaries owns two tags, whose slots are on different data
+/// cores.
 pub const TAGS: [&str; 6] = ["b", "f", "c", "g", "a", "d"];
 
 pub fn slot_of(tag: usize) -> u16 {

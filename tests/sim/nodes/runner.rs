@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 /// The name of the test that a child process runs.
 const TEST: &str = "nodes::runner::whole_nodes_keep_their_guarantees";
-/// The seeds of a run without `SIM_FIRST` and `SIM_MINUTES`. They were picked to reach every rare path.
+/// The seeds that run if neither `SIM_FIRST` nor `SIM_MINUTES` is set. They were picked to reach every *rare path*: a branch of
+/// the production code that is marked with a `RarePath` counter.
 const FIXED_SEEDS: &[u64] = &[790_231, 800_006, 800_002, 790_331, 800_005, 790_093, 790_241];
 /// The maximum number of further seeds to run until every rare path is reached. Code changes can make the fixed seeds miss some
 /// paths.
@@ -40,8 +41,8 @@ fn run_child(seed: u64, is_tracing: bool) -> String {
     if status.code().is_some() { output.into_owned() } else { format!("{output}{FAILED} {status}\n") }
 }
 
-/// Parses a child's output. If the seed passed, returns the scheduling fingerprint, the simulated time and the count of each rare
-/// path. Otherwise returns the failure message.
+/// Parses a child's output. If the seed passed, returns the fingerprint (a hash of all scheduling decisions), the simulated time
+/// and the count of each rare path. Otherwise returns the failure message.
 fn parse(output: &str) -> Result<Vec<u64>, &str> {
     match output.rsplit_once(PASSED) {
         Some((_, numbers)) => Ok(numbers.split_whitespace().map(|number| number.parse().unwrap()).collect()),

@@ -132,7 +132,8 @@ fn simultaneous_failures_cause_few_broadcasts() {
     (0..6).for_each(|member| network.set(member, Machine::Dead));
     network.run_until(600, |network| (0..6).all(|member| all_flagged(network, member, NodeFlags::FAIL)));
     let (broadcasts, links) = ((reported(&network) - before) as f64, 25.0);
-    // Each of the six failures is broadcast by at most four aggregators and one replica, not by all ten surviving primaries.
+    // Each of the six failures is broadcast at most by the failed node's replica and the four primaries that aggregate failure
+    // reports, not by all ten surviving primaries.
     assert!((6.0..40.0).contains(&(broadcasts / links)), "{}", broadcasts / links);
 }
 

@@ -55,7 +55,8 @@ fn restarted_node_relearns_plaintext_ports() {
     assert_eq!(ports(&network), (8000, 7000));
 }
 
-/// `pport` must stay 0, because earlier releases read it as a plaintext port and would send plaintext clients and replicas there.
+/// With `tls-cluster no`, a packet's `secondary_port` field (`pport` in Redis) must stay 0 instead of carrying the TLS port.
+/// Earlier releases read that field as a plaintext port and would send plaintext clients and replicas there.
 #[test]
 fn coreslot_peers_learn_tls_ports_while_pport_stays_zero() {
     use crate::cluster::wire::{Body, GossipKind};

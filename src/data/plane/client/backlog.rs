@@ -1,4 +1,4 @@
-//! Replies that have not been written to a client's socket yet.
+//! Replies that have not been written to a client's socket yet. This is unrelated to the replication backlog.
 
 use crate::base::limits;
 use crate::base::parcel::Parcel;
@@ -12,8 +12,8 @@ pub struct Backlog {
     pub unsent: Vec<u8>,
     /// The number of bytes in the send that is in progress. Does not include `unsent`.
     pub in_flight: usize,
-    /// The first attachment (a long string that is shared instead of copied) and all replies that follow it. They are sent in
-    /// chunks after `unsent`. With TLS, each chunk is encrypted only when it is sent.
+    /// Used once a reply contains an *attachment* (a long string that is shared instead of copied). Holds that attachment and all
+    /// later output, which are sent in chunks after `unsent`. With TLS, each chunk is encrypted only when it is sent.
     pub parcels: Option<Box<Parcels>>,
     /// The Unix time in milliseconds since which the soft output limit has been exceeded, or 0.
     pub over_soft_since: u64,

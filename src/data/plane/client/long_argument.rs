@@ -1,8 +1,8 @@
 //! Long arguments are received into their own buffer, which SET can store without a copy.
 //!
 //! A long argument always belongs to the first command in the client's input buffer, where an empty string serves as its
-//! placeholder. The driver (`cores`) may borrow the argument's buffer, so that the kernel receives directly into it. No other
-//! input arrives for the client until the buffer is returned.
+//! placeholder. The *driver* (the data core's event loop, in `cores`) may borrow the argument's buffer, so that the kernel
+//! receives directly into it. No other input arrives for the client until the buffer is returned.
 
 use crate::base::limits;
 use crate::resp::parse::{Span, worth_reserving};
@@ -13,7 +13,7 @@ pub struct LongArgument {
     /// The bytes received so far.
     pub bytes: Arc<Vec<u8>>,
     length: usize,
-    /// The buffer's length while it is lent to the driver.
+    /// The number of bytes that the buffer held when it was lent to the driver, or 0 if it is not lent.
     lent: usize,
     /// The position of the argument's placeholder in the client's input buffer.
     pub place: Span,

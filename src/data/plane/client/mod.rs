@@ -1,7 +1,7 @@
-//! Per-connection state: session, buffered input and pending replies. The driver (`cores`) owns the socket.
+//! Per-connection state: session, buffered input and pending replies. The data core's event loop owns the socket.
 //!
-//! Invariant: `Client::queue` is empty unless a reply is pending. While the queue is empty, replies are written directly to the
-//! turn's output buffer.
+//! Invariant: `Client::queue` is empty unless a reply is *pending*, that is, its position is reserved but its content has not
+//! arrived. While the queue is empty, replies are written directly to the turn's output buffer.
 
 pub mod awaited;
 pub mod backlog;
@@ -42,7 +42,8 @@ pub enum PendingReply {
     Waiting,
     /// Like `Waiting`, but the reply is discarded.
     Unwanted,
-    /// Marks the next reply as needing confirmation under an `ack-policy` before it is sent.
+    /// Marks the next reply as needing *confirmation* before it is sent: the fsync or the replica acknowledgements that its
+    /// `ack-policy` requires.
     Guard(Guard),
 }
 
@@ -74,11 +75,12 @@ pub struct Client {
     pub stall: Option<StallReason>,
     /// Its blocked command, if any.
     pub waiting: Option<Box<Waiting>>,
-    /// Whether commands can skip the session checks.
+    /// Whether commands can skip the checks for authentication, ACLs and special modes such as MULTI.
     pub fast_path: bool,
     /// The index of the client's segment in this turn's shared reply buffer, or [`NO_SEGMENT`].
     pub segment: u32,
-    /// A monotonic time (ns) by which all writes acknowledged to this client had been logged. `u64::MAX` means the current time.
+    /// A monotonic time (ns) by which all writes acknowledged to this client had been logged. Used by WAIT and WAITAOF.
+    /// `u64::MAX` means that no bound earlier than the current time is known.
     pub answered_ns: u64,
     /// Replies not yet written to the socket.
     pub backlog: Backlog,
@@ -131,8 +133,8 @@ pub struct Affinity {
     pub core: CoreId,
     /// A score that rises with each sampled key that `core` owns, and falls with each key that another core owns.
     pub lead: u8,
-    /// Whether the client must not be moved to another core. Set for the target of a tracking REDIRECT, because the tracking
-    /// client holds a reference to it that is valid only on its current core.
+    /// Whether the client must not be moved to another core. Set for the target of a CLIENT TRACKING REDIRECT: the redirecting
+    /// client finds the target by its core and table index, which a move would change.
     pub is_pinned: bool,
 }
 
@@ -214,7 +216,7 @@ impl Client {
     }
 
     /// Returns an upper bound on the completion time (monotonic ns) of the commands that the client has received replies to.
-    /// `u64::MAX` means the current time.
+    /// `u64::MAX` means that no bound earlier than the current time is known.
     pub fn answered_at(&self) -> u64 {
         if self.segment == NO_SEGMENT { self.answered_ns } else { u64::MAX }
     }

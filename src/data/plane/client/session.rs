@@ -71,8 +71,8 @@ pub struct Activity {
     pub active: u64,
     /// The last command.
     pub last: Option<&'static Spec>,
-    /// The last command dispatched to a session handler. It identifies the command that a stalled client is waiting in, such as
-    /// WAIT.
+    /// The last command that was run by a `SessionHandler` (a handler with access to the connection). If that handler suspended
+    /// the client, as WAIT does, this is the command that the client is waiting in.
     pub executing: Option<&'static Command>,
     /// Measures the duration of the current command, if that command completes asynchronously.
     pub timer: Option<Box<CommandTimer>>,
@@ -195,7 +195,8 @@ impl Session {
         }
     }
 
-    /// Returns the `SlotAccess` fields that depend only on the session, such as READONLY and ASKING.
+    /// Returns a `SlotAccess` (the inputs to the decision to serve or redirect a command). Sets only the fields that depend on
+    /// the session, such as READONLY and ASKING.
     pub fn slot_access(&self) -> SlotAccess {
         SlotAccess {
             readonly: self.readonly,

@@ -42,14 +42,15 @@ impl Subscriptions {
         }
     }
 
-    /// Returns the numbers of channels, patterns and shard channels.
+    /// Returns the numbers of channels, patterns and shard channels (those of SSUBSCRIBE).
     pub fn counts(&self) -> (usize, usize, usize) {
         (self.channels.len(), self.patterns.len(), self.shards.len())
     }
 
     /// Returns the approximate memory usage of the subscriptions in bytes.
     pub fn memory(&self) -> usize {
-        // The overhead per subscription: entries in the client's set, the core's table and the node's directory.
+        // The overhead per subscription: one entry each in the client's set, the core's subscriber table and the node-wide
+        // directory of subscribers.
         const OVERHEAD: usize = 256;
         let all = self.channels.iter().chain(&self.patterns).chain(&self.shards);
         all.map(|channel| channel.len() + OVERHEAD).sum()

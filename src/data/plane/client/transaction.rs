@@ -30,8 +30,8 @@ pub struct Transaction {
     pub slot: Option<Slot>,
     /// The shards that the transaction uses, or `None` until EXEC starts it. They stay locked, except while `is_unlocked` is set.
     pub running: Option<Vec<CoreId>>,
-    /// Whether the transaction has released its shard locks while one of its commands waits for the answer to a query. It relocks
-    /// to continue.
+    /// Whether the transaction has released its shard locks while one of its commands waits for an answer from another core. The
+    /// transaction locks the shards again before it continues.
     pub is_unlocked: bool,
     /// Whether the transaction has released its locks at any point. If so, the node may have become a read-only replica in the
     /// meantime, so each remaining write checks the role again.
@@ -40,7 +40,7 @@ pub struct Transaction {
     pub began_ms: u64,
     /// The value of `cluster-confine-scripts` that EXEC used to choose the shards.
     pub(crate) confines_scripts: bool,
-    /// The ACL user as of EXEC. Later ACL changes affect it only if the transaction itself makes them.
+    /// The ACL user as of EXEC. The transaction keeps these permissions, unless its own commands change them.
     pub user: Option<Arc<User>>,
     /// The results of the write checks made at EXEC. Scripts in the transaction use the same results.
     pub write_checks: WriteChecks,
@@ -50,7 +50,8 @@ pub struct Transaction {
     pub unit: Unit,
     /// The stores of the locked shards, which are kept here while the transaction is suspended.
     pub(crate) stores: Withdrawn,
-    /// The replies to upcoming commands that the bus core has already executed, in one batch with an earlier command.
+    /// Consecutive commands for the bus core may be sent to it as one batch. This holds the replies to the batch's later commands
+    /// until the transaction reaches them.
     replies: VecDeque<Vec<u8>>,
     /// Push messages that arrived for the client during EXEC. They are sent afterwards, to keep them out of the EXEC reply.
     pub messages: Vec<u8>,
@@ -91,7 +92,8 @@ impl Transaction {
 /// cannot make it fail halfway.
 #[derive(Clone, Default)]
 pub struct WriteChecks {
-    /// Whether memory is exhausted. Eviction happens only during this check, so that keys cannot vanish midway.
+    /// Whether memory is exhausted. Keys are evicted only when this is evaluated, so that none vanishes in the middle of the
+    /// transaction or script.
     pub is_oom: bool,
     /// The error for writes if persistence fails or there are too few replicas.
     pub refusal: Option<Error>,

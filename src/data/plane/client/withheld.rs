@@ -28,7 +28,7 @@ struct ReplyGroup {
 /// A FIFO queue of withheld replies.
 #[derive(Default)]
 pub struct Withheld {
-    /// Replies with no confirmation request yet.
+    /// The current group, which collects new replies until `seal` closes it and requests its confirmation.
     open: ReplyGroup,
     sealed: VecDeque<ReplyGroup>,
     sealed_bytes: usize,

@@ -96,9 +96,9 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 impl Plane {
-    /// Runs `work`. With `no_touch`, a keyed request other than TOUCH does not update LRU or LFU data. Scripts and transactions
-    /// call this once per command, because they can be suspended between commands, and their stores are inaccessible while they
-    /// are suspended.
+    /// Runs `work`. With `no_touch`, pauses the stores' LRU and LFU updates meanwhile, if `request` is a command on keys other
+    /// than TOUCH. A script or transaction must call this for each command, not once for all of them: it can be suspended between
+    /// commands, and its stores are then inaccessible, so the updates could not be resumed.
     #[inline(always)]
     pub(crate) fn with_no_touch<R>(
         &mut self,
@@ -118,7 +118,7 @@ impl Plane {
         result
     }
 
-    /// Pauses or resumes LRU and LFU updates in the held stores.
+    /// Pauses or resumes LRU and LFU updates in all stores that this core holds.
     pub(crate) fn pause_access_clocks(&mut self, paused: bool) {
         self.stores.iter_mut().for_each(|(_, store)| store.clock.pause(paused));
     }

@@ -306,7 +306,7 @@ fn client_pause(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
         pause.until = pause.until.max(current.until);
         pause.all |= matches!(current.scope, holds::Scope::Commands);
     }
-    // Drain writes in flight before acknowledging the pause.
+    // Once all threads have paused, wait for the writes in flight to finish before replying (except inside a transaction).
     plane.ask(at, plane.all_threads(), Query::Pause(Some(pause)), move |plane, _| {
         if plane.transacting(at) { plane.ok(at) } else { broadcast_with_bus(plane, at, Query::Drain) }
     })
@@ -316,8 +316,8 @@ fn client_unpause(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     broadcast_with_bus(plane, at, Query::Pause(None))
 }
 
-/// Sends a query to all threads, then replies OK. The bus core is included because, on a replica, it must also pause or resume
-/// applying the replication stream.
+/// Sends a query for CLIENT PAUSE or UNPAUSE to all cores, then replies OK. The bus core is included because, on a replica, it
+/// must also pause or resume applying the replication stream.
 fn broadcast_with_bus(plane: &mut Plane, at: ClientSlot, query: Query) -> Done {
     plane.ask(at, plane.all_threads(), query, move |plane, _| plane.ok(at))
 }

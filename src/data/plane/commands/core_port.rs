@@ -1,18 +1,21 @@
-//! `core-port-shards`: each core port behaves like the shard that CLUSTER SHARDS advertises.
+//! The `core-port-shards` setting. A *core port* is a port served by a single data core. CLUSTER SHARDS advertises each core port
+//! as a separate primary, and this setting makes the port behave like one.
 //!
 //! Cluster clients send commands meant for all primaries to every core port. SCAN, KEYS, DBSIZE and RANDOMKEY therefore cover
 //! only the core of the port that they arrive on. A FUNCTION change that is repeated on another port is not applied again, and
 //! gets the same reply as the first time.
 //!
-//! Once slots have been reassigned between cores, every port covers the whole node. Clients are not notified of new ports and
-//! could otherwise miss keys, which is worse than getting duplicate SCAN results.
+//! Once slots have been reassigned between cores, these commands cover the whole node on every port. Keys may have moved to a new
+//! core, and clients are not notified of its port, so they could otherwise miss those keys. That would be worse than getting
+//! duplicate SCAN results.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;
 use crate::data::plane::message::ThreadId;
 
 impl Plane {
-    /// Returns whether the client sees this core as a shard. Replicas do not advertise core ports.
+    /// Returns whether the client sees this core as a separate primary. Always false on a replica, because replicas do not
+    /// advertise core ports.
     pub(super) fn is_shard_for(&self, at: ClientSlot) -> bool {
         let (ends, myself) = (&self.clients[at].session.ends, self.topology.myself());
         let is_advertised = !myself.is_replica() && myself.core_ports.has_kind(ends.tls);

@@ -78,7 +78,8 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
 }
 
-/// Validates DEBUG REPLYBUFFER, which has no effect: all clients of a core share one reply buffer.
+/// Validates DEBUG REPLYBUFFER, which has no effect. In Redis it tunes the per-client reply buffers, but here all clients of a
+/// core share one reply buffer.
 fn reply_buffer(plane: &mut Plane, at: ClientSlot, what: &[u8], value: &[u8]) -> Done {
     let arg = |arg: &str| what.eq_ignore_ascii_case(arg.as_bytes());
     let time = || ["never", "reset"].iter().any(|arg| value.eq_ignore_ascii_case(arg.as_bytes()));

@@ -1,8 +1,9 @@
 //! `import-mode` and CLIENT IMPORT-SOURCE, for tools that replay another server's writes on this primary.
 //!
 //! The other server decides when keys expire and sends the deletions, so this node neither expires nor evicts. Ordinary clients
-//! do not see expired keys, but an import source does. Its commands run with all shards locked, so that neither forwarded
-//! commands nor the fast path need to handle this special case.
+//! do not see expired keys, but an *import source* (a client that has sent CLIENT IMPORT-SOURCE ON) does. An import source's
+//! commands run with all shards locked, so that the ordinary paths for local and forwarded commands need not handle this special
+//! case.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;

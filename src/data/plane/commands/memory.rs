@@ -1,10 +1,11 @@
 //! INFO memory, and MEMORY STATS, DOCTOR and MALLOC-STATS.
 //!
-//! `used_memory` covers the stores and all buffers. It excludes the process's baseline memory, so that adding cores does not
-//! reduce the space for data. `maxmemory` applies to `used_memory` minus `mem_not_counted_for_evict`.
+//! `used_memory` covers the stores and all buffers. It excludes the *baseline*: the process's resident memory before any data was
+//! loaded. Each core adds to the baseline, so counting it would leave less space for data on a node with more cores. `maxmemory`
+//! applies to `used_memory` minus `mem_not_counted_for_evict`.
 //!
-//! `allocator_allocated` includes the baseline. Fragmentation ratios are relative to this value, because a nearly empty node
-//! would look badly fragmented if its RSS were compared with `used_memory`.
+//! `allocator_allocated` includes the baseline. Fragmentation ratios are relative to `allocator_allocated`, because a nearly
+//! empty node would look badly fragmented if its RSS were compared with `used_memory`.
 
 use crate::base::ids::ClientSlot;
 use crate::contract::settings::EvictionPolicy;

@@ -1,7 +1,8 @@
-//! SCAN across cores, in slot order so that cursors survive slot reassignment.
+//! SCAN across cores, in slot order so that cursors stay valid when slots are reassigned between cores.
 //!
 //! The owner of the cursor's slot is queried first, which suffices for a dense keyspace. If the scan continues past that core's
-//! contiguous slot range, all cores are queried in parallel, and their results are truncated at the lowest returned cursor.
+//! contiguous slot range, all cores are queried in parallel, and each returns its own cursor. The scan resumes at the cursor with
+//! the lowest slot, so keys from later slots are dropped from the results.
 
 use crate::base::ids::{ClientSlot, Db};
 use crate::base::limits::SLOTS;

@@ -87,7 +87,7 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, db: Option<Db
 }
 
 impl Plane {
-    /// Executes FLUSHALL or FLUSHDB with all shards held. Reports FLUSHALL to the bus core, which may save.
+    /// Executes FLUSHALL or FLUSHDB with all shards locked. Reports FLUSHALL to the bus core, which may start an RDB save.
     pub(crate) fn flush_stores(&mut self, db: Option<Db>) {
         self.stats.counters.changed += 1;
         for (_, store) in self.stores.iter_mut() {
@@ -114,8 +114,8 @@ impl Plane {
         !in_script
     }
 
-    /// Resets all cores' change counters after FLUSHALL, before their shards are unlocked. `pending_reply` identifies, by client
-    /// and reply number, the reply that the bus core sends after saving.
+    /// Resets every core's count of unsaved changes. Call it after FLUSHALL, before the shards are unlocked. `pending_reply`
+    /// identifies, by client and reply number, the reply that the bus core sends after saving.
     pub(crate) fn reset_change_count(&mut self, pending_reply: Option<(ClientRef, u32)>) {
         self.stats.counters.changed = 0;
 
@@ -151,8 +151,8 @@ pub(crate) fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -
 }
 
 fn set_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    // Keep this core polling for the next migration step, except after SETSLOT NODE: that is sent to all primaries, and most of
-    // them take no further part in the migration.
+    // Keep this core awake, because the next command of the slot migration should arrive soon. SETSLOT NODE is an exception: it
+    // is sent to all primaries, and most of them take no further part in the migration.
     if !request.args[3].eq_ignore_ascii_case(b"node") {
         plane.expect_next_step();
     }

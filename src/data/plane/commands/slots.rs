@@ -90,7 +90,7 @@ impl Cursor {
     }
 }
 
-/// The maximum number of slot ranges that one CLUSTERSCAN call visits, where a range is a run of consecutive slots on one core.
+/// The maximum number of slot ranges that one CLUSTERSCAN call visits, where a range consists of consecutive slots of one core.
 /// This bounds the work spent on slots without matches.
 const MAX_SCAN_STEPS: usize = 64;
 

@@ -16,8 +16,8 @@ pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display)
     let _ = write!(out, "{name}:{}\r\n", escape::line(&value.to_string()));
 }
 
-/// The maximum number of databases whose cached INFO counts are refreshed before a shard lock is granted. The limit keeps locking
-/// fast.
+/// INFO reports cached key counts while the shard is locked or a script runs. The cache is refreshed before each lock and script,
+/// but only for this many databases, so that the refresh stays fast.
 const QUICK_SCAN_DATABASES: usize = 64;
 
 impl StatsReport {

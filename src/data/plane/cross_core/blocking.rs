@@ -9,16 +9,18 @@
 //!
 //! The core that holds the store decides between a wake-up and a cancellation, so an element is never popped for a client that
 //! got another reply. No messages are needed if home and owner coincide. A *multi-core* command (standalone mode only) is queued
-//! on each of its shards, and the first shard decides whether it is still blocked. The command reruns on a core that has locked
-//! all of those shards.
+//! on each of its shards, and counts as blocked for as long as the first of those shards has it queued. The command reruns on a
+//! core that has locked all of those shards.
 //!
-//! Ready keys are served in FIFO order after the command, transaction or script that signaled them, before any other access to
-//! the store. A woken command that finds no data keeps its position in the queue. To guarantee this order for multi-core waiters,
-//! a write to one of their keys locks all shards (`wakes_multi_core`), and serves the waiters before it unlocks and replies.
+//! A *waiter* is a blocked command. A change to a key that has waiters *signals* the key, which makes it *ready*. Serving a ready
+//! key reruns its waiters. Ready keys are served in FIFO order after the command, transaction or script that signaled them,
+//! before any other access to the store. A woken command that finds no data keeps its position in the queue. To guarantee this
+//! order for multi-core waiters, a write to one of their keys locks all shards (`wakes_multi_core`), and serves the waiters
+//! before it unlocks and replies.
 //!
-//! Keys signaled by replication or expiry are *parked*: they are served later, once all shards are locked. The same
-//! applies to a write that was already in flight when the waiter blocked. The result is as if the waiter had arrived
-//! after that write.
+//! Replication and expiry can signal the key of a multi-core waiter without holding those locks. The key is then *parked*: it is
+//! served later, once all shards are locked. A key is also parked if the write that signaled it was already in flight when the
+//! waiter blocked. In that case, the result is as if the waiter had arrived after that write.
 //!
 //! Invariants: a client blocks on at most one command and runs no other meanwhile. Every queued command has a live
 //! client or a `Cancel` in flight.
@@ -75,7 +77,8 @@ impl Plane {
         waiting
     }
 
-    /// Reruns the blocked commands whose retry timer has expired, unless writes are paused. Returns whether there were any.
+    /// Reruns the blocked commands whose retry timer has expired, unless writes are paused. Returns whether any timer fired.
+    /// XREADGROUP with CLAIM sets such a timer, to wait until a pending entry has been idle for long enough.
     pub(crate) fn serve_timers(&mut self) -> bool {
         let may_write = !self.holds.is_paused() && !self.role.state().replica;
         let fired = may_write && self.stores.home_mut().fire_timers(self.now.unix_ms, Threshold::ExpirePerTurn.get());
@@ -116,7 +119,7 @@ impl Plane {
             while let Some(waiter) =
                 self.cross_core.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, now)
             {
-                // Once the turn's arena is large, use a temporary one. Otherwise the turn's arena would grow with every retry of
+                // Once the turn's bump allocator is large, use a temporary one. Otherwise `bump` would grow with every retry of
                 // every waiter.
                 let bump = if bump.allocated_bytes() < limits::KEEP_ARENA / 4 { bump } else { &Bump::new() };
                 if !(waiter.is_multi_core() && self.serve_from_parked_key(&waiter, &key, bump)) {

@@ -7,8 +7,11 @@ use crate::data::plane::output::Out;
 use std::sync::Arc;
 
 impl Out {
-    /// Delivers the reply to a blocked command. The client that unblocked it may still be appending to the shared reply buffer.
-    /// To avoid moving that client's replies, this reply goes to a separate (spill) buffer if possible.
+    /// Delivers the reply to a blocked command.
+    ///
+    /// The clients of a core share one reply buffer, in which each client's replies must be contiguous. The client that unblocked
+    /// the command may still be appending to that buffer, so a reply written in between would force its replies to be moved. This
+    /// reply therefore goes to a separate (spill) buffer if possible.
     pub(crate) fn deliver_unblocked(&mut self, client: &mut Client, number: u32, reply: &[u8]) {
         let is_only_reply =
             client.front == number && client.queue.len() == 1 && matches!(client.queue[0], PendingReply::Waiting);

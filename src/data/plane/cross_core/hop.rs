@@ -66,8 +66,9 @@ impl Plane {
             tracks,
             slot_access,
         };
-        // Scripts, NO-TOUCH commands and writes that may wake a multi-core waiter need special handling by the
-        // receiver, so each gets its own batch. That batch is flagged as a possible write, because a script may write.
+        // A command gets its own batch if the receiver must handle it specially: a script, a NO-TOUCH command, or a write that
+        // may wake a command blocked on keys of several cores. That batch is flagged as a possible write, because a script may
+        // write.
         let is_script = matches!(command.run, Run::Script);
         if !client.fast_path && client.session.tracking.is_some() {
             let keys = (!is_script).then(|| command.spec.keys_in(request.args));
@@ -309,9 +310,9 @@ impl Plane {
         self.push.publisher.set_position(position);
     }
 
-    /// Sends a batch back with its replies. If it is unfinished, the sender delivers the replies before resending the
-    /// rest, which bounds reply memory and detects slow readers. Later batches from that sender wait, because they may
-    /// involve the same clients.
+    /// Returns a batch with its replies to core `from`. If the batch is unfinished, that core delivers the replies before it
+    /// resends the remaining commands, which bounds reply memory and detects clients that read slowly. Later batches from that
+    /// core wait until this one is finished, because they may involve the same clients.
     pub(crate) fn send_back(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         let is_done = batch.is_done();
         self.set_position(None, None);

@@ -54,8 +54,8 @@ impl Plane {
         }
     }
 
-    /// Executes a client's transaction on the shards of `cores`. If it needs another core's shard and none of its commands can
-    /// suspend it, it may share a lock request with other clients (see `group.rs`).
+    /// Executes a client's transaction on the shards of `cores`. The transaction may share a lock request with other clients (see
+    /// `group.rs`) if it needs another core's shard and none of its commands can continue in a later turn.
     pub(crate) fn lock_for_exec(&mut self, at: ClientSlot, cores: Vec<CoreId>, bump: &Bump) -> Flow {
         if let Some(held) = self.shards_of_pipeline(at) {
             debug_assert!(cores.iter().all(|core| held.contains(core)), "a pipeline queues only what its shards cover");
@@ -98,15 +98,15 @@ impl Plane {
     /// Cancels a lock request and releases the shards that it holds. Returns the request's work, which has not run.
     pub(crate) fn cancel_request(&mut self, id: BorrowId) -> (Purpose, Pass) {
         let (mut held, work) = self.cross_core.requests.remove(id).expect("the request is pending");
-        // Release this core's shard only if the request still holds it. After a failed catch-up, the shard may have another
-        // holder.
+        // Release this core's shard only if the request still holds it. If the shard failed to catch up (see `catch_up.rs`), the
+        // request lost that lock, and other work may hold it now.
         let holds_own = self.cross_core.lock.holder() == Some(Holder::Request(self.core().into(), id));
         held.retain(|core| *core != self.core() || holds_own);
         self.return_stores(&held);
         work
     }
 
-    /// Releases a request's shards and requeues it, unless it has already finished or restarted.
+    /// Releases the shards of a request and queues the request again, unless it has already finished or restarted.
     pub(crate) fn restart_request(&mut self, id: BorrowId, bump: &Bump) {
         if let Some(cores) = self.cross_core.requests.get(id).map(|(cores, _)| cores.to_vec()) {
             let work = self.cancel_request(id);

@@ -16,8 +16,8 @@
 //! in Redis, work that does not need those shards continues. Connecting can take the full timeout, so the locks are released
 //! while connecting, except in a transaction or script.
 //!
-//! A failover pause waits for the migration, so that the new primary receives the deletions. If the node is demoted without a
-//! pause, it stops sending and deletes nothing, because only its new primary may change its keys.
+//! A failover that pauses writes also waits for each MIGRATE in flight, so that the new primary receives the deletions. If the
+//! node is demoted without a pause, it stops sending and deletes nothing, because only its new primary may change its keys.
 
 mod args;
 mod connection;

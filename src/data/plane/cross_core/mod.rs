@@ -1,5 +1,6 @@
 //! Work that involves several cores: commands forwarded to another core ([`hop`], in [`round`]s), requests that all cores answer
-//! ([`query`]), shard [`locking`], transactions and blocking commands. [`quiesce`] defers changes until such work has finished.
+//! ([`query`]), shard [`locking`], transactions and blocking commands. [`quiesce`] defers node state changes until such work has
+//! finished.
 
 mod answer;
 pub mod blocking;
@@ -73,8 +74,8 @@ impl CrossCore {
         self.lock.defer(Stalled { from, stamp: self.stamp, message });
     }
 
-    /// Returns whether the shard is unlocked and no batch is partially executed. A partially executed batch causes only a short
-    /// delay, because its sender resends the remainder promptly.
+    /// Returns whether the shard is unlocked and no batch is partially executed. Lock requests wait for this condition. A
+    /// partially executed batch delays them only briefly, because the batch's sender resends the remainder promptly.
     fn is_between_batches(&self) -> bool {
         !self.lock.is_locked() && self.unfinished.is_empty()
     }

@@ -157,8 +157,9 @@ impl Plane {
         Ok(Flow::Wait)
     }
 
-    /// Returns whether a store query can start without stalling. A command must check this before each query except its first. A
-    /// stalled command is retried from the start, so it must not stall once it has partly run.
+    /// Returns whether a store query can start immediately. If a query cannot start, its command is later retried from the
+    /// beginning, which must not happen once the command has partly run. A command must therefore check this before each query
+    /// except its first.
     pub(crate) fn can_ask_stores(&self, at: ClientSlot) -> bool {
         self.transacting(at) || !self.cross_core.lock.is_contended()
     }
@@ -264,8 +265,9 @@ impl Plane {
     }
 }
 
-/// Relays the bus core's reply to the client. If `is_alone` is false, the answer also contains the replies to the commands
-/// batched after this one, which are saved in the transaction.
+/// Relays the bus core's reply to the client. If `is_alone` is false, the next commands of the client's transaction were sent
+/// together with this one (see `slot_changes.rs`). The answer then also contains their replies, which are saved in the
+/// transaction.
 fn relay_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alone: bool) -> Done {
     let reply = match answers.into_iter().next() {
         Some(Answer::ReplyAfterChanges(reply)) if plane.must_defer_change(&Query::Barrier) => {

@@ -1,6 +1,6 @@
 //! Defers node state changes, so that scripts and transactions finish under the conditions in which they started.
 //!
-//! A script can take many turns, and so can a transaction that contains one or queries another thread. A change of role,
+//! A script can take many turns, and so can a transaction that contains a script or queries another thread. A change of role,
 //! topology, ACL permissions or pause state is neither applied to that work nor acknowledged until the work finishes. Redis has
 //! the same guarantee because it is single-threaded.
 //!
@@ -55,8 +55,8 @@ impl DeferredChanges {
         self.transactions.contains(&client)
     }
 
-    /// Panics unless the listed transactions are in progress, and changes are deferred only during atomic work, which applies
-    /// them when it finishes.
+    /// Panics if a listed transaction is not in progress. Also panics if changes are deferred while no atomic work is in
+    /// progress, because only the end of such work would apply them.
     pub(crate) fn check_invariants(&self, clients: &Clients, is_in_atomic_work: bool) {
         assert!(!self.is_running_group, "a group runs within one turn");
         assert!(self.transactions.iter().all(|client| clients.get(*client).is_some_and(Client::is_in_exec)));
@@ -86,8 +86,8 @@ impl Plane {
         let (state, current) = (&self.cross_core.quiesce, &self.role.state());
         let has_earlier = !state.changes.is_empty();
         match query {
-            // Defer changes to the role or to how writes are logged. Also defer the start of a load, because it empties shards
-            // that the running script may lock later.
+            // Defer changes to the role or to how writes are logged. Also defer the start of a load, because a load empties
+            // shards that the running script may lock later.
             Query::SetState(next) => {
                 let differs = (next.replica, next.log) != (current.replica, current.log)
                     || next.loading
@@ -98,8 +98,8 @@ impl Plane {
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),
             // An unpause must not overtake its deferred pause, or the deferred topology change that removes the paused slots.
             Query::Pause(None) | Query::PauseSlots(None) => has_earlier,
-            // A barrier acknowledges earlier changes, so it waits for them. It does not wait while a script awaits the answer to
-            // a query, because that answer may depend on this barrier.
+            // Answering a barrier acknowledges all earlier changes, so the barrier waits for them, but only while a script is
+            // ready to run. If the script is waiting for a query of its own, that query may in turn be waiting for this barrier.
             Query::Barrier => has_earlier && self.scripts.wants_time(),
             _ => false,
         }
@@ -112,8 +112,8 @@ impl Plane {
     }
 
     pub(crate) fn apply_deferred_changes(&mut self) {
-        // Take the queue first. Otherwise a change would be deferred behind later ones, and two unpauses would wait for
-        // each other.
+        // Take the whole queue first, because `must_defer_change` treats any queued change as an earlier one. Otherwise a change
+        // would be deferred again behind later ones, and two unpauses would wait for each other.
         let mut waiting = std::mem::take(&mut self.cross_core.quiesce.changes);
         while !self.is_in_atomic_work()
             && let Some((from, number, query)) = waiting.pop_front()
@@ -159,7 +159,7 @@ impl Plane {
         self.apply_deferred_changes();
     }
 
-    /// Returns whether a [`Query::Drain`] can be answered.
+    /// Returns whether a [`Query::Drain`], which waits for the in-flight work of this core's clients, can be answered.
     #[inline]
     pub(crate) fn is_drained(&self) -> bool {
         let work = &self.cross_core;

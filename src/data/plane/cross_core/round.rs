@@ -6,15 +6,17 @@
 //! ```
 //!
 //! **Rule.** A client's commands in flight either all target one core or all belong to one *round*: the batches that its core
-//! sent at the end of one turn. Any other command waits for their replies. A local command that follows a hop is therefore also
-//! sent as a hop, to the client's own core. A round is sent with an [ordered flush](crate::mesh::Endpoint::order_next_flush).
+//! sent at the end of one turn. A command that would break this rule waits for the replies to those in flight. A local command
+//! that follows a hop is also sent as a hop, to the client's own core, so that it can join the round. A round is sent with an
+//! [ordered flush](crate::mesh::Endpoint::order_next_flush).
 //!
 //! **Serializability.** All cores execute rounds in the same order, without interleaving their batches. Consider a serial
-//! schedule that runs the rounds in that order, and the commands of each round in input order. It places every other command
-//! between the same two rounds as the executing core did. Each key sees the same sequence of commands in this schedule as in the
-//! real execution. A client that reacts to part of a round observes all of it, because delivery is causal ([`mesh`](crate::mesh))
-//! and locked shards catch up (`locking/catch_up.rs`). The log records the same order (`replication/sequencer.rs`), and
-//! subscribers see it (`push/order.rs`). A round without writes bypasses the log, so that reads take no node-wide lock there.
+//! schedule that runs the rounds in that order, and the commands of each round in input order. A command that belongs to no round
+//! is scheduled between the two rounds that its core executed before and after it. Each key sees the same sequence of commands in
+//! this schedule as in the real execution. A client that reacts to part of a round observes all of it, because delivery is causal
+//! ([`mesh`](crate::mesh)) and locked shards catch up (`locking/catch_up.rs`). The log records the same order
+//! (`replication/sequencer.rs`), and subscribers see it (`push/order.rs`). A round without writes bypasses the log, so that reads
+//! do not take the log's node-wide lock.
 //!
 //! A multi-core waiter is a command blocked on keys of several cores. A write that may wake one affects all of those cores. The
 //! write therefore waits for its client's commands on other cores, and the client's later commands wait for the write. As a
@@ -104,8 +106,8 @@ impl Round {
         is_needed
     }
 
-    /// Records that a batch has returned. After a round's last batch, notifies the threads that are holding back the round's push
-    /// messages.
+    /// Records that a batch has returned. After a round's last batch, notifies the threads that are holding back output until the
+    /// round ends: its pub/sub messages, and the replies to commands that it unblocked.
     #[inline]
     pub(super) fn returned(&mut self, batch: &mut HopBatch, outbox: &mut Outbox) {
         let Some(round) = batch.round else { return };

@@ -1,8 +1,8 @@
 //! Scripts and transactions that continue in a later turn.
 //!
 //! Suspended work keeps its stores and its log unit (the writes that it will log atomically). Eviction, other clients and message
-//! handlers cannot access those stores, as if another core had locked them. Nothing can therefore modify them or log a write in
-//! the middle of the work.
+//! handlers cannot access those stores, as if another core had locked them. As a result, nothing can modify the stores or log a
+//! write in the middle of the work.
 
 use crate::base::ids::ClientSlot;
 use crate::data::plane::Plane;

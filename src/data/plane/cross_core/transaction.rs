@@ -30,7 +30,8 @@ use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
 
-/// The maximum number of `quick` commands that are timed together with a single clock reading.
+/// The maximum number of `quick` commands (those with a short, roughly constant run time) that are timed together with a single
+/// clock reading.
 const MAX_TIMED_TOGETHER: usize = 16;
 
 /// Handlers that run immediately on the client's core.
@@ -178,7 +179,8 @@ impl Plane {
         Flow::Done
     }
 
-    /// Returns the cores whose shards the client's transaction needs, in ascending order, and its slot in cluster mode.
+    /// Returns the cores whose shards the client's transaction needs, in ascending order. In cluster mode, also returns the
+    /// transaction's slot.
     pub(crate) fn cores_needed(&self, at: ClientSlot, bump: &Bump) -> Result<(Vec<CoreId>, Option<Slot>), Error> {
         let session = &self.clients[at].session;
         let Some(transaction) = &session.multi else { return Ok((Vec::new(), None)) };
@@ -296,7 +298,8 @@ impl Plane {
         allowed.unwrap_or(Ok(())).map_err(|error| aborted(&error))
     }
 
-    /// Executes the rest of a transaction, reacquiring its locks if it released them.
+    /// Executes the rest of a transaction, first reacquiring its locks if it released them so that the bus core could answer one
+    /// of its commands (see `quiesce.rs`).
     pub(crate) fn continue_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
         let transaction = self.clients[at].transaction();
         if std::mem::take(&mut transaction.is_unlocked) {

@@ -1,5 +1,8 @@
 //! Publishes what each core is waiting for, and since when. Readers use shared memory instead of sending a message, so they can
 //! also inspect a core that is blocked.
+//!
+//! A *hold* is a condition under which a core delays its clients' commands. The board also shows three other waits: a locked
+//! shard, replies whose writes are not yet committed, and an overdue tick.
 
 use super::{Holds, Reason};
 use crate::base::ids::CoreId;
@@ -78,7 +81,8 @@ pub struct ActiveHold {
     pub cores: usize,
 }
 
-/// For each core and cause, the monotonic time in nanoseconds at which the delay began, or 0 if there is no delay.
+/// For each core and cause, the monotonic time in nanoseconds at which the delay began, or 0 if there is no delay. For
+/// `Source::Tick`, it is the time at which the next tick is due, which can be in the future.
 #[derive(Clone)]
 pub struct HoldBoard(SharedStats<COUNT>);
 
@@ -89,7 +93,7 @@ impl Default for HoldBoard {
 }
 
 impl HoldBoard {
-    /// Publishes a core's holds. Replacing a hold does not reset its age.
+    /// Publishes a core's holds. A hold that replaces one with the same reason keeps the earlier start time.
     pub fn publish_holds(&self, core: CoreId, holds: &Holds, now_ns: u64) {
         debug_assert!(holds.0.iter().all(|hold| {
             matches!(hold.scope, super::Scope::Check) || CAUSES.iter().any(|it| it.source == Source::Hold(hold.reason))
@@ -104,7 +108,7 @@ impl HoldBoard {
     }
 
     /// Publishes a core's waits other than holds. `locked` is when its shard was locked, `withheld` is when its oldest withheld
-    /// replies began to wait, and `next_ns` is when its next tick is due. All are monotonic times in nanoseconds.
+    /// replies began to wait for a commit, and `next_ns` is when its next tick is due. All are monotonic times in nanoseconds.
     pub fn publish_waits(&self, core: CoreId, locked: Option<u64>, withheld: Option<u64>, now_ns: u64, next_ns: u64) {
         let if_reportable =
             |since: Option<u64>| since.filter(|since| since + MIN_REPORTED_WAIT_NS <= now_ns).unwrap_or(0);

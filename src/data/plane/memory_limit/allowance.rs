@@ -1,5 +1,5 @@
-//! A cache's *allowance* is the memory that it may keep when the node is at `maxmemory`. Cache entries beyond the allowance are
-//! dropped before any key is evicted.
+//! The tracking tables and the stored EVAL scripts are caches. A cache's *allowance* is the memory that it may keep when the node
+//! is at `maxmemory`. Cache entries beyond the allowance are dropped before any key is evicted.
 //!
 //! A node that evicts keys is always at its limit, so without an allowance its caches would always be empty.
 

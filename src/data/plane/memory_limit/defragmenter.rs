@@ -3,7 +3,7 @@
 //! A *cycle* consists of *passes* over the arena or the heap, which run in short steps. It starts when fragmentation reaches the
 //! configured threshold, and uses the configured percentage of CPU time, its *effort*. If fragmentation pushes the node over
 //! `maxmemory`, an *urgent* cycle starts even below the threshold. Its effort begins at [`URGENT_EFFORT`] and grows with the
-//! excess memory. This slows down the writes that cause the fragmentation.
+//! excess memory. A higher effort leaves less time for clients, which slows down the writes that cause the fragmentation.
 
 use crate::base::heap::{HeapStats, Relocator};
 use crate::contract::settings::{DefragSettings, Settings};
@@ -207,7 +207,8 @@ impl Defragmenter {
         }
     }
 
-    /// Adds `busy_ns` to the turn duration from which the next [`step`](Self::step) computes its length.
+    /// Records that this turn had already taken `busy_ns` when the clocks were reread. The next [`step`](Self::step) counts that
+    /// time as part of the turn, and so runs longer.
     pub fn extend_turn(&mut self, busy_ns: u64) {
         self.cycle.iter_mut().for_each(|cycle| cycle.earlier_ns = busy_ns);
     }
@@ -237,8 +238,8 @@ impl Defragmenter {
                 if moved <= pass.expected_bytes {
                     self.heap_residue.accept(turn_started, pass_ns);
                 } else if moved > store.heap_usage().0 as u64 / 8 {
-                    // The pass moved many bytes, so run another: the slabs that it skipped as fuller than average are probably
-                    // sparse too.
+                    // The pass moved many bytes, so run another: this one skipped the allocator's slabs that were fuller than
+                    // average, but even those are probably sparse.
                     cycle.heap = Some(HeapPass::default());
                 }
             }

@@ -2,7 +2,8 @@
 //!
 //! Above the limit, a core evicts its own keys until another core's keys are clearly *colder*: better candidates under the
 //! eviction policy. It then asks that core to evict, and delays its own writes until the answer arrives. Writes fail only if the
-//! latest published usage shows no core with evictable keys.
+//! latest published usage shows no core with evictable keys. Cores compare their keys by *eviction rank*: the lower the rank, the
+//! colder the keys.
 //!
 //! The node can exceed the limit by what each core allocates in one turn. A core answers an eviction request without waiting for
 //! its own request to be answered, so requests cannot deadlock.
@@ -58,7 +59,8 @@ impl Memory<'_> {
         let others = if core == self.stores.home_core() && !self.stores.has_lent() {
             self.usage.others().bytes()
         } else {
-            // Measure the stores that this core holds directly, because the published size of a locked store is out of date.
+            // For each store that this core holds, use the actual size, because the published size of a locked store is out of
+            // date.
             let size =
                 |other| self.stores.at(other).map_or(self.usage.of(other).keys, |store| store.used_bytes() as u64);
             let keys: u64 = self.usage.cores_except(core).map(size).sum();
@@ -77,7 +79,8 @@ impl Memory<'_> {
         if excluded == 0 && core == self.stores.home_core() {
             return self.usage.others().coldest;
         }
-        // The candidates include this core, because a command on other shards does not lock this core's store.
+        // If `core` is another core whose shard this core has locked, this core is a candidate too: a command on other shards
+        // does not lock this core's store.
         let candidates = self.usage.cores_except(core).filter(|other| excluded & 1 << other.0 == 0);
         candidates.filter_map(|other| self.usage.of(other).coldest).min()
     }
@@ -157,8 +160,8 @@ pub struct Evictor {
     awaited: Option<CoreId>,
     /// A bit set of the cores that failed to evict since the last tick.
     exhausted: u128,
-    /// The lowest number of bytes by which the node has exceeded `maxmemory` since that setting changed. Background eviction
-    /// removes this amount, while writes evict only as much as they add.
+    /// The excess memory that remains from lowering `maxmemory`, in bytes: the smallest excess seen since that setting changed.
+    /// Background eviction removes this amount, while writes evict only as much as they add.
     backlog: u64,
     limit: u64,
 }

@@ -35,7 +35,8 @@ impl Plane {
         (&mut self.memory.evictor, Memory { stores: &mut self.stores, usage, settings: &self.settings, clients, now })
     }
 
-    /// Runs `work` with the evictor. Then logs the evicted keys, and sends any eviction request to the chosen core.
+    /// Runs `work` with the evictor. Then propagates the evictions to the AOF and replicas, and sends any eviction request to the
+    /// chosen core.
     pub(crate) fn with_evictor<R>(&mut self, work: impl FnOnce(&mut Evictor, &mut Memory<'_>) -> R) -> R {
         let (evictor, mut memory) = self.evictor();
         let result = work(evictor, &mut memory);

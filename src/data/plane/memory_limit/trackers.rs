@@ -1,5 +1,5 @@
-//! The set of clients that may have entries in the stores' tracking tables. Every core *sweeps* its table, removing the entries
-//! of clients that are not in the set.
+//! The set of clients that may have entries in the stores' tracking tables, which record who has read each key (CLIENT TRACKING).
+//! Every core *sweeps* its table, removing the entries of clients that are not in the set.
 //!
 //! A client is added before its first tracked read, and removed only after its core has dropped it. A sweep therefore never
 //! removes an entry that is still needed. It does remove entries that appear after their client was dropped, which happens when a

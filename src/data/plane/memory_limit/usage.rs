@@ -37,7 +37,8 @@ pub struct SharedState {
     pub connections: Sequence,
     /// The cores that have subscribers for each channel and pattern.
     pub subscribers: Subscribers,
-    /// Lets a script write before it is known which stores it needs (`scripts/late_lock.rs`).
+    /// A permit that one script at a time can hold. That script may write even though it might still need to lock more shards
+    /// (`scripts/late_lock.rs`).
     pub script_permit: Permit,
     /// What each core is waiting for.
     pub holds: HoldBoard,
@@ -72,7 +73,7 @@ impl Default for SharedState {
 }
 
 impl SharedState {
-    /// Publishes a store's size on behalf of its halted core.
+    /// Publishes a store's size on behalf of its core, which is halted while slots move between cores.
     pub(crate) fn publish_store_size(&self, core: usize, bytes: u64) {
         let mut metrics = self.usage.see(core);
         // The store may have received evictable keys from another core, so set `EVICTABLE` if any core has that flag.
@@ -96,8 +97,8 @@ pub struct Usage {
     pub clients: u64,
     /// The size [`class`](crate::data::plane::memory_limit::client_eviction::class) of its largest evictable client.
     pub largest_client: u64,
-    /// The rank of the core's eviction candidates, and the core's ID. `None` if no key is evictable. The sum of two `Usage`
-    /// values has the lower of their ranks.
+    /// The rank of the core's eviction candidates (the lowest rank is evicted first), and the core's ID. `None` if no key is
+    /// evictable. The sum of two `Usage` values has the lower of their ranks.
     pub coldest: Option<(Rank, CoreId)>,
 }
 
@@ -177,7 +178,8 @@ impl NodeUsage {
 
     pub(super) fn set_usage(&mut self, usage: Usage) {
         self.others = None;
-        // Also compare with the published value, which `publish_store_size` may have changed.
+        // `self.published` is only a local copy. Also compare with the value in `board`, which `publish_store_size` may have
+        // changed.
         if usage != self.published || usage != self.of(self.core) {
             self.published = usage;
             self.publish();
@@ -218,8 +220,8 @@ impl Plane {
             // While this core's store is granted to another core, publish its last known size.
             let Usage { keys, coldest, .. } = self.memory.usage.published;
             let (keys, coldest) = self.stores.at(core).map_or((keys, coldest), |store| {
-                // If the tracking table exceeds its allowance, publish the lowest rank, so that other cores ask this core to
-                // evict first.
+                // If the tracking table is larger than it may be at `maxmemory`, publish the lowest rank, so that other cores ask
+                // this core to evict first.
                 let has_excess =
                     store.tracking_bytes() as u64 > allowance::tracking(self.settings.maxmemory, self.options.cores);
                 let rank = has_excess.then(Rank::default).or_else(|| store.eviction_rank(policy));

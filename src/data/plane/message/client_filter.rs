@@ -1,4 +1,5 @@
-//! Filters for CLIENT LIST and CLIENT KILL. A client matches if it meets all conditions. Most can be negated with `NOT-`.
+//! Filters for CLIENT LIST and CLIENT KILL. A client matches if it meets all conditions. Most conditions can be negated with
+//! `NOT-`.
 
 use crate::base::ids::{ClientId, Db};
 use crate::base::number;

@@ -85,7 +85,7 @@ pub struct HopBatch {
     pub(crate) listeners: Listeners,
     /// Identifies this batch's part (its *share*) of the round in the log, if the round writes on several cores.
     pub(crate) share: Option<Share>,
-    /// The mesh timestamp with which the batch was first delivered.
+    /// The stamp (the mesh's sequence number) with which the batch was first delivered.
     pub(crate) stamp: Option<u64>,
     /// Whether the start of `share` has been recorded in the log.
     pub(crate) has_begun: bool,
@@ -199,7 +199,7 @@ impl HopBatch {
 
 /// The state of a blocked command, kept on its client's core.
 pub struct Waiting {
-    /// Its reply number.
+    /// The sequence number of its reply among the client's replies.
     pub(crate) number: u32,
     /// The cores on which it is queued.
     pub(crate) cores: Vec<CoreId>,

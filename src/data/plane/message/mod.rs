@@ -1,4 +1,6 @@
 //! Messages between the threads of a node. Sending a message transfers ownership.
+//!
+//! A data core's *plane* holds its logic. Its *driver* is the event loop that does the plane's I/O.
 
 pub mod client_filter;
 pub mod hop;
@@ -82,10 +84,11 @@ pub enum Message {
         /// The script's request.
         late: LateLock,
     },
-    /// Denies a late lock that would deadlock two scripts.
+    /// Denies a `LateLock` request that would deadlock two scripts.
     Denied(BorrowId),
     /// Grants a shard lock. The holder must return the store, and must order its log entries after the given log position. The
-    /// `Cut`, if any, is the point up to which the owner has processed its messages.
+    /// `Cut`, if any, is the point in the mesh's message order up to which the shard's owner has processed its messages. It is
+    /// unrelated to a snapshot's cut.
     Granted(BorrowId, Box<Store>, LogEnd, Option<Cut>),
     /// Temporarily returns a granted store to its owner. The owner executes the earlier work that is queued for the store, so
     /// that all locked shards reflect the same point in time.
@@ -131,8 +134,8 @@ pub enum Message {
 }
 
 impl Message {
-    /// Returns whether this message only belongs to the lock protocol or reports log positions. These messages carry no commands,
-    /// so they never make a `CatchUp` necessary.
+    /// Returns whether this message does no more than request a shard lock, pass a store or report log positions. These messages
+    /// carry no commands, so they never make a `CatchUp` necessary.
     pub fn is_passive(&self) -> bool {
         use Message::{CatchUp, Granted, Lock, Unlock};
         matches!(self, Lock(_) | Granted(..) | CatchUp(_) | Unlock(..) | Message::Notice(Notice::Unconfirmed(_)))
@@ -142,7 +145,7 @@ impl Message {
 /// A message deferred until this core's shard is available.
 pub(crate) struct Stalled {
     pub(crate) from: ThreadId,
-    /// Its mesh timestamp.
+    /// Its stamp (the mesh's sequence number).
     pub(crate) stamp: u64,
     pub(crate) message: Message,
 }
@@ -281,8 +284,8 @@ pub enum Notice {
     MakePart(u64),
     /// Reports a FLUSHALL to the bus core, which may start a save.
     FlushedAll,
-    /// Resets the change counter after FLUSHALL, if save points are configured. The copy for the bus core may identify a client
-    /// and a reply number. The bus core then sends that reply after the save.
+    /// Resets the change counter after FLUSHALL, if save points are configured. When sent to the bus core, the notice may carry a
+    /// client and the sequence number of its pending reply. The bus core sends that reply after the save that FLUSHALL triggers.
     ResetChangeCount(Option<(ClientRef, u32)>),
     /// Cancels the snapshot with this number.
     EndSnapshot(u64),
@@ -316,15 +319,15 @@ pub enum Notice {
     Confirm(u64, AckPolicy),
     /// The result of `Confirm`.
     Confirmed(u64, Result<(), Shortfall>),
-    /// One log batch number per core. The sender's next messages may expose writes up to these batches. The batches may not be
-    /// committed yet, so the receiver must also withhold its replies until they are.
+    /// Announces that the sender's next messages may expose writes that are not committed yet. Carries, for each core, the number
+    /// of the last log batch that may be exposed. The receiver must withhold its replies until those batches are committed.
     Unconfirmed(Arc<[u64]>),
     /// Asks the bus core to send `Written` with this number once it has written the sender's pending server log lines.
     LogBarrier(u64),
     /// Answers `LogBarrier`: the server log lines that preceded the barrier with this number have been written.
     Written(u64),
-    /// Reports to the bus core that the sender's thread was suspended. The bus core sends the notice back after any resulting
-    /// state changes, and the sender then resumes writes.
+    /// Reports to the bus core that the sender's thread was suspended, so another node may have taken over meanwhile. The bus
+    /// core first sends any resulting state changes and then returns the notice, which lets the data core resume writes.
     WasStopped(u64),
     /// The slots of a sample of recent commands. The bus core uses them to balance the load across the data cores.
     Load(Vec<Slot>),
@@ -356,7 +359,8 @@ pub enum Notice {
         /// The command, if it was slow.
         slow: Option<SlowCommand>,
     },
-    /// An [`Answered`](Notice::Answered) notice for a waiter that was woken by a command in a round.
+    /// An [`Answered`](Notice::Answered) notice for a blocked command that was woken by a command in a round. A tracking client
+    /// gets the reply only after the round has ended, so that the round's invalidations arrive first.
     WokenInRound(Box<(Source, Notice)>),
     /// A blocked command whose ACL permission was revoked. It has been dequeued, and the receiver must send the error reply.
     Revoked(Arc<Waiter>, Denied),

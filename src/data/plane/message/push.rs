@@ -40,7 +40,8 @@ pub struct RoundId {
 /// A command's position in the total order of rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoundPosition {
-    /// The round's mesh timestamp. Several rounds of one core can have the same timestamp if a full queue delayed them.
+    /// The round's stamp (the mesh's sequence number). Several rounds of one core can have the same stamp if a full queue delayed
+    /// them.
     pub(crate) stamp: u64,
     pub(crate) round: RoundId,
     /// The command's number within the round.

@@ -58,7 +58,8 @@ pub enum Query {
     /// Evicts clients as long as the node exceeds `maxmemory-clients` and the receiver has the node's largest client. Returns the
     /// total number of clients that the receiver has evicted.
     EvictClients,
-    /// Answered once all earlier messages have been processed.
+    /// Like `Ping`, but while a script is running, a data core answers only after it has applied the state changes that it
+    /// deferred. The bus core answers once all data cores have answered.
     Barrier,
     /// A command the bus core executes.
     Command(Box<BusCommand>),
@@ -151,8 +152,8 @@ pub enum Answer {
     Kill(Kill),
     /// An encoded reply or an error.
     Reply(Result<Vec<u8>, Error>),
-    /// The reply to a CLUSTER command. The receiver must apply any state changes that it has deferred before it sends the reply
-    /// to the client. The other cores have already applied the command's changes.
+    /// The reply to a CLUSTER command. The receiver may have deferred state changes during a script or transaction, and must
+    /// apply them before it replies to the client. The other cores have already applied the command's changes.
     ReplyAfterChanges(Vec<u8>),
 }
 

@@ -1,4 +1,4 @@
-//! Messages between the bus core and the data cores for slot reassignment.
+//! Messages between the bus core and the data cores for slot reassignment, which moves slots between the cores of one node.
 
 use crate::base::ids::Db;
 use crate::contract::node_state::NodeState;

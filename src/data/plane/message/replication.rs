@@ -49,7 +49,7 @@ pub struct ReplicaHandoff {
     pub command: Vec<Vec<u8>>,
     /// Input received after the command.
     pub input: Vec<u8>,
-    /// The socket, once it is detached from the ring.
+    /// The socket, once it is detached from the data core's I/O ring.
     pub fd: Option<OwnedFd>,
     /// Its TLS state, opaque to the plane.
     pub tls: Option<Box<dyn Any + Send>>,

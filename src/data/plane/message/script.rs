@@ -19,7 +19,7 @@ pub struct LateLock {
 /// Determines which script proceeds when two need each other's shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// The script holds the node's only script permit, which lets it write before it is known which shards it needs.
+    /// The script holds the node's only script permit, which lets it write even though it might still need to lock more shards.
     Permit,
     /// The script has had side effects, so it cannot be restarted.
     Acted,

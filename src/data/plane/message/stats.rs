@@ -104,9 +104,9 @@ impl Counters {
 /// Metrics of the cluster proxy.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProxyStats {
-    /// Open upstream connections.
+    /// Open connections from the proxy to nodes.
     pub links: u64,
-    /// Completed upstream requests.
+    /// Completed requests from the proxy to nodes.
     pub requests: u64,
     /// Requests that were routed again.
     pub retries: u64,
@@ -126,7 +126,8 @@ impl ProxyStats {
     }
 }
 
-/// Metrics of replies that are withheld until they are confirmed. One *wait* covers one client's replies from one turn.
+/// Metrics of replies that are withheld until they are confirmed, as `ack-policy` or `read-policy` requires. One *wait* covers
+/// one client's replies from one turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AckStats {
     /// Waits in progress.
@@ -270,7 +271,7 @@ pub struct NodeState {
     pub loading: bool,
     /// Whether the old data set is served during loading.
     pub async_loading: bool,
-    /// The active node-wide pause with the highest precedence. See `Holds::node_pauses`.
+    /// The active node-wide pause. If there are several, CLIENT PAUSE takes precedence, then failover, then slot migration.
     pub pause: Option<Hold>,
     /// The number of prefixes that clients track in broadcast mode.
     pub prefixes: usize,
@@ -441,7 +442,7 @@ pub struct ScriptFacts {
 /// Metrics from the bus core.
 #[derive(Clone, Debug, Default)]
 pub struct NodeReport {
-    /// The holds that currently delay commands.
+    /// The conditions (*holds*) that currently delay commands.
     pub holds: Vec<ActiveHold>,
     /// Whether any hold has reached `stuck-hold-threshold`.
     pub is_stuck: bool,

@@ -32,8 +32,8 @@ fn node_with_events(seed: u64) -> Node {
     node
 }
 
-/// Returns a random command or transaction that publishes `{tag}client:number`, directly or as a keyspace event. A script also
-/// increments its key, and appends the new value to the message.
+/// Returns a random command or transaction that publishes `{tag}client:number`, directly or as a keyspace event. If the command
+/// is a script, it also increments its key, and appends the new value to the message.
 fn publishing_commands(node: &mut Node, client: usize, sent: &mut u32) -> Vec<u8> {
     const SCRIPT: &str =
         "for i = 1, ARGV[2] do end redis.call('publish', 'c', ARGV[1] .. ':' .. redis.call('incr', KEYS[1]))";

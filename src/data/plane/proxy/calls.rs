@@ -1,4 +1,7 @@
 //! Link selection and retries for proxied calls.
+//!
+//! A *link* is a connection from the proxy to a node, and a *call* is a request sent on a link. A *wave* is a group of one
+//! client's calls that are in flight together. A client's *forwarder* holds its proxy state, including its wave.
 
 use super::Relay;
 use super::forwarder::{Call, Forwarder, Kind, Sink, State, Target, Wave};
@@ -111,7 +114,8 @@ impl Relay<'_> {
         Ok(link)
     }
 
-    /// Adds a call to the client's wave and sends it. Its encoded commands are `wave.text[start..]`.
+    /// Sends a call, and adds it to the client's wave. The call's encoded commands are `wave.text[start..]`. The replies to the
+    /// first `skip` commands are not passed on.
     #[inline(always)]
     pub(super) fn call(
         &mut self,

@@ -1,4 +1,7 @@
 //! Routes a proxied client's commands to nodes.
+//!
+//! A *link* is a connection from the proxy to a node, which is called the *upstream* node. A *call* is a request sent on a link,
+//! and a *wave* is a group of one client's calls that are in flight together.
 
 use super::calls::is_unavailable;
 use super::forwarder::{Forwarder, Gather, Kind, Sink, Target};
@@ -139,7 +142,8 @@ impl Relay<'_> {
         }
     }
 
-    /// Returns whether a call may be sent now. If so, and the client has no calls in flight, starts a new wave for it.
+    /// Returns whether a call may be sent now. If it may, and the client has no calls in flight, also starts a new wave.
+    /// `is_alone` means that the call must not join a wave that is already in flight.
     #[inline]
     pub(super) fn join_wave(&mut self, forwarder: &mut Forwarder, kind: Kind, is_alone: bool) -> bool {
         let is_near =

@@ -34,7 +34,7 @@ impl Plane {
         }
     }
 
-    /// Passes an event to the proxy, then resumes the clients that have no more calls in flight.
+    /// Passes an event to the proxy, then resumes the clients that have no more proxied requests in flight.
     pub(crate) fn drive_proxy(&mut self, bump: &Bump, event: impl FnOnce(&mut Relay<'_>)) {
         self.with_relay(event);
         let mut clients = std::mem::take(&mut self.proxy.resumable);
@@ -49,7 +49,7 @@ impl Plane {
         }
     }
 
-    /// Dispatches a proxied command with standalone semantics.
+    /// Dispatches a proxied client's command. To that client, the cluster looks like one standalone server.
     pub(crate) fn dispatch_proxied(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let command = request.admitted();
         if let Err(error) = self
@@ -74,7 +74,7 @@ impl Plane {
         }
         let flow = plan.and_then(|plan| self.with_relay(|relay| relay.dispatch(at, request, command, plan)));
         match flow {
-            // All calls failed immediately, so there is nothing to wait for.
+            // All of the command's requests to nodes failed immediately, so there is nothing to wait for.
             Ok(Some(Flow::Blocked)) if self.clients[at].queue.is_empty() => Flow::Done,
             Ok(Some(flow)) => flow,
             Ok(None) => self.dispatch_proxied_locally(at, request, command),
@@ -104,8 +104,8 @@ impl Plane {
         flow
     }
 
-    /// Runs `work`, which changes subscriptions or tracking. A proxied client's reply waits until the upstream nodes have applied
-    /// the change.
+    /// Runs `work`, which changes subscriptions or tracking. A proxied client's reply waits until the nodes that the proxy
+    /// connects to have applied the change.
     pub(crate) fn with_listeners<T>(&mut self, at: ClientSlot, work: impl FnOnce(&mut Plane) -> T) -> T {
         let waits = self.clients[at].session.ends.is_proxied && !self.transacting(at);
         let held = waits.then(|| self.clients[at].delay_replies());

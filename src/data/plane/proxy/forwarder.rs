@@ -1,4 +1,5 @@
-//! Per-client proxy state: calls in flight and routes.
+//! Per-client proxy state: routes, and the calls in flight. A *call* is a request that the proxy sends on a *link*, which is a
+//! connection to a node.
 //!
 //! # Ordering
 //!
@@ -25,19 +26,19 @@ pub(super) struct Forwarder {
     pub client: ClientRef,
     pub identity: Arc<Identity>,
     pub wave: Wave,
-    /// The value of `Proxy::generation` for which the wave and `routes` are valid.
+    /// The version of the topology (`Proxy::generation`) for which the wave and `routes` are valid.
     pub generation: u64,
     /// The cached link to each node, with the node's index in the topology.
     pub routes: Vec<(u16, LinkId)>,
-    /// Whether the wave consists of reads that a replica in this zone may serve.
+    /// Whether the wave consists of reads that a replica in this node's availability zone may serve.
     pub is_near: bool,
     /// The slot of the watched keys, and the link on which WATCH was sent. If there is no link, the keys may have changed
     /// undetected, so EXEC aborts.
     pub watch: Option<(Slot, Option<LinkId>)>,
     /// The links on which push messages for this client arrive.
     pub listeners: Vec<LinkId>,
-    /// Whether the client's input buffer is filling up. The client might not read replies until it has sent everything, so its
-    /// commands are forwarded even while it has unread output. Backpressure could deadlock it.
+    /// Whether the client's input buffer is filling up. The client might not read replies until it has sent everything, so
+    /// backpressure could deadlock it. Its commands are therefore forwarded even while it has unread output.
     pub is_flooding: bool,
 }
 

@@ -1,4 +1,6 @@
-//! Sans-I/O upstream connections: pending output and expected replies.
+//! The pending output and expected replies of the proxy's *links*: its connections to the *upstream* nodes, to which it forwards
+//! commands. A *call* is one or more commands that are sent on a link together, of which only the last reply is used. This module
+//! does no I/O.
 //!
 //! Commands are sent only after the handshake, so if a link fails before its handshake completes, none of its commands can have
 //! run.
@@ -24,7 +26,7 @@ pub(super) struct Identity {
     pub db: Db,
     pub ack_policy: Option<AckPolicy>,
     pub no_touch: bool,
-    /// `Some` if reads are tracked. The value is the NOLOOP option.
+    /// `Some` if CLIENT TRACKING records the keys that the client reads. The value is the NOLOOP option.
     pub tracking: Option<bool>,
     /// The client to which the link is dedicated, if any.
     pub owner: Option<ClientRef>,
@@ -46,7 +48,7 @@ pub(super) struct Expected {
     pub client: ClientRef,
     /// The sequence number of the call, among the calls of this client.
     pub call: u64,
-    /// The number of preceding replies to discard.
+    /// The number of replies to discard first: those to the commands before the call's last one.
     pub skip: u32,
 }
 
@@ -81,7 +83,7 @@ pub struct Links {
     pub(super) all: HashMap<LinkId, Link>,
     by_use: HashMap<(NodeId, Purpose, Arc<Identity>), LinkId>,
     last: u64,
-    /// Pending driver operations, in order.
+    /// The socket operations that the event loop has yet to perform, in order.
     pub orders: Vec<Order>,
 }
 

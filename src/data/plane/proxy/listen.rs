@@ -1,8 +1,8 @@
 //! Relays invalidations, keyspace events and shard channel messages to proxied clients.
 //!
 //! A proxied client's subscriptions and tracking are registered on this node, and messages sent with PUBLISH arrive over the
-//! cluster bus. The other kinds of message arrive over *listeners*: RESP3 links to the nodes that produce them. If an
-//! invalidation may have been lost, the client's whole cache is invalidated.
+//! cluster bus. Invalidations, keyspace events and shard channel messages arrive over *listeners*: RESP3 connections (*links*)
+//! from the proxy to the nodes that produce them. If an invalidation may have been lost, the client's whole cache is invalidated.
 
 use super::Relay;
 use super::calls::is_unavailable;
@@ -136,8 +136,9 @@ impl Relay<'_> {
         link.subscribed = wanted;
     }
 
-    /// Completes the placeholder reply `number` once the client's listeners have subscribed. This releases the replies queued
-    /// behind the placeholder.
+    /// Releases the client's replies once its listeners have subscribed. Until then, the replies are queued behind a placeholder
+    /// with the reply number `number`. Each listener sends HELLO after its subscribe commands, so the reply to HELLO shows that
+    /// they have run.
     pub(super) fn await_subscriptions(&mut self, forwarder: &mut Forwarder, number: u32) {
         let ask = |link: &LinkId| (Target::Link(*link), Kind::Optional, vec![&b"HELLO"[..]]);
         let parts: Vec<Part<'_>> = forwarder.listeners.iter().map(ask).collect();
@@ -147,7 +148,8 @@ impl Relay<'_> {
         }
     }
 
-    /// Keeps the new command link `id` in its handshake until its tracking invalidations have been redirected to `listener`.
+    /// Delays the commands on the new link `id` until its tracking invalidations have been redirected to `listener`. To do so,
+    /// makes the link's handshake wait for one more reply: that to the CLIENT TRACKING command which `listener_is_up` sends.
     pub(super) fn await_listener(&mut self, id: LinkId, listener: LinkId) {
         self.proxy.links.all.get_mut(&id).into_iter().for_each(|link| link.pending_handshake_replies += 1);
         if self.proxy.links.all.get(&listener).is_some_and(|listener| listener.pending_handshake_replies == 0) {
@@ -160,8 +162,8 @@ impl Relay<'_> {
         let links = &mut self.proxy.links;
         let Some(listener) = links.all.get(&id) else { return };
         let Some(no_loop) = listener.identity.tracking else {
-            // A BCAST client may have missed changes, so invalidate its cache, unless it still awaits the reply to
-            // CLIENT TRACKING.
+            // A BCAST client may have missed changes while this listener was not connected, so invalidate its cache. Skip that if
+            // the client is still waiting for the reply to its CLIENT TRACKING command.
             let (owner, awaited) = (listener.identity.owner, listener.expected.front().copied());
             let is_awaited = awaited.is_some_and(|expected| self.kind_of_call(expected).is_some());
             return owner.into_iter().filter(|_| !is_awaited).for_each(|client| self.invalidate(client, None));

@@ -19,7 +19,7 @@ const SUMMED: [&str; 7] = [
     "lazyfreed_objects",
 ];
 
-/// A merge strategy. Unless noted, an error in any part becomes the reply.
+/// A strategy for merging the individual replies, called *parts*. Unless noted, an error in any part becomes the merged reply.
 pub(super) enum Merge {
     /// The first reply, if all parts succeeded.
     All,
@@ -42,7 +42,8 @@ pub(super) enum Merge {
     Counts,
     /// This node's INFO, with selected fields summed over the primaries that reply.
     Info,
-    /// A SCAN step over these slots. The cursors of a foreign (non-coreslot) node do not encode a slot.
+    /// One node's SCAN reply, restricted to `slots`. The client's cursor must encode the slot at which to continue. `is_foreign`
+    /// means that the node is not a coreslot node, so its own cursors lack the slot.
     Scan {
         slots: Range<usize>,
         is_foreign: bool,

@@ -8,10 +8,12 @@
 //! ```
 //!
 //! A *link* is a connection from the proxy to a node, which is called the *upstream* node. A *call* is a request sent on a link,
-//! and a *wave* is a group of one client's calls that are in flight together.
+//! and a *wave* is a group of one client's calls that are in flight together. A client's *identity* is the session state that its
+//! links must have, such as the user, database and protocol version.
 //!
-//! Commands for local slots use a loopback link, so migration and failover need no special case. Clients that use blocking
-//! commands, WATCH or tracking get dedicated links. The `listen` module relays push messages.
+//! Even commands for this node's own slots are forwarded, over a link to the node itself, so migration and failover need no
+//! special case. Clients that use blocking commands, WATCH or tracking get dedicated links. The `listen` module relays push
+//! messages.
 
 mod calls;
 mod dispatch;

@@ -1,4 +1,5 @@
-//! Handles upstream replies and link failures.
+//! Handles replies and failures on the proxy's *links*: its connections to the *upstream* nodes, to which it forwards commands. A
+//! *call* is a request sent on a link, and a *forwarder* is the proxy's state for one client.
 
 use super::calls::{UNREACHABLE, is_unavailable};
 use super::forwarder::{Forwarder, Kind, Sink, State, Target};
@@ -12,7 +13,7 @@ use crate::resp::frame::{Framer, NoReply, elements, integer};
 use crate::resp::{Error, Reply};
 use rand_xoshiro::rand_core::Rng;
 
-/// The timeout for a `Kind::Optional` call.
+/// The timeout for a call whose reply is not essential (`Kind::Optional`).
 const OPTIONAL_MS: u64 = 250;
 /// The timeout for a read from a replica.
 const NEAR_READ_MS: u64 = 1000;
@@ -232,7 +233,8 @@ impl Relay<'_> {
             let is_in_doubt = link.pending_handshake_replies == 0
                 && matches!(self.kind_of_call(expected), Some(Kind::Write | Kind::WatchedExec));
             self.proxy.stats.in_doubt += u64::from(is_in_doubt);
-            // The write may have run. Close the client: standalone clients handle disconnects, but may crash on an unknown error.
+            // The write may have run. Close the client's connection: clients written for a standalone server handle disconnects,
+            // but may crash on an error that they do not know, such as UNCONFIRMED.
             if is_in_doubt && self.settings.closes_in_doubt {
                 self.proxy.effects.push(Effect::Close(expected.client));
                 continue;

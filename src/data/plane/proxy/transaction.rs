@@ -1,6 +1,7 @@
-//! Proxied transactions are queued locally, and sent to the slot's owner as one call.
+//! The proxy queues a transaction's commands locally. On EXEC, it sends them all at once to the node that owns their slot.
 //!
-//! WATCH uses a dedicated link. If that link is lost or the slot moves, the watched keys are treated as modified, so EXEC aborts.
+//! WATCH is sent on a *link* (a connection from the proxy to that node) that no other client shares. If that link is lost or the
+//! slot moves, the watched keys are treated as modified, so EXEC aborts.
 
 use super::Relay;
 use super::dispatch::{Plan, common_slot, plan};
@@ -81,7 +82,7 @@ impl Relay<'_> {
         }
     }
 
-    /// Removes a client's upstream watches.
+    /// Removes a client's watches from the nodes to which its WATCH commands were forwarded.
     pub(crate) fn unwatch(&mut self, at: ClientSlot) {
         self.with_forwarder(at, Relay::unwatch_links);
     }

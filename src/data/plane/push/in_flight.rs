@@ -36,8 +36,9 @@ impl KeysInFlight {
     /// Returns whether the client has hops in flight and none of them uses `key`. Checking hops is enough, because every keyed
     /// command that follows a pending hop is also sent as a hop.
     pub(super) fn is_unrelated(&mut self, client: &Client, key: &[u8]) -> bool {
-        // Do not let an invalidation overtake a reply that needs confirmation, because that reply's offset in the output is
-        // already recorded. Replies to proxied commands must not be overtaken either, because their keys are not recorded here.
+        // Do not let an invalidation overtake a reply that is withheld for `ack-policy` or `read-policy`: that reply's byte
+        // offset in the output is already recorded, and inserting a message would shift it. Replies to proxied commands must not
+        // be overtaken either, because their keys are not recorded here.
         let Some(pending) =
             self.0.get_mut(&client.reference).filter(|_| client.withheld.is_none() && !client.session.ends.is_proxied)
         else {

@@ -12,7 +12,8 @@ enum Item {
     Message(Publications),
     /// The reply to a blocked command.
     Answer(Box<Notice>),
-    /// Stalls a client until all earlier messages have been delivered. Holds the client and the number of its placeholder reply.
+    /// Stalls a client until all earlier messages have been delivered. Holds the client and the number of a placeholder in its
+    /// reply queue. Completing the placeholder resumes the client.
     Barrier(ClientRef, u32),
 }
 

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! An invalidation is sent after the pending replies to commands that use its key, because the client would otherwise cache a
-//! stale value. It is sent before other pending replies, because they may reflect writes made after the key changed.
+//! stale value. It is sent before the other pending replies. Those may reflect writes made after the key changed, and the client
+//! must not see such a write while it still caches the key's old value.
 
 use crate::base::ids::{ClientRef, CoreId};
 use crate::base::limits;
@@ -82,7 +83,8 @@ pub struct Invalidations {
     /// This turn's changes, each with the client that made it.
     changes: Vec<(Change, Option<Origin>)>,
     was_flushed: bool,
-    /// The number of leading `changes` whose readers on this core have been notified.
+    /// The number of entries at the start of `changes` for which this core has already notified its own clients that read the
+    /// key.
     notified: usize,
     /// Invalidations that are delayed because their client must receive a reply first. The flag is true for a redirected message.
     held: Vec<(ClientRef, Keys, bool)>,
@@ -174,7 +176,7 @@ impl Invalidations {
         self.sizes[core.index()] = size;
     }
 
-    /// Takes the changes from the stores. `origin` is the client whose command has just run.
+    /// Takes the changes that the stores have recorded for tracking. `origin` is the client whose command has just run.
     #[cold]
     pub fn collect(&mut self, stores: &mut Stores, origin: Option<Origin>) {
         for (_, store) in stores.iter_mut().filter(|(_, store)| store.has_changes()) {
@@ -312,8 +314,8 @@ impl Invalidations {
         };
         let overtakes = client.waiting.as_ref().is_some_and(|waiting| waiting.number == client.front)
             || matches!(keys.as_deref(), Some([key]) if self.in_flight.is_unrelated(client, key));
-        // If the message were queued behind a blocking command, it could wait forever. Hold it here until the earlier replies
-        // have arrived.
+        // The message must follow the replies to the client's hops. At the end of the reply queue, however, it would be behind
+        // the client's blocking command, and could wait forever. Keep it in `held` until the replies to the hops have arrived.
         let awaits_hops = !overtakes && is_blocked(client) && client.has_hops();
         if awaits_hops || client.is_in_exec() || self.script_caller == Some(target) {
             return self.held.push((target, keys, is_redirected));

@@ -1,8 +1,8 @@
 //! MONITOR across cores.
 //!
 //! Just before a command executes, the client's core formats its line of MONITOR output. For a command called by a script, the
-//! core that runs the script does this. Each turn's lines are sent to the cores that have monitors. Those cores buffer the lines
-//! for one more turn and sort them by time, so that no line overtakes an earlier one from another core.
+//! core that runs the script formats the line. Each turn's lines are sent to the cores that have monitors. Those cores buffer the
+//! lines for one more turn and sort them by time, so that no line overtakes an earlier one from another core.
 //!
 //! Without monitors, commands stay on the fast path and never reach this code.
 

@@ -6,10 +6,11 @@
 //!                                              core 0 sends: round 7 has ended       out: a b c
 //! ```
 //!
-//! A round's messages are held until the round ends. Any message that arrives in the meantime is also held. The held messages are
-//! then sorted by their position in the round. A message that belongs to no round is normally delivered after the messages that
-//! arrived before it. It is moved forward only if a later message from the same connection or shard would otherwise overtake it.
-//! The order per connection and per shard is therefore preserved.
+//! In the diagram, (7, 2) is a message's *position*: the stamp of its round, and the number of its command in that round. A
+//! round's messages are held until the round ends. Any message that arrives in the meantime is also held. The held messages are
+//! then sorted by position. A message that belongs to no round is normally delivered after the messages that arrived before it.
+//! It is delivered earlier only if a later message from the same connection or shard would otherwise overtake it. The order per
+//! connection and per shard is therefore preserved.
 
 use crate::base::hash::HashMap;
 use crate::base::simulation::RarePath;
@@ -22,7 +23,7 @@ use std::collections::BTreeMap;
 /// The limit on the total size of held messages. If it is exceeded, all are released without waiting for their rounds to end.
 pub const MAX_BYTES: usize = 8 << 20;
 
-/// A source whose messages arrive in execution order, except within one round.
+/// A client or a shard. Its messages arrive in execution order, except that those of the same round may arrive in any order.
 #[derive(PartialEq, Eq, Hash)]
 enum Sequence {
     Client(Origin),

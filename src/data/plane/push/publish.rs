@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// The per-message overhead in bytes, counted for backpressure.
 const OVERHEAD: usize = 64;
 
-/// Batches the messages published since the core last sent any other mesh message.
+/// Batches consecutive published messages. Any other mesh message from this core ends the batch, which preserves the order.
 #[derive(Default)]
 pub struct Publisher {
     for_cores: SourcedMessages,
@@ -34,7 +34,7 @@ pub struct Publisher {
     position: usize,
     /// The number of bytes published since the last backpressure wait, and the bitmask of the cores that they were sent to.
     unconfirmed: (usize, u128),
-    /// The position of the running command, if it belongs to a round.
+    /// The running command's position in the total order of rounds, or `None` if the command belongs to no round.
     in_round: Option<RoundPosition>,
     /// For each round that is executing commands on this core, the threads to notify when the round ends.
     listeners: Vec<(RoundId, Listeners)>,
@@ -120,7 +120,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         plane.push.publisher.add_listeners(Listeners { cores: 0, bus: true });
         plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
     } else if !plane.settings.cluster_enabled && plane.replication.log.reaches_replicas() {
-        // Log the command for replicas only: loading an AOF would publish the message again.
+        // Log the command for replicas only. If it were in the AOF, loading the AOF would publish the message again.
         plane.replication.log.command_for(Audience::Replicas, plane.clients[at].session.db, request.args);
     }
     let count = plane.publish_here(source, published) as i64;

@@ -131,8 +131,8 @@ impl TrackingArgs {
     }
 }
 
-/// Returns the overlapping pair that Redis reports: the index of the earliest prefix with an overlap, and the first
-/// prefix it overlaps.
+/// Finds two prefixes that *overlap*, which means that one starts with the other. Returns the pair that Redis names in its error:
+/// the index of the earliest prefix that has an overlap, and the first prefix that overlaps it.
 fn first_overlap(prefixes: &[impl AsRef<[u8]>]) -> Option<(usize, &[u8])> {
     let mut sorted: Vec<(&[u8], usize)> = prefixes.iter().map(AsRef::as_ref).zip(0..).collect();
     sorted.sort_unstable();
@@ -171,7 +171,7 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 
 /// Finds the redirect target and enables tracking. Retries if the target is moving between cores.
 fn redirect_to(plane: &mut Plane, at: ClientSlot, wanted: Option<TrackingArgs>, id: ClientId) -> Done {
-    // Pin the target to its current core so that the reference to it stays valid, unless it is already being relocated.
+    // Unless the target is already moving to another core, pin it to its current core, so that the reference to it stays valid.
     let locate = move |plane: &mut Plane| {
         let client = plane.clients.find(id)?;
         let stays = !plane.is_relocating(client);

@@ -1,7 +1,7 @@
 //! Chooses slots to move between cores to balance the command load.
 //!
-//! Slots are striped across cores, so imbalance comes from a few hot slots that share a core. Data cores sample every
-//! [`PERIOD`]th command, and the bus core evaluates the samples each second.
+//! Each core owns slots from all over the slot range, so an imbalance comes from a few hot slots that share a core. Data cores
+//! sample every [`PERIOD`]th command, and the bus core evaluates the samples each second.
 
 use crate::base::ids::CoreId;
 use crate::base::limits::SLOTS;

@@ -1,4 +1,6 @@
-//! The bus core's side of a halt: it quiesces all data cores, collects their stores and resumes them.
+//! The bus core's side of a *halt*: a brief stop of all data cores, to move slots between them or to add a core. The bus core
+//! waits until every data core is *quiescent*, which means that it has no work in flight that depends on slot owners or the core
+//! count. It then collects the stores, makes the changes and resumes the cores.
 
 use crate::base::ids::CoreId;
 use crate::base::simulation::RarePath;
@@ -142,8 +144,8 @@ impl Halted {
         }
     }
 
-    /// Publishes the new store sizes. Otherwise the first core to resume would count moved keys twice, and might evict keys
-    /// unnecessarily.
+    /// Publishes the new store sizes. Otherwise the first core to resume could count moved keys twice, in its own store and in
+    /// the size that their previous owner last published, and might evict keys unnecessarily.
     pub fn publish_store_sizes(&self, shared: &SharedState) {
         for core in self.core_pairs.iter().flatten() {
             shared.publish_store_size(*core, self.shards[*core].store.used_bytes() as u64);
@@ -164,7 +166,8 @@ impl Halted {
         self.owners
     }
 
-    /// Requeues blocked commands on their keys' new cores, preserving order, and returns them.
+    /// Requeues the commands that are blocked on moved keys, in their original order, on those keys' new cores. Returns the
+    /// commands.
     fn move_waiters(&mut self) -> Vec<Arc<Waiter>> {
         let mut waiters: Vec<Arc<Waiter>> = Vec::new();
         for (core, shards) in self.shards.iter().enumerate() {

@@ -12,9 +12,9 @@
 //! ```
 //!
 //! This file implements the data core's side of a halt, and [`halt`] implements the bus core's side. [`balancer`] chooses the
-//! slots. A halt can be aborted at any point, for example if a long script is running. A slot's previous owner can still receive
-//! messages for it, but only when a client disconnects during the halt. In that case, unwatch notices are forwarded to the new
-//! owner, and cancellations of blocked commands are sent again.
+//! slots. A halt can be aborted at any point, for example if a long script is running. After a halt, a slot's previous owner
+//! receives messages for that slot only if a client disconnected during the halt. The messages that remove the client's watches
+//! are then forwarded to the new owner, and the cancellation of its blocked command is sent again.
 
 pub mod balancer;
 pub mod halt;

@@ -6,11 +6,12 @@
 //! ```
 //!
 //! A client is not moved if it uses a transaction, a subscription or tracking, or is the target of a tracking REDIRECT. No client
-//! moves to a core that has more than `FEW_CLIENTS` clients and more than 125% of the average: socket I/O dominates the cost of a
+//! moves to a core whose client count exceeds both `FEW_CLIENTS` and 125% of the average: socket I/O dominates the cost of a
 //! request, and must stay spread out even with one hot key.
 //!
-//! Core A keeps listing the client until core B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it: a query that B
-//! answered before the move reaches A before the acknowledgement. Both cores may report the client, under the same ID.
+//! Core A keeps listing the client until core B acknowledges, so CLIENT LIST and CLIENT KILL cannot miss it. These commands query
+//! every core. If B answers before the client arrives, the query reaches A before B's acknowledgement does, so A still reports
+//! the client. Both cores may report the client, under the same ID.
 
 use crate::base::ids::{ClientRef, ClientSlot, CoreId};
 use crate::data::plane::Plane;
@@ -93,7 +94,7 @@ impl Relocations {
         }
     }
 
-    /// Finds a client that was chosen to move and is idle, stalls it and returns it. `is_sent` reports whether the driver has
+    /// Finds a client that was chosen to move and is idle, stalls it and returns it. `is_sent` reports whether the event loop has
     /// sent all of a client's replies.
     #[inline]
     pub fn begin(

@@ -28,16 +28,17 @@ use bumpalo::Bump;
 /// The number of commands whose keys are prefetched together.
 const PREFETCH_COMMANDS: usize = 16;
 
-/// The initial size of the arena that holds the requests of one prefetch group.
+/// The initial size of the bump allocator that holds the requests of one group of `PREFETCH_COMMANDS` commands.
 const ARENA_BYTES: usize = 16 * 1024;
 
 impl Plane {
-    /// Executes a batch and sends it back.
+    /// Executes a batch of commands from the stream, and sends the batch back to `from` to report that it was applied.
     pub(crate) fn apply(&mut self, from: ThreadId, mut batch: Box<ApplyBatch>) {
         let is_import = batch.window & FOR_SLOTS != 0;
         if is_import && (self.holds.has(Reason::ClientPause) || !self.replication.paused_applies.is_empty()) {
-            // Only slot imports are paused here. A primary's stream is paused on the bus core. Mark this batch's part of its
-            // round as complete right away, because the commit log must not wait for CLIENT PAUSE to end.
+            // Only slot imports are paused here. A primary's stream is paused on the bus core. The commit log waits for every
+            // core's share of a round, but must not wait for CLIENT PAUSE to end, so mark this batch's share as complete right
+            // away.
             batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
             self.replication.paused_applies.push((from, batch));
             return;
@@ -92,7 +93,8 @@ impl Plane {
             let mut timed = 0;
             for (index, (request, (db, _, follows))) in requests.iter().zip(commands).enumerate() {
                 if self.replication.log.is_on() {
-                    // Windows that arrive together share a stamp, so order them by stream position.
+                    // The commit log orders commands by stamp, but windows that arrive together have the same stamp. Break the
+                    // tie with the command's position in the stream.
                     let order = batch.window << 32 | batch.spans[first].start as u64;
                     self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
                     first += request.args.len();
@@ -123,8 +125,8 @@ impl Plane {
         self.replication.applying = false;
     }
 
-    /// Serves blocked readers after each command or transaction. If they were served only after the batch, they could miss an
-    /// entry that a later command removes.
+    /// Serves the clients that are blocked in a read, such as XREAD, after each command or transaction. If they were served only
+    /// after the batch, they could miss an entry that a later command removes.
     fn serve_between_units(&mut self, bump: &Bump) {
         if !self.replication.importing && self.stores.iter_mut().any(|(_, store)| store.has_ready()) {
             let held: Vec<_> = self.stores.iter_mut().map(|(core, _)| core).collect();
@@ -213,7 +215,8 @@ impl Plane {
     }
 
     /// Executes a node-wide command and logs it verbatim. The caller holds all shards, which orders the command against every
-    /// core's writes. PUBLISH is an exception: it is not logged, and without the locks each core applies it separately.
+    /// core's writes. PUBLISH is an exception: it is not logged, and it may also run without the shard locks, in which case every
+    /// core executes it for its own subscribers.
     fn apply_to_node(&mut self, db: Db, args: &[&[u8]], command: &Command) -> Result<(), Error> {
         match command.spec.full_name() {
             name @ ("publish" | "spublish") => {

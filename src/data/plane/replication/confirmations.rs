@@ -7,9 +7,9 @@
 //! ```
 //!
 //! A *guarded* reply is one that needs confirmation. In each turn, a core sends one confirmation request per policy, identified
-//! by a number called its *ticket*. A core submits its writes before any message that depends on them, so the commit log already
-//! has the writes that a reply reflects, whichever core made them. The client's later commands keep running, and other clients do
-//! not wait.
+//! by a number called its *ticket*. A core submits its writes to the commit log before it sends any message that depends on them.
+//! When a request is made, the log therefore has all the writes that the guarded replies reflect, even those of other cores.
+//! While a reply is withheld, its client's later commands keep running, and other clients do not wait.
 
 use super::sync_group::SyncGroup;
 use crate::base::hash::HashMap;
@@ -39,7 +39,7 @@ pub struct Confirmations {
     /// Clients with new or newly confirmed replies.
     due: Vec<ClientRef>,
     stats: AckStats,
-    /// The end of the previous turn in microseconds, and the number of waits in progress at that time.
+    /// The end of the previous turn in microseconds, and the value of `waiting` at that time.
     previous_turn: (u64, u64),
 }
 

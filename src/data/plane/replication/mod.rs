@@ -29,7 +29,8 @@ use std::collections::HashSet;
 pub struct Replication {
     /// This core's write log.
     pub(crate) log: Log,
-    /// Replies that wait for an fsync, for replica acknowledgements or for the read lease.
+    /// Replies that wait for an fsync, for replica acknowledgements or for the lease of `read-policy lease` (a majority's promise
+    /// not to elect another primary).
     pub(crate) confirmations: confirmations::Confirmations,
     /// Whether the current command comes from a primary, the AOF or a slot import, rather than from a client.
     pub(crate) applying: bool,
@@ -39,7 +40,7 @@ pub struct Replication {
     pub(crate) paused_applies: Vec<(ThreadId, Box<ApplyBatch>)>,
     /// Keys given a TTL by clients of a writable replica. The primary will not delete them.
     pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
-    /// Snapshot parts requested by the bus core.
+    /// The bus core's requests for chunks of a snapshot, and the chunk that is being serialized.
     pub(crate) snapshots: snapshot::Snapshots,
     /// The monotonic time before which [`Notice::ReplicaInUse`] is not sent again.
     next_use_report_ns: u64,

@@ -14,7 +14,7 @@ impl Plane {
     /// Installs a new node state.
     pub(crate) fn set_node_state(&mut self, node_state: Arc<NodeState>) {
         if self.role.state().log != node_state.log || self.role.state().replica != node_state.replica {
-            // Flush the entries logged under the old state. The bus core decides what to do with them.
+            // End the current log batch, so that no batch mixes commands logged under the old state and the new one.
             self.flush_log();
         }
         let demoted = node_state.replica && !self.role.state().replica;
@@ -30,8 +30,8 @@ impl Plane {
         }
     }
 
-    /// Records the keys that have a TTL after a client's write on a writable replica. The replica must expire them itself,
-    /// because the primary will not.
+    /// Records which keys of a client's write command have a TTL once the command has run on a writable replica. The replica must
+    /// expire those keys itself, because the primary will not.
     #[cold]
     pub(crate) fn record_local_ttls(&mut self, db: Db, args: &[&[u8]]) {
         let Some(command) = self.registry.find(args).filter(|_| !self.replication.applying) else { return };
@@ -45,7 +45,8 @@ impl Plane {
             if core == self.core() {
                 self.replication.track_local_ttl(db, args[position].into());
             } else {
-                // The notice arrives before the shard is unlocked, so the slot cannot move in between.
+                // This core holds the lock on the owner's shard, and the notice reaches the owner before the unlock does. The
+                // slot therefore cannot move to another core while the notice is in transit.
                 self.outbox.notify(core, Notice::LocalTtl(db, args[position].into()));
             }
         }
@@ -72,7 +73,7 @@ impl Plane {
         self.propagate_removed();
     }
 
-    /// Executes a global operation. The caller must hold all shard locks.
+    /// Executes an operation that the bus core has requested on all shards. The caller must hold all shard locks.
     pub(crate) fn run_global_op(&mut self, number: QueryId, order: GlobalOp) {
         let result = match order {
             GlobalOp::Cut(number, slots) => {

@@ -107,7 +107,8 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     let info = plane.clients[at].session.replica_info.as_ref();
     if info.is_some_and(|info| info.reads_any_format && info.valkey_version > 0) && !plane.role.state().relays_valkey {
-        // A coreslot replica takes a plain OK to mean that the stream comes from Valkey.
+        // These options identify a coreslot replica. It would take a plain OK to mean that the replication stream originates from
+        // Valkey, so send a different reply unless this node relays such a stream.
         return plane.respond(at, |reply| reply.simple("OK coreslot"));
     }
     plane.ok(at)
@@ -139,8 +140,8 @@ fn psync(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 /// Stops executing a client's input, and hands its connection to the bus core once its replies are sent.
 fn detach(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, is_sync: bool) -> Done {
     if plane.cross_core.lock.is_locked() {
-        // As in Redis, a replica must not attach in the middle of a transaction, even if that transaction has disconnected the
-        // replica.
+        // As in Redis, a replica must not attach in the middle of a transaction, even if it is reconnecting because that
+        // transaction disconnected it.
         return Ok(Flow::Retry(StallReason::Store));
     }
     plane.clients[at].hand_over(request.args, is_sync, &plane.settings);

@@ -26,7 +26,8 @@ pub struct Snapshots {
     number: u64,
     /// The number of parts that have been requested and not yet produced.
     count: usize,
-    /// Serialized functions for the first part, if this core started the snapshot.
+    /// The serialized function libraries (FUNCTION LOAD), which go into the first part. Only the core that started the snapshot
+    /// has them.
     functions: Vec<u8>,
     /// Whether this core has produced its final part.
     is_finished: bool,
@@ -34,7 +35,8 @@ pub struct Snapshots {
     behind_since: Option<u64>,
     /// The bytes and the key count of the next part.
     part: (Vec<u8>, usize),
-    /// Whether the last part ended in the middle of a record. If so, the other cores' parts wait until that record is complete.
+    /// Whether this core's previous part ended in the middle of an RDB record. If so, the other cores' parts wait until that
+    /// record is complete.
     is_open: bool,
     budget: SnapshotBudget,
 }
@@ -111,8 +113,8 @@ impl Snapshots {
         self.count > 0
     }
 
-    /// Updates write backpressure for the snapshot. Returns `Some(true)` if writers must start waiting, `Some(false)` if they may
-    /// resume, and `None` if nothing has changed.
+    /// Updates write backpressure for the snapshot. Returns `Some(true)` if write commands must start waiting, `Some(false)` if
+    /// they may resume, and `None` if nothing has changed.
     #[inline]
     pub(crate) fn update_backpressure(&mut self, store: &Store, budget: Option<usize>, now_ns: u64) -> Option<bool> {
         self.budget.update(store.snapshot_waiting(), budget.unwrap_or_else(|| store.snapshot_budget()), now_ns)

@@ -1,4 +1,5 @@
-//! Applies backpressure to writers when a core's snapshot retains too much old data.
+//! Applies backpressure to *writers* (here, clients that send write commands) when a core's snapshot retains too much old data.
+//! The snapshot retains the old value of a changed key until it has output that value.
 //!
 //! While the retained data exceeds the budget, writers may add to it only as fast as the snapshot frees it. If the snapshot frees
 //! nothing for a second, its receiver has stalled or is receiving one huge value, so delaying writers does not help. The limit is
@@ -19,7 +20,7 @@ pub struct SnapshotBudget {
 }
 
 impl SnapshotBudget {
-    /// Records that a step has freed memory. `used` is the usage before the step.
+    /// Records that a step of the snapshot has freed memory. `used` is the size of the retained data before that step.
     pub fn record_progress(&mut self, used: usize, now_ns: u64) {
         self.raised = self.raised.min(used);
         self.waiting_since = self.waiting_since.map(|_| now_ns);

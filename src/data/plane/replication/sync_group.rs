@@ -41,8 +41,9 @@ impl SyncGroup {
         period_of(now_ns) <= self.period + 1
     }
 
-    /// Returns how many more clients to wait for, besides those already `waiting`. If clients wait only for replicas, this is at
-    /// most a third of the recent clients, so that the clients, this core and the replicas can work on three groups in parallel.
+    /// Returns how many more clients to wait for, besides those already `waiting`. If replies wait only for replicas and not for
+    /// an fsync, the result is at most a third of the recent clients. Three groups can then overlap: one sends its commands, this
+    /// core executes those of the second, and the replicas acknowledge those of the third.
     pub fn expected(&self, waiting: usize) -> usize {
         let all = self.counts[0].max(self.counts[1]);
         all.saturating_sub(waiting).min(if self.is_for_disk { all } else { all / 3 }).min(MAX_GROUP_SIZE)
@@ -54,7 +55,8 @@ impl SyncGroup {
     }
 }
 
-/// Returns the period number. Numbering starts at 2, so that a new group (period 0) is inactive.
+/// Returns the period number. Numbering starts at 2, so that the period of a new `SyncGroup`, which is 0, is never the current or
+/// the previous period.
 #[inline]
 fn period_of(now_ns: u64) -> u64 {
     now_ns / PERIOD_NS + 2

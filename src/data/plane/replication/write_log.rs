@@ -58,7 +58,8 @@ impl Plane {
         if self.stores.has_lent() {
             self.cross_core.wakeups.begin_command(&mut self.stores);
         }
-        // Clear the rewritten commands even if nothing changed, or they would be logged in place of the next command.
+        // `rewritten` holds the commands to log in place of this one. Clear it even if nothing changed, or they would be logged
+        // in place of the next command.
         if !self.effects.rewritten.is_empty() {
             self.effects.rewritten.clear();
         }
@@ -99,7 +100,8 @@ impl Plane {
         if hold { self.hold(Reason::MeshFull, holds::Scope::Backpressure(flags)) } else { self.lift(Reason::MeshFull) }
     }
 
-    /// Turns write backpressure from the AOF on or off. The bus core holds replicated and imported writes itself.
+    /// Turns write backpressure from the AOF on or off. This affects only clients' writes: the bus core delays the writes from a
+    /// primary or a slot import.
     pub fn set_aof_backpressure(&mut self, is_on: bool) {
         self.hold_new_writes(Reason::LogFull, is_on);
     }
@@ -114,9 +116,9 @@ impl Plane {
         if self.role.replies_wait() { self.replication.log.mark().number } else { 0 }
     }
 
-    /// Notifies the recipients of this core's outgoing messages that their replies must wait for the same log batches as this
-    /// core's replies, because the messages may reveal the writes in those batches. Delaying the messages instead could deadlock
-    /// the merging of batches in the commit log.
+    /// Tells each data core that is about to receive messages from this core which log batches this core's replies wait for. The
+    /// messages may reveal the writes in those batches, so the recipient's replies must wait for them too. Delaying the messages
+    /// instead could deadlock the merging of batches in the commit log.
     pub fn pass_on_awaited(&mut self) {
         let (me, bus) = (self.core().into(), ThreadId::BUS);
         let exposing = self.outbox.queue().iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
@@ -145,7 +147,7 @@ impl Plane {
     }
 }
 
-/// Logs removed keys and then the command's effects, as one unit if there are several entries.
+/// Logs removed keys and then the command's effects, as one atomic unit if that takes several commands.
 #[cold]
 fn log_effects(log: &mut Log, settings: &Settings, effects: &Effects, db: Db, args: &[&[u8]], removed: &[Removed]) {
     let own = match (effects.changed, effects.rewritten.len()) {
@@ -169,8 +171,9 @@ fn log_effects(log: &mut Log, settings: &Settings, effects: &Effects, db: Db, ar
     }
 }
 
-/// Logs deletions for expired and evicted keys, because replicas do not expire or evict on their own. `redis.set_repl`
-/// does not apply to them, or a replica would keep a key that expired during a script.
+/// Logs deletions for expired and evicted keys, because replicas do not expire or evict on their own. The deletions are logged
+/// even if a script has turned replication off with `redis.set_repl`. Otherwise a replica would keep a key that expired during
+/// the script.
 fn log_removed(log: &mut Log, settings: &Settings, removed: &[Removed]) {
     for removed in removed {
         if !removed.fields.is_empty() {

@@ -1,4 +1,4 @@
-//! Scripts that exceed `busy-reply-threshold`. Part of [`run`](crate::data::plane::scripts::run).
+//! *Busy* scripts: those that have run for longer than `busy-reply-threshold`. Part of [`run`](crate::data::plane::scripts::run).
 //!
 //! As in Redis, every connection gets BUSY until the script ends or is killed, so the script's core notifies the other cores. A
 //! handshake ensures that no core replies BUSY once a client can know that the script has ended:
@@ -128,7 +128,7 @@ impl Scripts {
     }
 
     /// Returns whether a kill must be deferred because the script is not yet busy. Redis processes SCRIPT KILL and FUNCTION KILL
-    /// only once the script is busy or finished. Without a threshold, kills are never deferred.
+    /// only once the script is busy or finished. If `busy-reply-threshold` is 0, kills are never deferred.
     pub(crate) fn is_early_kill(&self, query: &Query, settings: &Settings) -> bool {
         let is_below_threshold = |job: &Job| !job.progress.busy && job.session.is_none();
         matches!(query, Query::KillScript { .. })

@@ -150,7 +150,8 @@ impl Plane {
         (reply, result.is_err())
     }
 
-    /// Runs `work`, and logs its commands only for the destinations that the script chose with `redis.set_repl`.
+    /// Runs `work`, and propagates its writes only to the destinations (AOF, replicas) that the script chose with
+    /// `redis.set_repl`.
     fn with_audience<T>(&mut self, audience: Option<Audience>, work: impl FnOnce(&mut Plane) -> T) -> T {
         self.replication.log.restrict(audience);
         let result = work(self);
@@ -158,7 +159,8 @@ impl Plane {
         result
     }
 
-    /// Tracks the keys that a script has read, as Redis 7.2 does, and its declared keys, as Redis 7.0 does.
+    /// Records keys for the caller's CLIENT TRACKING: both the keys that this command has read (as in Redis 7.2), and the
+    /// script's declared keys (as in Redis 7.0).
     fn remember_script_keys(&mut self, command: &Command, args: &[&[u8]]) {
         let Some(keys) = self.scripts.job_mut().tracked.take() else { return };
         let read = keys.iter().map(|key| &**key).chain(command.spec.keys_in(args));
@@ -232,7 +234,9 @@ impl Plane {
         let down = !self.topology.cluster_ok() && self.topology.owner(slot).is_some();
         let served = self.routes.service(slot, slot_access, &self.topology);
         if slot_access.write && !has_written && !down && self.topology.is_mine(slot) && self.topology.is_held(slot) {
-            // The script was routed as a read. Return the routing error unchanged, because clients retry on it.
+            // Writes to this slot are rejected, because another node may already own it. The script got this far only because it
+            // was routed as a read. It has not written yet, so return the routing error, on which clients retry, instead of one
+            // of the script errors below.
             served.clone()?;
         }
         let here = served.and_then(|service| self.check_keys(service, db, &keys));

@@ -1,4 +1,6 @@
-//! Classifies scripts by the shards that they need. [`late_lock`](super::late_lock) explains how each class is run.
+//! Classifies scripts by the shards that they need. A *confined* script is proven to stay in the slot of its declared keys. An
+//! *unconfined* script has run, but has no such proof. A *multi-core* script has actually needed another core's shard.
+//! [`late_lock`](super::late_lock) explains how each class is run.
 
 use crate::base::bytes::to_lower;
 use crate::base::limits;

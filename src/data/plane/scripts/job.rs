@@ -27,7 +27,8 @@ use std::rc::Rc;
 pub struct LockedShards {
     /// The cores that own the shards.
     pub(crate) cores: Vec<CoreId>,
-    /// The token that counts the lock request as in flight, if there was a request.
+    /// If the shards came from a lock request, that request's token. The core counts the work as in flight while the token
+    /// exists.
     pub(crate) pass: Option<Pass>,
 }
 
@@ -80,10 +81,11 @@ pub(crate) struct Progress {
     pub(crate) busy: bool,
     /// The asynchronous command whose reply the script is waiting for.
     pub(crate) awaits: Option<&'static Command>,
-    /// Its pending late lock request.
+    /// Its pending *late lock*: a request for further shards, made while the script is already running.
     pub(crate) late_lock: Option<BorrowId>,
     pub(crate) permit: Option<HeldPermit>,
-    /// The number of turns that its current call has waited for the script permit. See `late_lock.rs`.
+    /// The number of turns that its current call has waited for the *script permit*. The node has one permit, which lets a script
+    /// write before it is known which shards the script needs. See `late_lock.rs`.
     pub(crate) permit_waits: u32,
 }
 
@@ -119,7 +121,7 @@ pub(crate) struct Job {
     pub(crate) command: u16,
     /// The start time on the monotonic clock.
     pub(crate) began_ns: u64,
-    /// The start time in Unix milliseconds, or 0 for a replicated script.
+    /// The start time in Unix milliseconds. It is 0 for a script from the primary or the AOF, so that no key appears expired.
     pub(crate) began_ms: u64,
     /// The arguments of the command that started the script, for restarts, logs and FUNCTION STATS. Empty until the script first
     /// suspends.
@@ -196,8 +198,8 @@ impl Job {
         self.held.count_ones() as usize == cores
     }
 
-    /// Moves the script's stores into the job, so that other work cannot access them. Does nothing for a replicated script, whose
-    /// stores are held by the batch that is being applied.
+    /// Moves the script's stores into the job, so that other work cannot access them. Does nothing for a script from the primary
+    /// or the AOF, because the batch of replicated commands that contains the script holds the stores.
     pub(crate) fn withdraw(&mut self, stores: &mut Stores) {
         if !matches!(self.caller, Caller::Primary) {
             stores.withdraw(cores_in(self.held), &mut self.stores);
@@ -220,8 +222,8 @@ impl Job {
         SlowScript { name, is_function, args: self.args.clone(), began_ns: self.began_ns }
     }
 
-    /// Returns whether the script needs the script permit, or all shards, to run `command`. This applies to the first write of a
-    /// script that may still need a late lock.
+    /// Returns whether the script must hold either the script permit or all shards before it runs `command`. This is the case for
+    /// the first write of a script that may turn out to need further shards.
     pub(crate) fn needs_permit(&self, command: &Command) -> bool {
         let is_known =
             self.progress.reach == Reach::Known || self.progress.has_side_effects || self.script.in_transaction;

@@ -1,9 +1,10 @@
 //! Late locks: a running script locks further shards. Part of [`run`](crate::data::plane::scripts::run) and
 //! [`locking`](crate::data::plane::cross_core::locking).
 //!
-//! A script may access undeclared keys in any local slot. At that point it already holds shards, so it cannot follow the lock
-//! order. Nor can the shards that it holds be brought to the same point in time as the new ones. If it has only read so far, it
-//! restarts with all shards locked. Writes cannot be rolled back, so a script that has written preempts other lock requests:
+//! A script may access undeclared keys in any local slot. By then it already holds shards, so it cannot request all its locks at
+//! once, which is how other work avoids deadlocks. The new shards may also reflect a later point in time than those that it has
+//! already read. If the script has only read so far, it therefore restarts with all shards locked. Writes cannot be rolled back,
+//! so a script that has written instead preempts other lock requests:
 //!
 //! ```text
 //! script's core     shard's owner               lock holder
@@ -13,9 +14,9 @@
 //!   <-- Granted ---   on unlock, ahead of the queue
 //! ```
 //!
-//! In a conflict, the higher [`Priority`](crate::data::plane::message::script::Priority) wins, then the lower core. The
-//! loser's call fails. The following rules avoid conflicts. Among the scripts that may need more shards, they let only
-//! one write at a time:
+//! If two scripts need each other's shards, [`Priority`](crate::data::plane::message::script::Priority) decides: the holder of
+//! the permit (see below) wins, and otherwise the script on the lower-numbered core. The loser's call fails. To avoid such
+//! conflicts, the following rules ensure that of the scripts that may need more shards, only one at a time is writing:
 //! - A script that has needed another shard before is *multi-core*, and locks all shards up front.
 //! - A script that [static analysis](crate::data::script::reach) or `cluster-confine-scripts` confines to its slot never needs
 //!   another shard.
@@ -23,8 +24,8 @@
 //!   other scripts that need the permit. If the permit stays unavailable, the script restarts with all shards locked, because
 //!   the permit's holder may be waiting for this script's shard.
 //!
-//! There is no deadlock: a late lock waits only for running work or another late lock. The request that closes a cycle
-//! sends a recall to a waiting holder, and one of the two yields.
+//! There is no deadlock: a late lock waits only for running work or another late lock. If a request would complete a cycle of
+//! waiting scripts, its recall reaches a script that is itself waiting, and one of those two scripts yields.
 
 use crate::base::ids::{BorrowId, CoreId};
 use crate::base::simulation::{RarePath, Threshold};
@@ -76,7 +77,7 @@ impl Plane {
         if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.missing_shards().is_empty();
         }
-        // `has_keys` excludes commands on shard channels, which have a slot but need no store.
+        // `has_keys` excludes sharded pub/sub commands such as SPUBLISH, whose channels have a slot but need no store.
         slots_of(request, command).iter().any(|slot| !self.script_holds(self.routes.owners().of(*slot)))
             && command.spec.has_keys()
     }

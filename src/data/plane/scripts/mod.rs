@@ -42,7 +42,8 @@ pub struct Scripts {
     pub(crate) job: Option<Box<Job>>,
     /// The last library change and its reply, if another core made it.
     last_remote_change: Option<(Change, Vec<u8>)>,
-    /// SCRIPT KILL and FUNCTION KILL requests that wait until the script is busy or has finished, at most one per client.
+    /// SCRIPT KILL and FUNCTION KILL requests, at most one per client. They wait until the script has either exceeded
+    /// `busy-reply-threshold` or finished.
     pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
     /// Scratch memory of the command that a script calls.
     bump: Bump,
@@ -83,8 +84,8 @@ impl Scripts {
             .is_some_and(|job| job.progress.awaits.is_none() && job.progress.late_lock.is_none() && !job.is_stopped())
     }
 
-    /// Returns whether a script may be holding this core's shard. A busy script holds it even after finishing, until the other
-    /// cores have acknowledged that it has finished.
+    /// Returns whether a script may be holding this core's shard. A script that has exceeded `busy-reply-threshold` keeps the
+    /// shard after finishing, until the other cores confirm that they have stopped replying BUSY.
     pub(crate) fn has_store(&self) -> bool {
         self.job.is_some() || self.busy.awaits_acks()
     }
@@ -140,7 +141,7 @@ impl Scripts {
 
     /// Changes the libraries of this core.
     pub(crate) fn change_functions(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
-        // Discard the analysis results, because a function may be redefined under the same name.
+        // Forget which scripts were proven to stay in their slot, because a function may be redefined under the same name.
         self.confinement.forget_analysis();
         self.last_remote_change = None;
         self.runtime.change(change, settings)
@@ -154,8 +155,9 @@ impl Scripts {
         }
     }
 
-    /// If `change` equals the last change made by another core, removes and returns the saved reply to that change. This is
-    /// needed because a client that uses the per-core ports sends the same change to every port.
+    /// If `change` equals the last library change made by another core, removes and returns the saved reply to that change. A
+    /// client that uses the per-core ports sends the same change to every port. The first request already changes all cores, so
+    /// the others only need its reply.
     pub(crate) fn repeat(&mut self, change: &Change) -> Option<Vec<u8>> {
         self.last_remote_change.take_if(|(last, _)| last == change).map(|(_, answer)| answer)
     }

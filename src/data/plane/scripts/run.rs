@@ -43,8 +43,8 @@ use bumpalo::Bump;
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
 
 impl Plane {
-    /// Routes a script to the core that owns its keys. Locks all shards first in standalone mode, or if the script declares no
-    /// keys or is known to be multi-core.
+    /// Routes a script to the core that owns its keys. Instead runs it with all shards locked if the node is standalone, if the
+    /// script declares no keys, or if the script has needed another core's shard before.
     pub(crate) fn script(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let (here, cores) = (self.core(), self.options.cores);
         let slot_access = self.script_slot_access(at, request.args, command);
@@ -208,7 +208,7 @@ impl Plane {
 
     /// Starts a script. Returns its result, or `None` if it suspends.
     pub(crate) fn begin_script(&mut self, call: Call<'_>) -> Result<Option<Ended>, (Caller, Error)> {
-        // Exempt replicated scripts from eviction, because a primary or an AOF cannot resend a script after NOSCRIPT.
+        // Never evict a replicated script from the script cache, because a primary or an AOF cannot resend it after NOSCRIPT.
         let pin = self.replication.applying;
         let prepared = match self.scripts.runtime.prepare((call.command, call.args), &self.settings, pin) {
             Ok(prepared) => prepared,
@@ -447,7 +447,8 @@ impl Plane {
     /// Resumes the script after an asynchronous command.
     pub(crate) fn script_answered(&mut self, bump: &Bump) {
         let Some(command) = self.scripts.job.as_mut().and_then(|job| job.progress.awaits.take()) else { return };
-        // Check `busy-reply-threshold` here too, because a script that keeps issuing queries never exhausts a time slice.
+        // Check `busy-reply-threshold` here too. The usual check follows the end of a time slice, which a script never reaches if
+        // it keeps suspending to query other cores.
         self.check_busy_script(bump);
         let reply = self.take_script_reply(command);
         self.answer_call(reply, bump);

@@ -22,7 +22,8 @@ pub enum Holder {
     Request(ThreadId, BorrowId),
     /// A suspended script of this core.
     Script,
-    /// A batch that was returned to the given core for an ACL recheck.
+    /// A batch of commands from the given core, which was sent back there to be checked against changed ACLs. The shard stays
+    /// locked until the batch returns, so that no later work overtakes it.
     AclCheck(ThreadId),
     /// The bus core, while it moves slots between cores.
     Halt,

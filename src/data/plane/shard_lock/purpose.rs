@@ -11,8 +11,8 @@ pub(crate) struct GroupMember {
     pub client: ClientRef,
     /// The command to run, or `None` to run the client's transaction. A group member never runs a script.
     pub command: Option<Vec<Vec<u8>>>,
-    /// The number of buffered input bytes that were received before the shards caught up (see `cross_core/locking/catch_up.rs`).
-    /// Only the commands in these bytes may run under the locks.
+    /// The number of the client's buffered input bytes that arrived before the locked shards were brought to a common point in
+    /// time (see `cross_core/locking/catch_up.rs`). Only the commands in these bytes may run under the locks.
     pub input: usize,
 }
 
@@ -36,7 +36,7 @@ pub(crate) enum Purpose {
     RunningScript,
     /// The script of another core's client.
     ScriptBatch(ThreadId, Box<HopBatch>),
-    /// A hop batch with a single write, to a key on which a multi-core command is blocked.
+    /// A single write that another core has forwarded. It may wake a blocked command that needs several shards.
     Batch(ThreadId, Box<HopBatch>),
 }
 

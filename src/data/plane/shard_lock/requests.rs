@@ -6,9 +6,12 @@
 //!     ^------------------ restarted under a new ID --------------'
 //! ```
 //!
-//! A *cut* is a point in the mesh's message order. A shard *catches up* by processing its deferred messages up to the cut.
+//! A locked shard defers its incoming messages, so shards that were granted at different times may be inconsistent with each
+//! other. Once a request holds them all, this core takes a *cut*: a point in the mesh's message order, unrelated to the cut of a
+//! snapshot. A store that is behind returns to its owner, which *catches up* by processing its deferred messages up to the cut,
+//! and then grants the shard again.
 //!
-//! A restart changes the ID, so that grants and recalls for the old attempt no longer match a request.
+//! A restart changes the ID, so that late messages about the old attempt, such as grants, no longer match a request.
 
 use crate::base::hash::HashMap;
 use crate::base::ids::{BorrowId, CoreId};

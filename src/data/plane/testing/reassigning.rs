@@ -14,7 +14,7 @@ use crate::slot::owner::OwnerMap;
 pub(super) struct Reassigning {
     mesh: Mesh,
     owners: OwnerMap,
-    /// The halt in progress, and the slots that it moves to the next core.
+    /// The halt in progress, and the slots that it moves. Each slot moves from its core `n` to core `n + 1`, wrapping around.
     halt: Option<(Halt, Vec<Slot>)>,
 }
 

@@ -7,9 +7,10 @@
 //!            a free cell holds the offset of the next free one
 //! ```
 //!
-//! A [`Handle`](crate::data::store::Handle) is a cell's offset in units of 8 bytes, so 32 bits address 32 GiB. Cells hold both
-//! entries and hash table buckets (*lines*), so entries can reuse the memory that tables outgrow, and clearing the store is O(1).
-//! The arena is owned by the data core, and is implemented in safe code over one byte slice.
+//! A [`Handle`](crate::data::store::Handle) is a cell's offset in *granules* of 8 bytes, so 32 bits address 32 GiB. A cell holds
+//! either an entry or hash table buckets (*lines*). Because both share the arena, entries can reuse the memory that tables
+//! outgrow, and clearing the store is O(1). The arena is owned by the data core, and is implemented in safe code over one byte
+//! slice.
 //!
 //! Invariants: each size class has a list of runs, and every run in that list has at least one free cell. An empty run is listed
 //! only in `warm` (its pages may be resident) or in `cold` (its pages can be released to the OS). Handle 0 is never allocated.
@@ -259,7 +260,8 @@ impl Arena {
         let number = handle / RUN_GRANULES;
         let run = &self.runs[number as usize];
         let (class, size) = (usize::from(run.class), cell_size(run.class.into()));
-        // A sparse run is in its class's list. If it is not the head, the head has a free cell, so the move opens no new run.
+        // A sparse run has free cells, so it is in its class's list. Allocation uses the first run of that list. If that is a
+        // different run, the cell moves there, so the move never needs a new run.
         if (usize::from(run.live) + 1) * size > RUN / 4 * 3 || self.partial_runs[class] == number {
             return handle;
         }

@@ -1,4 +1,5 @@
-//! Storage for values that are too large for a cell, addressed by a stable index.
+//! Storage for values that are too large for an arena cell, addressed by a stable index. In this file, an *entry* is a position
+//! in the slab, which either holds a value or is vacant.
 
 use crate::base::chunks::{CHUNK, Chunks};
 use std::collections::BTreeMap;
@@ -47,8 +48,8 @@ impl<T: Default> Slab<T> {
     /// Removes and returns the value at `number`.
     ///
     /// # Panics
-    /// If `number` is out of bounds. `get` and `get_mut` also panic in that case. Indexes come from store entries, so an invalid
-    /// index indicates corruption.
+    /// If `number` is out of bounds. `get` and `get_mut` also panic in that case. The store passes only indexes that it saved
+    /// earlier, so an invalid index indicates corruption.
     pub fn remove(&mut self, number: u32) -> T {
         let (word, bit) = (self.free.entry(number / u64::BITS).or_default(), 1 << (number % u64::BITS));
         debug_assert!(*word & bit == 0, "entry {number} is already vacant");

@@ -1,8 +1,8 @@
 //! The tracking table for client-side caching. A client that has read a key gets one invalidation when the key changes.
 //!
 //! The table is part of the store, so it moves with the keys under a shard lock. As in Redis, keys are tracked by name,
-//! regardless of database. A background sweep removes disconnected clients. For broadcast mode, the store knows only the
-//! prefixes, not their subscribers.
+//! regardless of database. A background sweep removes disconnected clients. For broadcast mode (CLIENT TRACKING BCAST), the store
+//! knows only the prefixes, not their subscribers.
 
 use crate::base::heap::rounded;
 use crate::base::ids::Db;
@@ -20,7 +20,7 @@ pub type Prefixes = Arc<[Box<[u8]>]>;
 /// Keys freed per step from a discarded table.
 const FREE_STEP_KEYS: usize = 1000;
 
-/// Approximate number of entries that one step of the sweep checks.
+/// The approximate number of (key, client) pairs that one step of the sweep checks.
 const SWEEP_STEP_ENTRIES: usize = 512;
 
 /// Returns the approximate bytes of a key and its readers.

@@ -1,8 +1,8 @@
 //! Per-key wait queues for blocking commands such as BLPOP.
 //!
-//! The queues and the list of *ready* keys are part of the store, and move with it under a shard lock. The core that holds the
-//! store can queue a command or mark a key ready, so no wakeup is lost between cores. The store only does the bookkeeping; the
-//! data plane runs the blocked commands ([`blocking`]).
+//! A key is *ready* if the commands that are blocked on it should be retried. The queues and the list of ready keys are part of
+//! the store, and move with it under a shard lock. The core that holds the store can queue a command or mark a key ready, so no
+//! wakeup is lost between cores. The store only does the bookkeeping; the data plane runs the blocked commands ([`blocking`]).
 //!
 //! [`blocking`]: crate::data::plane::cross_core::blocking
 
@@ -32,13 +32,13 @@ pub struct Waits {
     woken_by_deletion: usize,
     ready: VecDeque<Ready>,
     moment: u64,
-    /// The keys that have a timer, the earliest first.
+    /// The keys that have a *timer*, which makes a key ready at a given time without a write. The earliest comes first.
     timers: BTreeSet<(u64, Db, Box<[u8]>)>,
 }
 
 /// A key whose waiters should be retried.
 struct Ready {
-    /// A logical timestamp that orders the ready keys of all stores held by one core.
+    /// A logical timestamp of when the key became ready. A core that holds several stores serves their ready keys in this order.
     moment: u64,
     db: Db,
     key: Box<[u8]>,
@@ -278,7 +278,8 @@ impl Store {
             if is_local(&key) {
                 self.observers.waits.enqueue(waiter.place, waiter, &key);
                 if waiter.is_timed {
-                    // Set a timer that is already due. The command is then retried on the next tick, which sets the exact time.
+                    // Set a timer that is already due. The command is then retried on the next tick, and that retry sets the
+                    // timer to the time that the command needs.
                     self.set_timer(waiter.db, &key, 0);
                 }
             }

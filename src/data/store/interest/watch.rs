@@ -1,7 +1,8 @@
 //! Versions of watched keys, for WATCH.
 //!
-//! A version has two parts: the number of writes since the key was first watched, and whether the key exists. Expiry therefore
-//! changes the version without any write, but deleting an already expired key does not. This matches WATCH in Redis 7.
+//! A version has two parts: the number of writes since the key was first watched, and whether the key exists and has not expired.
+//! Reaching the expiry time therefore changes the version without any write, but deleting an already expired key does not. This
+//! matches WATCH in Redis 7.
 
 use crate::base::heap;
 use crate::base::ids::Db;

@@ -14,7 +14,7 @@ use std::ops::Range;
 const SMALL_ENTRY: usize = 128;
 
 impl Snapshot {
-    /// Returns whether an entry has yet to be captured.
+    /// Returns whether an entry has yet to be *captured*: queued for the snapshot's output.
     fn needs(&self, at: Location) -> bool {
         !self.is_passed(self.flushes.original(at.db), at.slot.index()) && !self.notes.is_done(at.cell)
     }

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 /// The databases and slots flushed since the snapshot began, and their retained tables.
 pub struct Flushes {
-    /// Maps each database's current number to its original number at the start of the snapshot. `current` is the inverse.
+    /// Maps each database's current number to its original number at the start of the snapshot. SWAPDB makes the two differ.
+    /// `current` is the inverse.
     original: Vec<Db>,
     current: Vec<Db>,
     /// The flushed databases and slots, by original database number.
@@ -73,7 +74,8 @@ impl Flushes {
         self.kept.iter_mut().for_each(|kept| kept.flushed.swap(a, b));
     }
 
-    /// Records that the expiry index of `db` was dropped.
+    /// Records that the expiry index of `db` was dropped, so that freeing the retained entries does not try to remove them from
+    /// it. `db` is the database's current number.
     pub fn unlist(&mut self, db: Db) {
         self.kept.iter_mut().for_each(|kept| kept.flushed.unlist(db));
     }

@@ -21,8 +21,8 @@ impl Original {
 
 #[derive(Default)]
 pub struct Notes {
-    /// A bitmap of the entries to skip: those already captured or newer than the snapshot. Its size is at most 1/64 of the
-    /// arena's.
+    /// A bitmap of the entries to skip: those that are already queued for output or written, and those that are newer than the
+    /// snapshot. Its size is at most 1/64 of the arena's.
     done: Vec<Option<Box<[u64; WORDS_PER_PAGE]>>>,
     pages: usize,
     original: BTreeMap<u32, Original>,

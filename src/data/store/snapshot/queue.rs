@@ -1,4 +1,5 @@
-//! Queues the keys that a snapshot has captured but not yet output, and accounts for their memory.
+//! Queues the keys that a snapshot has *captured* but not yet output, and accounts for their memory. Capturing serializes a small
+//! value immediately. It *freezes* a large value: it takes a copy-on-write clone, which is serialized later.
 
 use super::notes::Original;
 use crate::base::ids::Db;
@@ -62,8 +63,8 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Creates an empty queue. A large value is charged at most a quarter of `budget`, so that deleting one huge key does not
-    /// stop all writes.
+    /// Creates an empty queue. Writes have to wait while the snapshot retains more than `budget` bytes. One large value counts
+    /// for at most a quarter of that budget, so that deleting one huge key does not stop all writes.
     pub fn new(style: Style, now: u64, budget: usize) -> Queue {
         Queue { style, now, max_charge: budget / 4, ..Queue::default() }
     }

@@ -25,13 +25,13 @@ const TABLES_PER_STEP: usize = 4096;
 pub struct LazyFree {
     /// Large objects.
     objects: Vec<Object>,
-    /// Frozen values released by snapshots.
+    /// *Frozen* values (copy-on-write clones of large values) that snapshots no longer need.
     frozen: Vec<Frozen>,
     /// The number of large objects freed since the statistics were last reset.
     freed: u64,
     /// Tables whose entries are still in the arena.
     flushed: Vec<FlushedTables>,
-    /// The slabs of stores that were flushed.
+    /// The collections, long strings and long keys left by a flush of the whole store.
     slabs: Vec<ObjectTable>,
     long_keys: Vec<Slab<Box<[u8]>>>,
     /// The expiry indexes of flushed databases.
@@ -43,7 +43,7 @@ pub struct LazyFree {
 /// The tables of a flushed slot or database. The arena remains in use, so their entries are freed individually.
 pub struct FlushedTables {
     tables: Vec<SlotTable>,
-    /// The next table and line to free.
+    /// The next table and line (bucket) to free.
     table: usize,
     line: usize,
     /// The database whose expiry index still lists these entries.

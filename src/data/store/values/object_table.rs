@@ -1,6 +1,6 @@
-//! Storage for collections and for strings that are too large for a cell. Each value type has its own slab, whose elements are
-//! exactly the size of that type. The elements need no type tag, because the key's entry records the type. This minimizes the
-//! overhead of millions of small collections.
+//! Storage for collections and for strings that are too large for a cell. Each value type has its own *slab*: an array with
+//! stable indices, whose elements are exactly the size of that type. The elements need no type tag, because the key's entry
+//! records the type. This minimizes the overhead of millions of small collections.
 
 use crate::base::heap::{Defrag, Relocator};
 use crate::data::store::cells::slab::Slab;

@@ -59,8 +59,9 @@ impl Store {
         C::of(self.value(handle)).ok_or(OtherType)
     }
 
-    /// Runs `edit` on the collection at `key` and updates its access clock. `edit` also returns whether it changed anything.
-    /// Returns `None` if the key does not exist. The caller must remove a collection that becomes empty.
+    /// Runs `edit` on the collection at `key` and updates its *access clock* (LRU time or LFU counter). The closure returns its
+    /// result and whether it changed anything. This method returns that result, or `None` if the key does not exist. The caller
+    /// must remove a collection that becomes empty.
     pub fn edit<C: Collection, R>(
         &mut self,
         db: Db,

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 /// The longest string Redis embeds in its object. Source: `OBJ_ENCODING_EMBSTR_SIZE_LIMIT`.
 const MAX_EMBSTR_LEN: usize = 44;
-/// The maximum spare capacity of a growing string, in bytes. A shorter string reserves twice its length. Source:
-/// `SDS_MAX_PREALLOC`.
+/// The maximum spare capacity of a growing string, in bytes. A string that is shorter than this grows to a capacity of twice its
+/// length. Source: `SDS_MAX_PREALLOC`.
 const MAX_PREALLOC: usize = 1 << 20;
 
 impl Store {
@@ -110,9 +110,9 @@ impl Store {
         result
     }
 
-    /// Prepares a string for an edit: sets its encoding to "raw" and updates its access clock. An inline string is padded to
-    /// `min_len` bytes, or moved to the heap if that length does not fit in a cell. Returns the entry's cell, which may have
-    /// changed.
+    /// Prepares a string for an edit: sets its encoding to "raw" and updates its LRU time or LFU counter. An inline string is
+    /// padded to `min_len` bytes, or moved to the heap if that length does not fit in a cell. Returns the entry's cell, which may
+    /// have changed.
     #[inline]
     fn make_editable(&mut self, db: Db, key: &Key<'_>, (place, cell): (Place, u32), min_len: usize, now: u64) -> u32 {
         let old = Header::read(self.arena.memory(), cell);

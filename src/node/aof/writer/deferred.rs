@@ -1,4 +1,4 @@
-//! Appends that wait for the fsync thread under `appendfsync always`.
+//! Tracks the *appends* (numbered chunks of commands for the AOF) that wait for the fsync thread under `appendfsync always`.
 //!
 //! A small append is written and fsynced on the same thread, which is fastest. A large append is fsynced on the fsync thread, so
 //! that the next append can be written in parallel.

@@ -1,7 +1,8 @@
 //! The AOF task queue, and the choice of the thread that processes it.
 //!
 //! One thread at a time *drives* the writer, that is, executes its tasks. The driver is normally the AOF thread. If the queue
-//! holds only one small append and recent I/O was fast, the data core that committed the append writes it instead.
+//! holds only one small *append* (a chunk of commands to write) and recent I/O was fast, the data core that submitted the
+//! append writes it instead.
 
 use super::Task;
 use super::thread::Thread;

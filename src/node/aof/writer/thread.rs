@@ -57,14 +57,14 @@ pub(super) struct Thread {
     size: u64,
     synced: u64,
     buffer: Buffer,
-    /// The number of the latest append that `flush` has not processed yet.
+    /// The sequence number of the latest *append* (chunk of commands from the commit log) that `flush` has not processed yet.
     appended: Option<u64>,
-    /// The number of the latest append whose replies may be sent, until `report` takes it.
+    /// The number of the latest append whose replies may be sent to clients. `report` returns and clears it.
     releasable: Option<u64>,
     deferred: Deferred,
     /// The number of fsyncs in flight.
     syncing: usize,
-    /// Requests that wait for an fsync.
+    /// The pending *tickets*: requests to be notified once the AOF is fsynced.
     tickets: Tickets,
     synced_at: Instant,
     postponed_since: Option<Instant>,
@@ -142,7 +142,7 @@ impl Thread {
         }
     }
 
-    /// Ends a *round*, one batch of tasks: does the writes and fsyncs that are due, and answers the sync tickets.
+    /// Ends a batch of tasks: does the writes and fsyncs that are due, and answers the tickets (fsync requests).
     pub(super) fn finish_round(&mut self) {
         self.flush(false);
         self.sync_if_due();
@@ -196,7 +196,7 @@ impl Thread {
         }
     }
 
-    /// Sends a frequent event without waking the bus core. `report` wakes it once, at the end of the round.
+    /// Sends a frequent event without waking the bus core. `report` wakes it once, after the current batch of tasks.
     fn notify_batched(&mut self, event: Event) {
         self.has_events |= self.events.send(event).is_ok();
     }
@@ -386,7 +386,8 @@ impl Thread {
         }
     }
 
-    /// Writes the buffer and releases the replies. Unless `force` is set, an fsync in flight may postpone the write.
+    /// Writes the buffer, and records which appends may be acknowledged to clients. Unless `force` is set, an fsync in flight
+    /// may postpone the write.
     fn flush(&mut self, force: bool) {
         let defers = self.policy == Fsync::Always
             && !self.skips_fsync

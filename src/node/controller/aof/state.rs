@@ -31,8 +31,8 @@ enum State {
 
 pub struct AofState {
     writer: LogWriter,
-    /// The commit log. It passes commands to the writer once an existing AOF has been opened or, for a newly enabled AOF, from
-    /// the snapshot cut of the first rewrite onward.
+    /// The commit log. If the AOF is opened at startup, the log passes commands to the writer from then on. If the AOF is
+    /// enabled later, the log starts doing so at the snapshot cut of the first rewrite.
     log: SharedLog,
     state: State,
     /// Whether the data cores are delaying client writes because the AOF writer has fallen behind.
@@ -203,7 +203,7 @@ impl AofState {
         }
     }
 
-    /// Returns the stream offset that the last [`OWN_STREAM`] sync covered.
+    /// Takes the replication offset that the last [`OWN_STREAM`] fsync request covers.
     pub fn take_stream_offset(&mut self) -> Option<u64> {
         self.stream_offset.take()
     }

@@ -19,7 +19,7 @@ pub struct ClusterDriver {
     pub(crate) saver: Saver,
     lists: VecDeque<ActionList>,
     last: u64,
-    /// The durability that the next write of nodes.conf needs, if one is due.
+    /// Whether the next write of nodes.conf must survive a power failure or only a process crash. `None` if no write is due.
     unsaved: Option<Outlives>,
     /// The number of the last action list that the running write of nodes.conf covers, and that write's durability.
     saving: Option<(u64, Outlives)>,
@@ -33,7 +33,7 @@ pub struct ClusterDriver {
     postponed: Vec<(ClusterCall, u64)>,
 }
 
-/// A CLUSTER command with the key count that it depends on.
+/// A CLUSTER command. If the command needs the number of keys on this node or in one slot, `keys` holds that count.
 pub struct ClusterCall {
     pub requester: Requester,
     pub command: Box<BusCommand>,
@@ -73,8 +73,8 @@ impl ClusterDriver {
     /// Returns the replication status to pass to the control plane.
     pub(crate) fn status(&self, replication: &Replication, writes_paused: bool) -> Status {
         let upstream = replication.upstream();
-        // A replica that skipped unsupported keys reports its real offset only during a manual failover. By running CLUSTER
-        // FAILOVER, the operator accepts the loss of those keys.
+        // A replica that skipped unsupported keys normally reports only the offset up to which its data is complete. During a
+        // manual failover it reports its real offset: by running CLUSTER FAILOVER, the operator accepts the loss of those keys.
         let has_skipped = replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
         let accepts_loss = has_skipped && self.cluster.is_in_manual_failover();
         if writes_paused {
@@ -138,8 +138,8 @@ impl ClusterDriver {
         }
     }
 
-    /// Polls the writer of nodes.conf. If a write for the oldest action list failed, drops the actions that depend on it and
-    /// returns the list's continuation.
+    /// Polls the writer of nodes.conf. If a write for the oldest action list failed, drops the actions that depend on that
+    /// write, and returns the list's `then`: the work, such as a reply, that was to follow its actions.
     pub(crate) fn poll_failed_save(&mut self) -> Option<Then> {
         debug_assert!(self.saved <= self.written);
         let failed = self.collect_result();

@@ -48,7 +48,7 @@ pub struct CoreTemplate {
     pub may_fall_back: bool,
     /// Whether queues and buffers are tiny (`debug-tiny-io`).
     pub tiny_io: bool,
-    /// The shared group commit state.
+    /// The shared handle to the commit log.
     pub group_commit: Arc<GroupCommit>,
     /// The CPU assignment of the data cores.
     pub pinning: Pinning,
@@ -62,7 +62,7 @@ pub struct CoreTemplate {
 pub struct Starter {
     template: CoreTemplate,
     pub(super) mesh: Mesh,
-    /// The ring file descriptor of each spawned thread, indexed by core.
+    /// The file descriptor of each spawned thread's I/O ring, indexed by core.
     pub(super) rings: Vec<RawFd>,
     /// Threads that are spawned but not launched yet.
     waiting: VecDeque<(CoreThread, Waker, mpsc::Sender<Launch>)>,

@@ -1,4 +1,5 @@
-//! Plans and performs the moves of slots between data cores.
+//! Plans and performs the moves of slots between data cores. Slots move during a *halt*, a short pause of all data cores. A halt
+//! is aborted if the commands in flight do not finish in time.
 
 use super::starter::Starter;
 use crate::base::ids::CoreId;

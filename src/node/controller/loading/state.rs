@@ -35,10 +35,10 @@ pub enum Phase {
     Idle,
     /// Waiting for in-flight writes, before a reload.
     Draining,
-    /// Waiting for the AOF writer to commit the writes that were in flight. A load turns logging off, which would otherwise
-    /// release their replies before they are committed.
+    /// Waiting for the AOF writer to commit the writes that were in flight. A load turns logging off, and that releases all
+    /// withheld replies. Without this wait, those writes could be acknowledged before they are committed.
     Committing,
-    /// Waiting for all data cores to apply the loading state.
+    /// Waiting for all data cores to confirm that they know the node is loading.
     Requested,
     /// Waiting for the AOF writer to flush before its files are read.
     Flushing,
@@ -78,7 +78,7 @@ pub enum Reload {
 
 /// What the controller does next for a load.
 pub enum LoadStep {
-    /// Route a frame on a data core.
+    /// Have a data core parse a frame (a run of commands from the AOF) and split it into *windows*, the units of execution.
     Route(RouteTask),
     /// Execute the window with this number.
     Apply(u64, Window),
@@ -121,7 +121,8 @@ struct Load {
     facts: LoadFacts,
     began_ns: u64,
     progress: ProgressLog,
-    /// The ID of the global operation that installs the new stores, while it is in flight.
+    /// The ID of the request that installs the new stores, while it is in flight. It is a *global operation*: one that runs with
+    /// all shards locked.
     replacing: Option<QueryId>,
     queue: ApplyQueue,
     router: Arc<Router>,
@@ -267,8 +268,8 @@ impl LoadState {
         waker: &Waker,
     ) -> io::Result<()> {
         let reload = self.reload.map(|(reload, _)| reload);
-        // Keep expired keys during DEBUG RELOAD, so that they expire normally and the deletions are propagated. If the load just
-        // dropped a key, the replicas and the AOF would apply later writes to its old value.
+        // Keep expired keys during DEBUG RELOAD, so that they expire normally and the deletions are propagated. If the load
+        // silently dropped a key, the replicas and the AOF would still have it, and would apply later writes to its old value.
         plan.keep_expired |= matches!(reload, Some(Reload::Rdb { .. }));
         let (settings, waker) = (Arc::new(config.settings()), waker.try_clone()?);
         let router = Arc::new(router(registry, plan.owners.clone()));

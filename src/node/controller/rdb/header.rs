@@ -18,8 +18,8 @@ pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) ->
     if let Some(SnapshotFacts { db, id, offset, diverged }) = facts {
         aux("repl-stream-db", &db.to_string());
         if *diverged {
-            // Omit the replication ID and offset, so that a server that loads this data cannot attempt a partial
-            // resynchronization.
+            // The data may differ from the primary's at this offset. Omit the replication ID and offset, so that a server that
+            // loads this data cannot attempt a partial resynchronization.
             aux("repl-diverged", "1");
         } else {
             aux("repl-id", id);
@@ -30,8 +30,8 @@ pub(crate) fn header(version: u16, facts: Option<&SnapshotFacts>, base: bool) ->
     bytes
 }
 
-/// Returns the header encoder for full syncs. The encoder's second argument selects Valkey's RDB version, and is ignored if
-/// `version` is 11, 12 or 80.
+/// Returns the header encoder for full syncs. If `version` (the `rdb-version` setting) is 11, 12 or 80, the encoder always uses
+/// it. Otherwise, the encoder uses Valkey's version 80 if its second argument is true, and the default if not.
 pub(crate) fn header_for_replicas(version: u16) -> fn(&SnapshotFacts, bool) -> Vec<u8> {
     match version {
         11 => |facts, _| header(11, Some(facts), false),

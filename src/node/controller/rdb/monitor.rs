@@ -1,4 +1,5 @@
 //! Tracks the progress and backpressure of the running snapshot, which may be for a file, a replica or a slot export.
+//! Backpressure delays client writes while the old values that a core preserves for the snapshot exceed their memory budget.
 
 use crate::base::simulation::RarePath;
 use crate::data::plane::message::ThreadId;

@@ -39,10 +39,11 @@ pub struct RdbState {
     save: Option<Save>,
     waiting: VecDeque<Purpose>,
     /// The clients whose FLUSHALL reply waits for the save that follows it. Each entry holds the client's core, the client, and
-    /// the number of its placeholder reply.
+    /// the reply's sequence number in that client's reply queue.
     flushall_clients: Vec<(ThreadId, ClientRef, u32)>,
     bgsave_clients: Vec<Requester>,
-    /// The number of consecutive times that a save was restarted because its snapshot was lost or had stalled.
+    /// The number of consecutive times that a save was restarted because its snapshot had stalled or was *lost*: dropped by a
+    /// data core whose data was replaced, or that needed the memory.
     restarts: u8,
     last: u64,
     /// The times of the last successful save, the last attempt and the last save point check, in monotonic seconds.
@@ -60,7 +61,7 @@ pub struct Save {
     pub purpose: Purpose,
     /// When the save started, as Unix time in seconds.
     pub began: u64,
-    /// The data cores' total change count when the save started.
+    /// The *change count* (the running total of changes to the data, over all cores) when the save started.
     changed: u64,
     writer: Option<SnapshotWriter>,
     pub path: PathBuf,
@@ -354,13 +355,14 @@ impl RdbState {
         self.facts.saves += 1;
     }
 
-    /// Replies to the waiting BGSAVE clients. This is deferred until the cut, so that writes after the reply are not in the
-    /// snapshot.
+    /// Replies to the waiting BGSAVE clients. This is deferred until the *cut* (the point in time that the snapshot captures), so
+    /// that writes after the reply are not in the snapshot.
     fn reply_to_bgsave(&mut self, outgoing: &mut Outgoing) {
         self.bgsave_clients.drain(..).for_each(|requester| requester.reply("+Background saving started\r\n", outgoing));
     }
 
-    /// Resets the change count after FLUSHALL. `pending_reply` identifies the waiting client, if any, and its placeholder reply.
+    /// Resets the change count after FLUSHALL. `pending_reply` identifies the waiting client, if any, and the sequence number of
+    /// its reply.
     pub fn reset_changes(&mut self, from: ThreadId, pending_reply: Option<(ClientRef, u32)>, outgoing: &mut Outgoing) {
         self.facts.changed = 0;
         self.flushall_clients.extend(pending_reply.map(|(client, number)| (from, client, number)));
@@ -433,7 +435,7 @@ impl RdbState {
             keys: save.keys,
             of: save.total_keys,
         });
-        // Redis saves synchronously after FLUSHALL, so that save is never reported as running.
+        // Do not report the save after FLUSHALL as running: in Redis it is synchronous, so clients never see it in progress.
         let begun = progress.is_some_and(|progress| !progress.for_log) && !self.is_flush_save();
         let in_progress = begun || self.is_flush_save() && self.waiting.contains(&Purpose::Background);
         SaveFacts { in_progress, scheduled: !self.waiting.is_empty(), progress, ..self.facts }

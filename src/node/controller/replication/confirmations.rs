@@ -1,8 +1,9 @@
 //! Decides when the data cores may send the replies that they hold back for `ack-policy` or `read-policy`.
 //!
 //! A data core sends a confirmation request, which covers all log batches submitted before it. Once the commit log has sequenced
-//! those batches, the request waits for the replicas and the disk. The primary's lease is checked last: a lease that is still
-//! valid proves that this node was the primary when it executed the commands.
+//! those batches, the request waits for the replicas and the disk. The primary's *lease* (a quorum's time-limited promise not to
+//! elect a successor) is checked last: a lease that is still valid proves that this node was the primary when it executed the
+//! commands.
 
 use crate::cluster::lease::LeaseState;
 use crate::contract::ack_policy::{AckPolicy, Shortfall};
@@ -11,8 +12,8 @@ use crate::data::plane::message::{Notice, ThreadId};
 use crate::replication::commit::ConfirmRequest;
 use std::collections::VecDeque;
 
-/// The bit that marks an AOF fsync ticket as belonging to a confirmation. WAITAOF uses client IDs as tickets, and they never have
-/// this bit set.
+/// The bit that marks a *ticket* (the ID of an fsync request to the AOF writer) as belonging to a confirmation. WAITAOF uses
+/// client IDs as tickets, and they never have this bit set.
 pub(super) const FOR_POLICY: u64 = 1 << 58;
 
 #[derive(Default)]
@@ -65,8 +66,8 @@ impl Confirmer {
         self.synced = self.synced.max(sync);
     }
 
-    /// Answers the requests that are satisfied or have timed out, or all requests if the lease is lost. `acks(offset)` returns
-    /// how many replicas have applied the stream up to `offset`, and how many have fsynced it.
+    /// Answers the requests that are satisfied or have timed out, or fails all requests if this node is no longer the primary.
+    /// `acks(offset)` returns how many replicas have applied the stream up to `offset`, and how many have fsynced it.
     pub fn answer(
         &mut self,
         lease: LeaseState,

@@ -85,8 +85,9 @@ impl FullSync {
         self.replacing.iter_mut().for_each(|replacing| replacing.is_wanted = false);
     }
 
-    /// Sends the loaded stores to the data cores, unless a deletion is in flight. A deletion takes a different path to the cores,
-    /// so it could arrive later and empty the new stores.
+    /// Sends the loaded stores to the data cores, unless a request to delete all keys, or the keys of some slots, is in flight.
+    /// Such a request goes directly to each core, whereas the stores go through core 0. The request could thus run after the
+    /// installation, and delete new keys.
     pub fn install(&mut self, rdb: &mut RdbState, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         let is_deletion = |then: &Then| matches!(then, Then::Emptied | Then::LostSlotsDropped);
         let Some((loaded, saved)) = self.loaded.take_if(|_| !cores.awaits(is_deletion)) else { return };
@@ -97,7 +98,8 @@ impl FullSync {
         self.replacing = Some(Replacing { number: cores.run_global(op, outgoing), snapshot, saved, is_wanted: true });
     }
 
-    /// Handles the completion of global operation `id`. If the operation was installing a snapshot, returns that snapshot.
+    /// Handles the completion of the operation `id`, which `FanOut::run_global` started. If the operation was installing a
+    /// snapshot, returns that snapshot.
     pub fn installed(&mut self, id: QueryId) -> Option<Replacing> {
         self.replacing.take_if(|replacing| replacing.number == id)
     }

@@ -40,8 +40,8 @@ impl Role {
         replication: &mut Replication,
     ) {
         self.has_begun = true;
-        // Only a standalone replica without a saved offset is forced into a full sync. A cluster replica tries to resume from its
-        // own replication history, like a demoted primary.
+        // If no offset was saved, a standalone replica is forced into a full sync. A cluster replica instead tries a partial
+        // resync with its own replication ID and offset, like a demoted primary.
         let is_configured = primary.is_some() && !config.flag(key!("cluster-enabled"));
         config.set_primary(primary.clone());
         replication.tick(now().mono_ms);
@@ -58,7 +58,8 @@ impl Role {
 
     pub fn await_change(&mut self, requester: Requester, is_promotion: bool, outgoing: &mut Outgoing) {
         // The command may be part of a transaction. A promotion first applies the rest of the primary's stream, so the
-        // transaction must release its shard locks. For any other change, it only has to let the new role take effect.
+        // transaction must release its shard locks. For any other change, the transaction keeps its locks, but its core must
+        // apply the new role at once instead of deferring it.
         let notice = if is_promotion { Notice::ReleaseLocks(requester.id) } else { Notice::ChangesRole(requester.id) };
         outgoing.notify(requester.core, notice);
         self.reply_when_settled(requester);

@@ -20,7 +20,8 @@ pub enum Task {
 
 /// The result of a task.
 pub enum Event {
-    /// This many bytes were processed and freed. If the write failed, all later reads fail.
+    /// An `Append` of this many bytes has finished, and its buffer is freed. A failed write is not reported here, but makes all
+    /// later reads fail.
     Appended(usize),
     Read(LinkId, io::Result<Bytes>),
 }

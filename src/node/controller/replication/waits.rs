@@ -1,4 +1,5 @@
-//! The clients in WAIT and WAITAOF. Each wait is identified by a *ticket*: a client ID, or the number of a slot import.
+//! The clients in WAIT and WAITAOF. Each wait is identified by a *ticket*: a client ID, or the number of a slot import, which
+//! waits in the same way for its data to become durable.
 
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::query::BusCommand;
@@ -19,7 +20,7 @@ pub struct Waits {
 
 impl Waits {
     /// Registers `WAIT replicas timeout` or `WAITAOF local replicas timeout`. Returns the continuation to run once the client's
-    /// writes are sequenced.
+    /// writes have reached the replication stream and the AOF's queue.
     pub fn begin(&mut self, requester: Requester, command: &BusCommand, is_aof_off: bool) -> Result<Then, Error> {
         let number = |from_end: usize| parse_number::<u64>(&command.args[command.args.len() - from_end]).unwrap_or(0);
         let (ticket, for_disks) = (command.client.0, command.args[0].eq_ignore_ascii_case(b"waitaof"));

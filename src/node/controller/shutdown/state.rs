@@ -60,7 +60,7 @@ pub enum ShutdownStep {
     StopWaitingForReplicas,
     SaveAndExit,
     Save,
-    /// Close the AOF after the cores have flushed their logs. The node then exits.
+    /// Close the AOF after the data cores have submitted their last writes to the commit log. The node then exits.
     CloseAof,
     Exit,
     Cancel,
@@ -120,7 +120,8 @@ impl Shutdown {
         self.defers_signals = defers;
     }
 
-    /// Records a signal. Returns false for a repeated SIGINT, which demands an immediate exit.
+    /// Records a signal. Returns false if the node must exit immediately. That is the case for a SIGINT that arrives while
+    /// another signal is pending, or after a shutdown has finished waiting for the replicas.
     pub fn schedule(&mut self, signal: Signal) -> bool {
         let is_saving = self.attempt.as_ref().is_some_and(|attempt| attempt.stage > Stage::Replicas);
         if signal == Signal::Interrupt && (self.signal.is_some() || is_saving) {
@@ -184,7 +185,7 @@ impl Shutdown {
             }
             log::warn!("{UNSAFE} Exit anyway.");
         }
-        // A former primary that has started a full sync must not save a partial dataset.
+        // After stepping down, the node may have flushed its data for a full sync. It must then exit without saving.
         if is_emptied { ShutdownStep::Exit } else { ShutdownStep::PauseWrites }
     }
 

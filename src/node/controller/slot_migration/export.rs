@@ -1,4 +1,6 @@
-//! The source of a slot migration. Exports run one at a time, because a core runs one snapshot at a time.
+//! An *export* is the source's side of a slot migration. It sends a snapshot of the slots and their later changes, and ends with
+//! the *handover*: the source pauses writes to the slots and *grants* them to the target. Exports run one at a time, because a
+//! core runs one snapshot at a time.
 //!
 //! Changes after the snapshot point (the *cut*) are taken from the commit log and buffered until the snapshot is sent. An export
 //! fails if that buffer exceeds `client-output-buffer-limit replica`.
@@ -55,9 +57,10 @@ pub enum Stage {
 pub(crate) enum ExportStep {
     /// The cores have estimated the slots' memory usage. Each core sends its estimate before its first snapshot chunk.
     Measured,
-    /// The planned handover is recorded in nodes.conf. If the write failed, granting the slots fails later.
+    /// The planned handover is recorded in nodes.conf. This step also completes if writing that file failed, in which case
+    /// granting the slots fails later.
     Offered,
-    /// Writes to the slots are paused, and earlier ones are sequenced.
+    /// Writes to the slots are paused, and the commit log has ordered all earlier writes.
     Drained,
 }
 
@@ -65,7 +68,7 @@ pub(crate) enum ExportStep {
 #[derive(Debug, PartialEq)]
 pub enum ExportEvent {
     Connect(String, u16),
-    /// Make the cores log their changes.
+    /// The target has accepted the migration. Make the data cores log their writes, so that the export can forward them.
     Established,
     /// Start the snapshot with this number.
     Cut(u64),
@@ -332,8 +335,9 @@ impl Export {
         self.transmit(outgoing)
     }
 
-    /// Queues logged commands on the migrating slots for the target, or ignores them before the cut. A `None` in `changes` means
-    /// that a database was flushed or swapped, which fails the export.
+    /// Queues `changes`, the logged commands that touch the migrating slots, to be sent to the target. Ignores changes before the
+    /// cut, because the snapshot contains them. A `None` in `changes` means that a database was flushed or swapped, which fails
+    /// the export.
     pub fn record(
         &mut self,
         changes: Vec<(Db, Option<Vec<u8>>)>,

@@ -1,8 +1,9 @@
 //! The target of a slot migration.
 //!
 //! Imported commands run in *windows* (runs of consecutive commands) like a primary's stream, and are logged for this node's
-//! replicas and AOF. Invariant: while an import is in `Imports`, its slots are in the imports file, and are hidden on every core
-//! until just before this node claims them. The import is removed once this node owns the slots or has deleted their keys.
+//! replicas and AOF. Invariant: while an import is in `Imports`, its slots are in the imports file, and their keys are hidden
+//! from clients on every core until just before this node claims them. The import is removed once this node owns the slots or has
+//! deleted their keys.
 //!
 //! The *imports file*, stored next to nodes.conf, lists the slots that are being imported. Snapshots also list the importing
 //! slots that they contain. After a restart the listed slots may be incomplete, so their keys are deleted unless this node owns
@@ -34,9 +35,9 @@ use std::{fs, io};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ImportStep {
-    /// The control plane actions that were queued before the import have completed.
+    /// The cluster actions that were queued before the import have completed, so none of them can delete imported keys.
     Begun,
-    /// The imported commands are sequenced.
+    /// The imported commands have reached this node's replication stream and the AOF's queue.
     Logged,
     /// All cores have made the imported keys visible.
     Revealed,
@@ -46,7 +47,7 @@ pub(crate) enum ImportStep {
 pub(crate) enum ImportEvent {
     /// Make the imported data durable.
     Sync(u64),
-    /// The imported data needs no further sync.
+    /// Continue without waiting for the replicas or the disk.
     Durable(u64),
     Granted(u64),
     /// A failed or cancelled import has been cleaned up and removed.
@@ -61,7 +62,7 @@ pub struct Imports {
     rejections: Rejections,
     /// Whether the imports file lists finished imports.
     is_file_stale: bool,
-    /// Whether imported commands wait for the AOF.
+    /// Whether imported commands are delayed because the AOF writer or a snapshot has fallen behind.
     is_throttled: bool,
     pub lost: LostSlots,
 }
@@ -189,7 +190,8 @@ impl Imports {
         }
     }
 
-    /// Advances an import whose data is durable. Returns whether the caller must preallocate nodes.conf for claiming the slots.
+    /// Advances an import whose data is durable. Returns whether the caller must preallocate the next nodes.conf, so that this
+    /// node's claim to the slots can be saved quickly.
     pub fn on_durable(&mut self, number: u64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) -> bool {
         let stage = self.get(number).and_then(Import::on_durable);
         if stage == Some(Stage::Revealing) {
@@ -282,7 +284,8 @@ impl Imports {
         Ok(())
     }
 
-    /// Removes from `populated` the slots whose import was `interrupted` by a restart, and schedules the deletion of their keys.
+    /// Removes from `populated` (the slots that hold loaded keys) the slots whose import was `interrupted` by a restart, and
+    /// schedules the deletion of their keys.
     pub fn recover(
         &mut self,
         populated: &mut Vec<Slot>,

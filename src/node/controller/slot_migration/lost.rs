@@ -1,7 +1,8 @@
-//! Deletes the keys of slots in batches. A slot is emptied when this node loses it, before it is imported, and after a failed
-//! import.
+//! Deletes the keys of slots in batches. A slot is emptied in three cases: when this node loses ownership of it, before an
+//! import, and after a failed import.
 //!
 //! Invariant: the cores receive the request to empty a slot before any topology in which this node owns or imports that slot.
+//! Otherwise a late deletion could remove newly written keys.
 //!
 //! Deletions are suspended during a load, because they would not be logged and the load could bring the keys back.
 

@@ -12,7 +12,8 @@
 //!  SYNCSLOTS FAILOVER-GRANTED                  ->   claims the slots and broadcasts that
 //! ```
 //!
-//! This is the protocol of Valkey 9. The [control plane](crate::cluster) decides who owns the slots at each moment.
+//! This is the protocol of Valkey 9. The target *hides* the slots during the transfer, so that its clients do not see their keys.
+//! The [control plane](crate::cluster) decides who owns the slots at each moment.
 //!
 //! After a failure or cancellation the source still has every key, and the target deletes its copy, if necessary after a
 //! restart.
@@ -178,7 +179,7 @@ impl SlotMigrations {
         count
     }
 
-    /// Records the oldest import in `arrived` as successful, and updates the imports file.
+    /// Records the oldest import in `arrived` as successful, and updates the file that lists the slots of unfinished imports.
     pub fn complete_import(&mut self, config: &Config, aof: &AofState) {
         if let Some(job) = self.arrived.pop_front() {
             self.archive(job, Outcome::Success, config);

@@ -1,7 +1,7 @@
 //! Redis 8.4's `CLUSTER MIGRATION`, in which the target starts the migration.
 //!
-//! The target sends MIGRATESLOTS to the source over a separate connection. The resulting import is reported under the task
-//! id that the operator received.
+//! The target sends MIGRATESLOTS to the source over a separate connection. The resulting import is reported under the task id
+//! that CLUSTER MIGRATION IMPORT returned.
 
 use super::{Job, Outcome, encode, parse_ranges, write_fields};
 use crate::cluster::Cluster;

@@ -98,7 +98,8 @@ impl Controller {
         }
         match self.cluster.as_mut().filter(|driver| driver.cluster.hands_over()) {
             Some(driver) => {
-                // The target may already own the granted slots. Refuse to cancel as long as it can still claim them.
+                // The target has been allowed to claim the slots, and may already have done so. Refuse to cancel until its time
+                // to claim them has run out.
                 let busy =
                     format!("the slots are changing hands right now. Try again in {} seconds.", ASK_AFTER_MS / 1000);
                 let actions = driver.cluster.take_back(now()).ok_or(refusal(busy))?;
@@ -182,7 +183,7 @@ impl Controller {
         self.run_export(result, outgoing);
     }
 
-    /// Passes the changes that the commit log has collected to the current export.
+    /// Takes the writes to the migrating slots that the commit log has collected, and passes them to the current export.
     pub(crate) fn take_exported(&mut self, outgoing: &mut Outgoing) {
         let Some(export) = self.migrations.exports.front_mut() else { return };
         let changes = self.replication.log().take_exported();
@@ -210,7 +211,8 @@ impl Controller {
         }
     }
 
-    /// Finishes a granted export once the cluster knows who owns the slots.
+    /// Finishes an export whose target was allowed to claim the slots, once the outcome is known. `moved` is true if the target
+    /// now owns them.
     pub(crate) fn handed_over(&mut self, number: u64, moved: bool, outgoing: &mut Outgoing) {
         let is_new = self.cluster.as_mut().is_some_and(|driver| driver.cluster.handover_noted(number));
         if is_new && self.migrations.has_granted() {
@@ -274,8 +276,8 @@ impl Controller {
         self.advance_imports(outgoing);
     }
 
-    /// Continues import `number` after `step` has completed. For `Revealed`, `sum` is the number of cores that may have lost
-    /// imported keys while the slots were hidden.
+    /// Continues import `number` after `step` has completed. Imported keys are hidden from clients until the step `Revealed`. For
+    /// that step, `sum` is the number of cores that may have lost some of those keys while they were hidden.
     pub(crate) fn import_step(&mut self, number: u64, step: ImportStep, sum: u64, outgoing: &mut Outgoing) {
         let (is_replica, imports) = (self.is_cluster_replica(), &mut self.migrations.imports);
         let Some(import) = imports.get(number) else { return };
@@ -292,14 +294,15 @@ impl Controller {
                 self.fail_imports(&all, "all keys of this node were deleted", outgoing);
             }
             (Stage::Revealing, ImportStep::Revealed) => import.request_failover(outgoing),
-            // The import was aborted while the barrier was in flight.
+            // The import was aborted while this step was in progress.
             (Stage::CleaningUp, _) => {}
             (stage, step) => debug_assert!(false, "import barrier {step:?} completed in stage {stage:?}"),
         }
     }
 
     /// Waits for the imported data to reach the replicas and then the disk, like WAIT and WAITAOF. The data must be durable
-    /// before the source deletes its copy. `acks` is the number of replicas that have acknowledged it so far.
+    /// before the source deletes its copy. `acks` is the number of replicas that have acknowledged the data so far. `ticket` is
+    /// the import's number, with the `FOR_SLOTS` bit set.
     pub(crate) fn sync_import(&mut self, ticket: u64, acks: usize, outgoing: &mut Outgoing) {
         let (online, required) = (self.replication.online_replicas(), self.replicas_for_import(ticket & !FOR_SLOTS));
         if online < required {

@@ -35,8 +35,8 @@ fn write_to(fd: c_int, bytes: &[u8]) -> Result<isize, Errno> {
     match object(fd)? {
         Object::Socket(_) => return Ok(sockets::send_bytes(fd, bytes, 0)? as isize),
         Object::File(_) => return Ok(files::write(fd, bytes, None)? as isize),
-        // Console writes take no simulated time, so that a thread is never suspended while it holds the `stderr` lock, which all
-        // simulated processes share.
+        // Console writes take no simulated time, because spending time can suspend the thread. It must not be suspended while it
+        // holds the `stderr` lock, which all simulated processes share.
         Object::Console if bytes.trim_ascii().is_empty() => {}
         Object::Console => kernel::trace(format_args!("{}", String::from_utf8_lossy(bytes).trim_end())),
         counter @ Object::Counter(_) => call(|kernel| {

@@ -104,7 +104,7 @@ fn find(path: &[u8]) -> Result<Inode, Errno> {
     on_path(path, |kernel, path| disk(kernel).find(path))
 }
 
-/// Looks up a path relative to the directory `fd`, or `fd` itself if the path is empty.
+/// Returns the metadata of `path`, which is relative to the directory `fd`. If `path` is empty, returns the metadata of `fd`.
 fn metadata_at(fd: c_int, path: &[u8]) -> Result<Metadata, Errno> {
     if path.is_empty() || fd == AT_FDCWD {
         let inode = if fd == AT_FDCWD { find(path)? } else { inode_of(fd)? };

@@ -147,7 +147,7 @@ replace! {
     }
 
     // Treat `pause` as an exit. `std::process::exit` lets only its first caller in the real process call `exit`, and makes every
-    // later caller wait in `pause`.
+    // later caller wait in `pause`. All simulated processes share one real process, so their later exits arrive here.
     fn pause() -> c_int {
         kernel::exit(1)
     }

@@ -1,7 +1,7 @@
 //! Commands of every type, generated from `COMMAND DOCS`, in pipelines, transactions and scripts.
 //!
-//! The replies are not checked here, because the differential tests cover them. The checkpoint verifies that the resulting data
-//! is the same on the primary, on its replicas and in the files.
+//! The replies are not checked here, because the differential tests cover them. Afterwards, `checkpoint.rs` verifies that the
+//! resulting data is the same on the primary, on its replicas and in the files.
 
 use super::script::{self, Style};
 use super::{Session, transaction};
@@ -109,7 +109,8 @@ fn avoid_negative_zero(mut command: Args) -> Args {
     command
 }
 
-/// Returns two calls of a new script. The second call accesses data outside its slot between two writes.
+/// Returns two EVAL commands for the same new script. Only the second makes a call from `DETOURS`, between the script's two
+/// writes.
 fn detour(session: &mut Session<'_>, tag: usize) -> [Args; 2] {
     let (detour, other) = (session.chance.pick(&DETOURS), session.tag());
     let header = if detour.contains("ARGV") || session.chance.once_in(2) { "" } else { "#!lua\n" };

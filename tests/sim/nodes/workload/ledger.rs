@@ -15,7 +15,7 @@ use crate::nodes::plan::{AckPolicy, Persistence};
 use crate::nodes::round::TAGS;
 use crate::nodes::value::Value;
 
-/// The index of each hash tag's list key. The other keys are strings.
+/// Each hash tag has `KEYS_PER_TAG` keys. The key with this index is a list, and the others are strings.
 const LIST: usize = 2;
 const KEYS_PER_TAG: usize = 3;
 const ID_WIDTH: usize = 6;
@@ -61,7 +61,8 @@ fn parse_ids(value: &Value) -> Vec<Id> {
     }
 }
 
-/// Reads the keys of a round from their primaries.
+/// Reads the ledger keys of a simulation round from their primaries. Each *round* (a few seconds of client traffic, faults and
+/// operator commands) has its own keys.
 pub fn read_values(fleet: &Fleet, layout: &Layout, round: usize) -> Values {
     let keys = (0..TAGS.len()).flat_map(|tag| (0..KEYS_PER_TAG).map(move |index| Key { tag, index }));
     keys.map(|key| {
@@ -108,8 +109,9 @@ fn generate(session: &mut Session<'_>, is_read_only: bool, plain_share: u64, is_
         let round = session.round.number;
         let form = if is_plain { session.chance.pick(&[0, 0, 0, 1]) } else { session.chance.pick(&[0, 1, 2, 2]) };
         let style = session.chance.pick(&[Style::Declared, Style::Flagged, Style::Undeclared]);
-        // Fall back to `Declared` if the chosen style cannot work. Read-only clients cannot use `Flagged`, because a `#!lua`
-        // script is treated as a write. `Undeclared` cannot be used through a proxy or while keys are being migrated.
+        // Fall back to `Declared` if the chosen style cannot work. Read-only clients cannot use `Flagged`, because it starts the
+        // script with `#!lua`, and such a script is treated as a write. `Undeclared`, which declares only the script's first key,
+        // cannot be used through a proxy or while keys are being migrated.
         let moves_keys = session.round.has_operation(Operation::MoveKeys);
         let is_unsuited = if style == Style::Flagged { is_read_only } else { session.is_proxied || moves_keys };
         let style = if is_unsuited { Style::Declared } else { style };
@@ -168,9 +170,9 @@ fn execute(
         let transaction = Transaction {
             ops,
             session: if session.is_proxied { session.id ^ tag } else { session.id },
-            // Omitting the server disables the per-server order check. Omit it behind a proxy, and after an ASK that may have
-            // come from a replica. A lagging replica can send ASK for a key that its primary still has, so the migration target's
-            // reply may be stale.
+            // The checker requires the transactions of one server to respect real-time order. `None` exempts this one. Use it
+            // behind a proxy, and after an ASK that may have come from a replica. A lagging replica can send ASK for a key that
+            // its primary still has, so the migration target's reply may be stale.
             server: (!(session.is_proxied || is_asking && may_be_stale)).then_some(session.server),
             may_be_stale,
             invoked,

@@ -59,7 +59,8 @@ pub fn subscribe(session: &mut Session<'_>) -> Result<(), Lost> {
         if publisher.starts_with(&format!("{}/", session.server)) {
             let previous = last.get(publisher).copied();
             last.insert(publisher.to_owned(), previous.unwrap_or(0).max(number));
-            // Allow repeated keyspace events in a round with a reload: as in Redis, replaying an AOF emits them again.
+            // Allow repeated keyspace events if the operator may run DEBUG LOADAOF: as in Redis, replaying an AOF emits them
+            // again.
             let is_replayed = message.items().len() == 4 && session.round.has_operation(Operation::Reload);
             assert!(is_replayed || previous < Some(number), "message {label} arrived after number {previous:?}");
         }

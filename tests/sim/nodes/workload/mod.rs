@@ -1,4 +1,5 @@
-//! The clients of a round. Each runs one kind of workload on its own thread, and reconnects whenever it has to.
+//! The clients of a simulation round (a few seconds of traffic, faults and operator commands). Each client runs one kind of
+//! workload on its own thread, and reconnects whenever it has to. In this file, a *shard* is a primary and its replicas.
 
 mod cache;
 mod generated;

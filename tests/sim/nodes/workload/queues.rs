@@ -56,7 +56,7 @@ pub fn consume(session: &mut Session<'_>) -> Result<(), Lost> {
         if let Some((producer, number)) = job.text().split_once(':').filter(|_| job.kind() == '$') {
             let number = number.parse().expect("a job number");
             let previous = last.insert((queue.to_owned(), producer.to_owned()), number);
-            // Jobs may repeat after data loss, which can undo a pop. A proxied client can also see repeats, because it stays
+            // Jobs may repeat after data loss, which can undo a pop. Always allow repeats for a proxied client, because it stays
             // connected across a failover that loses data.
             let may_repeat = session.is_proxied || !session.round.risks().is_lossless();
             assert!(may_repeat || previous < Some(number), "{queue} delivered job {number} after {previous:?}");

@@ -1,4 +1,5 @@
-//! A client that caches ledger keys. Whenever a cached key changes, the client must receive an invalidation.
+//! A client that uses CLIENT TRACKING to cache the keys that the `ledger` workload appends to. Whenever a cached key changes, the
+//! client must receive an invalidation.
 
 use super::{Session, ledger};
 use crate::nodes::client::{Lost, args};

@@ -19,7 +19,8 @@ pub struct BlockedClients {
 }
 
 impl BlockedClients {
-    /// Creates an empty set. The slots that multi-core commands block on will be published to the other cores in `awaited`.
+    /// Creates an empty set. When a command blocks on keys of several cores, the set publishes the slots of those keys to the
+    /// other cores through `awaited`.
     pub fn new(awaited: AwaitedSlots) -> BlockedClients {
         BlockedClients { clients: BTreeSet::new(), timeouts: BTreeSet::new(), answered: Vec::new(), awaited }
     }

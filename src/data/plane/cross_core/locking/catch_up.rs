@@ -1,5 +1,8 @@
 //! Brings shards that were granted at different times to one consistent point in time.
 //!
+//! While its shard is locked, a core *defers* the messages that need its store. A shard that was granted early can therefore lack
+//! a write that precedes a write in a shard granted later:
+//!
 //! ```text
 //! producer, core 2: SET job (core 0), RPUSH queue (core 2)      script on core 1: LPOP queue, GET job
 //!   shard 0 is granted               <- Lock, Granted ->
@@ -9,10 +12,11 @@
 //!   core 0 runs SET job              <- CatchUp, Granted ->     has both
 //! ```
 //!
-//! Once it holds all shards, the requesting core takes a [`Cut`]: a snapshot of the mesh that includes every message whose
-//! effects its clients may have observed. Each shard then runs its deferred messages in that cut. A cut is causally closed, so no
-//! shard has an effect whose cause is missing from another. If the deferred messages need locks or several turns, the request
-//! releases its shards and is queued again behind them.
+//! Once it holds all shards, the requesting core takes a [`Cut`]: a record of how far each core has published its mesh messages
+//! (unrelated to the cut of a snapshot). The cut includes every message whose effects the requesting core's clients may have
+//! observed. Each store then returns to its owner, which runs the deferred messages that the cut includes. A cut is causally
+//! closed, so no shard has an effect whose cause is missing from another. If the deferred messages need locks or several turns,
+//! the request releases its shards and is queued again behind them.
 //!
 //! Each grant carries the cut up to which the granting core had processed its messages. If only lock messages were published
 //! since that cut, the shard is already up to date, and is not sent back to catch up.
@@ -46,8 +50,8 @@ impl Plane {
         }
     }
 
-    /// Runs this core's deferred messages in `cut`. Returns false if they cannot finish now, in which case the holder
-    /// loses the lock.
+    /// Runs those of this core's deferred messages that `cut` includes. Returns false if they cannot finish now, in which case
+    /// the holder loses the lock.
     fn catch_up(&mut self, cut: &Cut, bump: &Bump) -> bool {
         let lock = &mut self.cross_core.lock;
         let due = lock.take_deferred(|message| cut.has(message.from.into(), message.stamp));
@@ -67,7 +71,7 @@ impl Plane {
         is_done
     }
 
-    /// Processes deferred messages under their original stamps.
+    /// Processes deferred messages with the mesh stamps (sequence numbers) that they arrived with.
     pub(super) fn replay(&mut self, messages: Vec<Stalled>, bump: &Bump) {
         let stamp = self.cross_core.stamp;
         for Stalled { from, stamp, message } in messages {

@@ -27,8 +27,8 @@ impl Plane {
 
     fn can_grant(&self) -> bool {
         let lock = &self.cross_core.lock;
-        // Messages deferred because the mesh is full run first. This cannot deadlock, because draining the mesh needs
-        // no shard lock.
+        // If messages were deferred because the mesh is full, do not grant the shard until they have run. This cannot deadlock,
+        // because draining the mesh needs no shard lock.
         lock.has_queue()
             && self.cross_core.is_between_batches()
             && !(lock.is_contended() && self.holds.has(Reason::MeshFull))
@@ -36,8 +36,9 @@ impl Plane {
 
     /// Grants the shard to the next request, and continues the requests that hold all their shards.
     ///
-    /// Call this whenever the mesh is empty. If there is work to do, the first call stores a snapshot of the mesh in `cut` and
-    /// returns true. The caller must then process the messages in that cut and call again.
+    /// Call this whenever this core has no incoming mesh messages left. If there is work to do, the first call records in `cut`
+    /// how far each core has published its messages, and returns true. The caller must then process its messages up to that point
+    /// and call again.
     pub fn grant_when_drained(&mut self, endpoint: &mut Endpoint<Message>, cut: &mut Option<Cut>, bump: &Bump) -> bool {
         match cut.take() {
             None if self.can_grant() => {
@@ -101,8 +102,8 @@ impl Plane {
         self.after_unlock(bump);
     }
 
-    /// Grants a running script's lock request, or else runs the deferred messages and stalled clients. Other lock
-    /// requests are granted once the mesh is empty.
+    /// Grants a running script's lock request, or else runs the deferred messages and stalled clients. Other lock requests are
+    /// granted by `grant_when_drained`.
     pub fn after_unlock(&mut self, bump: &Bump) {
         if self.can_grant_late() {
             let LateLock { from, number, .. } = self.cross_core.lock.dequeue_late();

@@ -1,8 +1,9 @@
 //! Runs many commands under one lock request, because locking costs far more than a command.
 //!
-//! Clients of one core share a request as a *group*. On a standalone node, each member also continues its pipeline
-//! while the shards are held. Only input that arrived before the shards caught up may run, because later input may
-//! depend on writes that the shards have not applied.
+//! Clients of one core share a request as a *group*. On a standalone node, each member also continues its pipeline while the
+//! shards are held. Before the group runs, the locked shards *catch up*: they execute the writes sent to them so far (see
+//! `catch_up.rs`). Only input that arrived before that point may run under the locks, because later input may depend on writes
+//! that the shards have not applied.
 
 use crate::base::ids::{BorrowId, ClientSlot, CoreId};
 use crate::base::simulation::{RarePath, Threshold};
@@ -102,7 +103,7 @@ impl Plane {
                 used |= shards_of(request, owners);
                 wanted = if prefix.gap == 0 { used } else { wanted };
             }
-            // If at least half of the shards are needed, the unparsed input probably needs the rest.
+            // If at least half of the shards are needed, the unparsed input probably needs the other shards too.
             if has_more && wanted.count_ones() * 2 >= all { u128::MAX >> (u128::BITS - all) } else { wanted }
         });
     }
@@ -151,7 +152,8 @@ impl Plane {
         self.cross_core.wakeups.begin_command(&mut self.stores);
     }
 
-    /// Returns whether the client's next commands need only the shards of their own keys.
+    /// Returns whether the client's pipeline may continue under the locks on `cores`. It may not in cluster mode, or if a command
+    /// could need more shards than those of its own keys, for example to check watched keys or to wake a blocked command.
     fn may_continue_pipeline(&mut self, at: ClientSlot, cores: &[CoreId]) -> bool {
         let has_waiters = |core: &CoreId| self.stores.at(*core).is_some_and(|store| store.has_multi_core_waiters());
         (cores.len() == self.options.cores || !cores.iter().any(has_waiters))

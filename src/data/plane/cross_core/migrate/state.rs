@@ -79,7 +79,7 @@ struct Migration {
     /// The target's addresses that have not been tried yet. The last element is tried next.
     untried: Vec<SocketAddr>,
     transfer: Transfer,
-    /// When the keys were last looked up. Keys that expire later are still sent.
+    /// When the keys were last looked up. A key that existed then is sent even if it has expired since.
     found_at: u64,
 
     /// The shards locked for the transfer.
@@ -108,8 +108,8 @@ impl Migration {
         pool.orders.extend(self.connection.map(|connection| Order::Send(connection.link)));
     }
 
-    /// Handles a connection failure. Retries on a new connection if the target cannot have executed any command yet. Otherwise
-    /// ends the MIGRATE with an IOERR error.
+    /// Handles a connection failure. Retries on a new connection if connecting failed and the target has another address, or if a
+    /// cached connection broke before any reply. Otherwise ends the MIGRATE with an IOERR error.
     fn fail(&mut self, number: u64, pool: &mut Pool, is_late: bool, now: u64) -> Option<Progress> {
         let connected = self.connection.filter(|connection| connection.is_connected);
         let next = match connected {

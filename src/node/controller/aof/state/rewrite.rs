@@ -102,8 +102,8 @@ impl AofState {
             Ok(()) => {
                 log::info!("Background AOF rewrite terminated with success");
                 if lock(&self.log).disk().has_offset() {
-                    // Fsync the new incremental file first, so that a replication offset stays on disk: the base records none,
-                    // and the older files are about to be deleted.
+                    // The AOF records replication offsets for use after a restart. The new base has none, and the older files
+                    // are about to be deleted. Fsync the new incremental file first, so that an offset is always on disk.
                     self.writer.give(Task::Persist);
                 }
                 self.facts.placing = true;
@@ -154,7 +154,8 @@ impl AofState {
         RarePath::AofRewriteFinished.reached();
         self.facts.base = self.facts().current;
         (self.facts.failed, self.facts.failures) = (false, 0);
-        // If the AOF was damaged after the snapshot's cut, another rewrite is scheduled and the flag stays set.
+        // A rewrite repairs only damage from before its cut. Later damage has scheduled another rewrite, so `damaged` stays set
+        // if one is scheduled.
         self.damaged &= self.facts.scheduled;
         self.names = self.next_names.take();
         if self.state == State::Waiting {

@@ -1,4 +1,5 @@
-//! The state machine of one import.
+//! The state machine of one *import*, the target's side of a slot migration. The imported keys are hidden from clients until all
+//! have arrived. The source then *grants* the slots, and this node *claims* them: it persists and announces its ownership.
 
 use super::ImportEvent;
 use crate::base::simulation::Threshold;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Waiting for the control plane actions that were queued before this import.
+    /// Waiting for the cluster actions that were queued before this import, because they may delete keys in its slots.
     Arriving,
     /// Deleting leftover keys of the slots.
     Preparing,
@@ -31,7 +32,8 @@ pub enum Stage {
     ReceivingSnapshot,
     /// Waiting for the imported data to reach this node's replicas and disk.
     Syncing,
-    /// Preallocating nodes.conf for claiming the slots, to keep the source's write pause short.
+    /// Preallocating the next nodes.conf, so that the claim can be saved quickly. Writes on the source will be paused during that
+    /// save.
     PreparingClaim,
     WaitingForPaused,
     /// Making the keys visible.
@@ -88,7 +90,7 @@ impl Import {
         }
     }
 
-    /// Changes the stage, and the state that clients see.
+    /// Changes the stage, and the state that CLUSTER GETSLOTMIGRATIONS reports.
     pub fn enter(&mut self, stage: Stage) {
         self.stage = stage;
         self.job.enter(match stage {
@@ -169,7 +171,8 @@ impl Import {
             || self.stage == Stage::CleaningUp && self.deletion_started
     }
 
-    /// Returns the next window that can run. A control message waits until all earlier windows are done.
+    /// Returns the next *window* (a run of consecutive commands) that can execute. A *control message* (CLUSTER SYNCSLOTS) waits
+    /// until all earlier windows are done.
     pub fn next_window(
         &mut self,
         is_throttled: bool,
@@ -266,7 +269,8 @@ pub fn router(registry: &'static Registry, owners: OwnerMap, slots: Arc<SlotSet>
     Arc::new(Router::new(owners.cores().count(), Box::new(move |args| target(registry, &owners, &slots, args))))
 }
 
-/// Routes an imported command. Control messages and commands outside `slots` get a window of their own.
+/// Routes an imported command. Control messages and commands outside `slots` get a window of their own, which goes to
+/// `on_control` instead of a data core. There, anything but a control message fails the import.
 fn target(registry: &Registry, owners: &OwnerMap, slots: &SlotSet, args: &[&[u8]]) -> Target {
     let Some(command) = registry.find_logged(args) else { return Target::Alone };
     if !matches!(command.run, Run::Keyed(_))
