@@ -266,3 +266,28 @@ fn set_repl_applies_to_commands_without_keys_but_not_to_expiry() {
         assert_eq!(subscriber.reply().strings(), ["message", "news", "REPLICA"]);
     }
 }
+
+#[test]
+fn expiry_during_a_read_is_logged_before_swapdb() {
+    let (primary, replica) = (start(&["--appendonly yes"]), start(&[]));
+    replicate(&replica, &primary);
+    let mut client = primary.connect();
+    run(&primary, "DEBUG SET-ACTIVE-EXPIRE 0");
+    for read in ["SCAN 0 COUNT 1000", "RANDOMKEY", "KEYS *", "DEBUG OBJECT e"] {
+        for pipeline in [&[read, "SWAPDB 0 1"][..], &["MULTI", read, "SWAPDB 0 1", "EXEC"]] {
+            for line in ["SELECT 1", "SET e live", "SELECT 0", "SET e old PX 20"] {
+                assert_eq!(client.run(line), "+OK\r\n");
+            }
+            std::thread::sleep(std::time::Duration::from_millis(40));
+            client.send((pipeline.join("\r\n") + "\r\n").as_bytes());
+            pipeline.iter().for_each(|_| _ = client.reply());
+            // A write logs any deletion that is still pending on the key's core.
+            assert!(client.run("INCR {e}later").int() > 0);
+            catch_up(&replica, &primary);
+            assert_eq!(replica.connect().run("GET e"), "$4\r\nlive\r\n", "{pipeline:?}");
+            run(&primary, "DEBUG LOADAOF");
+            assert_eq!(client.run("GET e"), "$4\r\nlive\r\n", "{pipeline:?}");
+            catch_up(&replica, &primary);
+        }
+    }
+}

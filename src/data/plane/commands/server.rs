@@ -99,6 +99,15 @@ impl Plane {
         }
     }
 
+    /// Executes SWAPDB with all shards held.
+    pub(crate) fn swap_databases(&mut self, first: Db, second: Db) {
+        // Commands such as SCAN delete expired keys without logging that at once. Log those deletions now: after the swap, they
+        // would remove a key of the other database.
+        self.propagate_removed();
+        self.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, self.now.unix_ms));
+        self.stats.counters.changed += 1;
+    }
+
     /// Requests a save after FLUSHALL and delays the reply until the save completes, as Redis does when save points are
     /// configured. In a transaction, the later replies are delayed too. In a script, the script's own reply is delayed instead.
     /// Returns whether the reply to FLUSHALL will be delivered later, in which case the caller must not write it.
@@ -127,8 +136,7 @@ impl Plane {
 fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (first, second) = keyspace::parse_swapdb(request.args[1], request.args[2], &plane.settings)?;
     plane.on_locked_node(at, request, move |plane, args| {
-        plane.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, plane.now.unix_ms));
-        plane.stats.counters.changed += 1;
+        plane.swap_databases(first, second);
         plane.log_as_sent(plane.clients[at].session.db, args);
         plane.ok(at)
     })

@@ -241,8 +241,7 @@ impl Plane {
             "flushdb" => self.flush_stores(Some(db)),
             "swapdb" => {
                 let (first, second) = keyspace::parse_databases(args[1], args[2], &self.settings)?;
-                self.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, self.now.unix_ms));
-                self.stats.counters.changed += 1;
+                self.swap_databases(first, second);
             }
             name if name.starts_with("function|") => {
                 self.change_all_functions(&function::change_of(args)?)?;
