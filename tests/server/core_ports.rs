@@ -151,3 +151,23 @@ fn function_changes_succeed_once_per_shard_port() {
     }
     assert_eq!(clients[2].run("FCALL one 0").int(), 1);
 }
+
+#[test]
+fn watch_of_a_migrating_slot_replies_while_shards_are_locked() {
+    let nodes = [(); 2].map(|()| Node::start(&["--cluster-enabled", "yes", "--data-cores", "3"]));
+    Node::form_cluster(&nodes.each_ref(), 2);
+    let mut locker = nodes[0].connect();
+    let mut watchers = [(); 6].map(|()| nodes[0].connect());
+    for (key, slot) in [("b", 3300), ("c", 7365)] {
+        assert_eq!(locker.run(&format!("SET {key} 1")), "+OK\r\n");
+        assert_eq!(locker.run(&format!("CLUSTER SETSLOT {slot} MIGRATING {}", nodes[1].id())), "+OK\r\n");
+    }
+    for _ in 0..50 {
+        locker.send(&b"MULTI\r\nDBSIZE\r\nEXEC\r\n".repeat(10));
+        watchers.iter_mut().for_each(|watcher| watcher.send(b"WATCH b\r\nWATCH c\r\nPING\r\n"));
+        for watcher in &mut watchers {
+            ["+OK\r\n", "+OK\r\n", "+PONG\r\n"].into_iter().for_each(|expected| assert_eq!(watcher.reply(), expected));
+        }
+        (0..30).for_each(|_| _ = locker.reply());
+    }
+}

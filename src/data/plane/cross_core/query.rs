@@ -221,7 +221,9 @@ impl Plane {
         }
         let at = pending.client.index;
         let answers = pending.answers.into_iter().flatten().collect();
-        if self.on_behalf_of(at, |plane| plane.resume(at, |plane| (pending.next)(plane, answers))) != Flow::Wait {
+        let flow = self.on_behalf_of(at, |plane| plane.resume(at, |plane| (pending.next)(plane, answers)));
+        debug_assert!(!matches!(flow, Flow::Retry(_)), "a command that has partly run cannot be retried");
+        if flow != Flow::Wait {
             self.resume_client(at, bump);
         }
     }

@@ -15,6 +15,7 @@ use crate::data::origin::Origin;
 use crate::data::plane::Plane;
 use crate::data::plane::client::transaction::Watch;
 use crate::data::plane::message::Notice;
+use crate::data::plane::message::ThreadId;
 use crate::data::plane::message::query::{Answer, Query, StoreQuery};
 use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler};
 use crate::data::plane::scripts::job::LockedShards;
@@ -72,15 +73,21 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.check_keys(service, plane.clients[at].session.db, named)?;
     let keys: Vec<Box<[u8]>> = named.iter().map(|key| Box::from(*key)).collect();
     let Some((owner, check)) = plane.remote_key_check(at, command, named) else {
-        return watch_keys(plane, at, keys);
+        return watch_keys(plane, at, plane.data_cores(), keys);
     };
     plane.on_shards(at, [owner], check, move |plane, mut results| {
         results.pop().transpose()?;
-        watch_keys(plane, at, keys)
+        // Ask only the keys' owner. This core's own shard may be locked by now, and it is too late to retry the command.
+        watch_keys(plane, at, [owner], keys)
     })
 }
 
-fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Done {
+fn watch_keys(
+    plane: &mut Plane,
+    at: ClientSlot,
+    cores: impl IntoIterator<Item = ThreadId>,
+    named: Vec<Box<[u8]>>,
+) -> Done {
     let session = &plane.clients[at].session;
     let db = session.db;
     let mut new: IndexSet<Box<[u8]>> = named.into_iter().collect();
@@ -91,7 +98,7 @@ fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Done 
     }
     let keys: Arc<[Box<[u8]>]> = keys.into();
     let asked = keys.clone();
-    plane.ask(at, plane.data_cores(), Query::Store(StoreQuery::Watch(db, keys)), move |plane, answers| {
+    plane.ask(at, cores, Query::Store(StoreQuery::Watch(db, keys)), move |plane, answers| {
         for answer in answers {
             let Answer::Counts(versions) = answer else { continue };
             // A core answers 0 for a key that is not its own; versions start at 1.
