@@ -291,3 +291,16 @@ fn expiry_during_a_read_is_logged_before_swapdb() {
         }
     }
 }
+
+#[test]
+fn restore_replicates_the_idle_time_and_frequency() {
+    for (policy, option) in [("allkeys-lru", "IDLETIME"), ("allkeys-lfu", "FREQ")] {
+        let [primary, replica] = [(); 2].map(|()| start(&["--maxmemory-policy", policy]));
+        replicate(&replica, &primary);
+        let restore = ["RESTORE", "k", "0", "\0\x01v\n\0\0\0\0\0\0\0\0\0", option, "100"];
+        assert_eq!(primary.connect().call(&restore), "+OK\r\n");
+        catch_up(&replica, &primary);
+        let found = replica.connect().run(&format!("OBJECT {option} k")).int();
+        assert!((98..160).contains(&found), "{option} is {found}");
+    }
+}

@@ -115,12 +115,12 @@ impl AccessClock {
 
     /// Returns the clock of a key last accessed `idle` seconds ago.
     pub fn idle_since(&self, idle: u64, now: u64) -> u32 {
-        seconds(now.saturating_sub(idle.saturating_mul(1000)))
+        seconds(self.time(now).saturating_sub(idle.saturating_mul(1000)))
     }
 
     /// Returns the clock of a key with this LFU counter.
     pub fn with_frequency(&self, frequency: u8, now: u64) -> u32 {
-        minutes(now) << 8 | u32::from(frequency)
+        minutes(self.time(now)) << 8 | u32::from(frequency)
     }
 }
 
