@@ -48,3 +48,14 @@ fn loading_the_aof_publishes_nothing() {
         assert_eq!(client.run("GET key"), "$5\r\nvalue\r\n");
     }
 }
+
+#[test]
+fn every_tracking_prefix_overlaps_the_empty_one() {
+    for node in [Node::redis(&[]), Node::start(&[])] {
+        let mut client = node.connect();
+        assert_eq!(client.run("CLIENT TRACKING ON BCAST PREFIX a"), "+OK\r\n");
+        assert_eq!(client.run("CLIENT TRACKING ON BCAST"), "+OK\r\n");
+        let reply = client.run("CLIENT TRACKING ON BCAST PREFIX b");
+        assert!(reply.contains("Prefix 'b' overlaps with an existing prefix ''"), "{reply:?}");
+    }
+}

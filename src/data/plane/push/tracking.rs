@@ -148,13 +148,13 @@ fn first_overlap(prefixes: &[impl AsRef<[u8]>]) -> Option<(usize, &[u8])> {
     Some((first, later.find(|other| other.starts_with(prefix) || prefix.starts_with(other))?))
 }
 
-/// Finds a member of `set` that overlaps with `prefix`. The members do not overlap each other, so it is enough to check the two
-/// that are adjacent to `prefix` in sort order.
+/// Finds a member of `set` that overlaps with `prefix`. Apart from the empty prefix, which a bare BCAST adds unchecked, the
+/// members do not overlap each other. It is therefore enough to check the two that are adjacent to `prefix` in sort order.
 fn overlapping<'a>(set: &'a BTreeSet<Box<[u8]>>, prefix: &[u8]) -> Option<&'a [u8]> {
     let shorter =
         set.range::<[u8], _>((Unbounded, Included(prefix))).next_back().filter(|other| prefix.starts_with(other));
     let longer = set.range::<[u8], _>((Included(prefix), Unbounded)).next().filter(|other| other.starts_with(prefix));
-    shorter.or(longer).map(|other| &**other)
+    set.first().filter(|first| first.is_empty()).or(shorter).or(longer).map(|other| &**other)
 }
 
 fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
