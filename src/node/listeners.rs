@@ -94,6 +94,17 @@ impl Listeners {
         Ok(())
     }
 
+    /// Returns the number of data cores whose ports are bound.
+    pub(crate) fn cores(&self) -> usize {
+        self.cores
+    }
+
+    /// Undoes `add_cores`: closes the ports of all but the first `cores` data cores.
+    pub(crate) fn truncate_cores(&mut self, cores: usize) {
+        self.tcp.retain(|listener| listener.core < cores);
+        self.cores = cores;
+    }
+
     /// Applies a change of `port`, `tls-port` or `bind`. On error, the old listeners resume.
     ///
     /// # Errors

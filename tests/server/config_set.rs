@@ -52,15 +52,15 @@ fn config_set_port_refuses_a_port_in_use() {
 
 #[test]
 fn failed_config_set_restores_the_listeners() {
-    let (other, node) = (Node::start(&[]), Node::start(&["--data-cores", "2", "--bind", "127.0.0.1"]));
+    let (other, node) = (Node::start(&[]), Node::start_cluster(&["--data-cores", "2", "--bind", "127.0.0.1"]));
     let (mut client, new) = (node.connect(), node.spare_port(0));
-    for change in [format!("port {new}"), "bind 127.0.0.2".into()] {
+    for change in [format!("port {new}"), "bind 127.0.0.2".into(), "data-cores 3".into()] {
         let reply = client.run(&format!("CONFIG SET {change} http-port {}", other.port()));
         assert!(reply.contains("Unable to bind the HTTP listener"), "{reply:?}");
         assert_eq!(node.connect().run("PING"), "+PONG\r\n");
-        assert!(
-            TcpStream::connect(("127.0.0.1", new)).is_err() && TcpStream::connect(("127.0.0.2", node.port())).is_err()
-        );
+        for address in [("127.0.0.1", new), ("127.0.0.2", node.port()), ("127.0.0.1", node.core_port(2))] {
+            assert!(TcpStream::connect(address).is_err(), "{change} left {address:?} open");
+        }
     }
 }
 

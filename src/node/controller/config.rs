@@ -24,8 +24,9 @@ use std::sync::Arc;
 use std::{env, io};
 
 /// The listeners that a CONFIG SET has rebound so far, and must restore if a later parameter fails.
-#[derive(Default)]
 struct Rebound {
+    /// The number of data cores that had ports before the command.
+    cores: usize,
     clients: bool,
     http: bool,
 }
@@ -44,7 +45,7 @@ impl Controller {
             _ => {
                 let loading = self.loading.is_loading() || self.replication.is_loading();
                 let changes = self.config.set(&args[2..], Caller { local: command.local, loading })?;
-                let mut rebound = Rebound::default();
+                let mut rebound = Rebound { cores: self.listeners.cores(), clients: false, http: false };
                 if let Err(error) = self.apply_changes(&changes, &mut rebound, outgoing) {
                     self.undo_changes(changes, &rebound, outgoing);
                     return Err(error);
@@ -76,6 +77,7 @@ impl Controller {
     fn undo_changes(&mut self, changes: Changes, rebound: &Rebound, outgoing: &mut Outgoing) {
         self.config.undo(changes);
         self.oom_score.apply(&self.config, self.replication.is_replica());
+        self.listeners.truncate_cores(rebound.cores);
         // Restore HTTP first, because it may have taken the clients' previous port.
         if rebound.http
             && let Err(error) = self.http.reopen(&self.config)
