@@ -4,7 +4,7 @@ use super::Result;
 use crate::base::escape;
 use crate::base::lock::lock;
 use std::io::Write;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// A step of an operation fails if it makes no progress for this long.
@@ -15,31 +15,33 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum number of files or nodes processed concurrently.
 const THREADS: usize = 16;
 
+static USES_STDERR: OnceLock<()> = OnceLock::new();
+
 /// Prints a line. Ignores write errors, because a closed pipe must not interrupt a half-finished operation.
 pub fn print(line: impl AsRef<str>) {
     let _ = writeln!(std::io::stdout(), "{}", escape::line(line.as_ref()));
 }
 
 /// Prints a status every few seconds.
-pub struct Progress {
-    last_report: Instant,
-    output: fn(String),
-}
+pub struct Progress(Instant);
 
 impl Progress {
     pub fn start() -> Progress {
-        Progress { last_report: Instant::now(), output: print }
+        Progress(Instant::now())
     }
 
-    /// Reports on standard error, for a tool whose standard output is read by programs.
-    pub fn on_stderr() -> Progress {
-        Progress { output: |line| _ = writeln!(std::io::stderr(), "{}", escape::line(&line)), ..Progress::start() }
+    /// Sends all later reports of this process to standard error, for a tool whose standard output is read by programs.
+    pub fn redirect_to_stderr() {
+        _ = USES_STDERR.set(());
     }
 
     pub fn report(&mut self, status: &str) {
-        if self.last_report.elapsed() >= REPORT_INTERVAL {
-            self.last_report = Instant::now();
-            (self.output)(format!("  {status}"));
+        if self.0.elapsed() >= REPORT_INTERVAL {
+            self.0 = Instant::now();
+            match USES_STDERR.get() {
+                Some(()) => _ = writeln!(std::io::stderr(), "  {}", escape::line(status)),
+                None => print(format!("  {status}")),
+            }
         }
     }
 }

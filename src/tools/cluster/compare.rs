@@ -27,6 +27,13 @@ const MAX_LAG: Duration = Duration::from_secs(10);
 /// The allowed difference between expiry times. Older servers replicate relative TTLs, which drift.
 const EXPIRY_TOLERANCE_MS: u64 = 2000;
 
+/// Returns whether successive reads of a key changed often enough for replication lag to explain a difference: about once per
+/// second or, for a key that is slow to read, at every other read. After rarer writes, a correct copy has time to catch up.
+fn keeps_changing(versions: &[u64]) -> bool {
+    let changes = versions.windows(2).filter(|pair| pair[0] != pair[1]).count();
+    changes >= (versions.len() / 2).clamp(1, MAX_LAG.as_secs() as usize)
+}
+
 fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
@@ -148,7 +155,7 @@ pub struct Comparison {
 pub struct Difference<'k> {
     db: u32,
     key: &'k [u8],
-    /// Whether the original changed during the comparison, in which case the copy may only be behind.
+    /// Whether the original kept changing during the comparison, in which case the copy may only be behind.
     is_changing: bool,
 }
 
@@ -167,7 +174,7 @@ pub fn compare(primary: &Member, replica: &Member) -> Result<usize> {
         return Err(mismatch("FUNCTION LIST"));
     }
     let mut comparison = Comparison::new([primary, replica].map(Router::single), Selection::default())?;
-    comparison.walk(Progress::start(), |comparison, db, keys| {
+    comparison.walk(|comparison, db, keys| {
         for key in comparison.lasting_differences(db, keys)? {
             if !key.is_changing {
                 return Err(mismatch(&key.to_string()));
@@ -192,13 +199,9 @@ impl Comparison {
     }
 
     /// Visits the keys of the original, then those that only the copy has. Returns the original's key count.
-    pub fn walk(
-        &mut self,
-        mut progress: Progress,
-        mut visit: impl FnMut(&mut Comparison, u32, Vec<&[u8]>) -> Result,
-    ) -> Result<usize> {
+    pub fn walk(&mut self, mut visit: impl FnMut(&mut Comparison, u32, Vec<&[u8]>) -> Result) -> Result<usize> {
         let ([original, copy], selection) = (self.sides.clone(), self.selection.clone());
-        let mut count = 0;
+        let (mut count, mut progress) = (0, Progress::start());
         for node in original.primaries() {
             for (db, _) in node.info()?.databases().filter(|(db, _)| selection.target_db(*db).is_some()) {
                 node.scan(db, |keys| {
@@ -244,10 +247,10 @@ impl Comparison {
 
     /// Returns the keys that still differ after `MAX_LAG`.
     pub fn lasting_differences<'k>(&mut self, db: u32, mut keys: Vec<&'k [u8]>) -> Result<Vec<Difference<'k>>> {
-        let (mut start, mut history) = (None, std::collections::HashMap::<_, BTreeSet<u64>>::new());
+        let (mut start, mut history) = (None, std::collections::HashMap::<_, Vec<u64>>::new());
         while !keys.is_empty() && start.is_none_or(|start: Instant| start.elapsed() < MAX_LAG) {
             for (key, version) in self.differences(db, &std::mem::take(&mut keys))? {
-                history.entry(key).or_default().insert(version);
+                history.entry(key).or_default().push(version);
                 keys.push(key);
             }
             if !keys.is_empty() {
@@ -255,7 +258,7 @@ impl Comparison {
                 std::thread::sleep(POLL_INTERVAL);
             }
         }
-        Ok(keys.into_iter().map(|key| Difference { db, key, is_changing: history[key].len() > 1 }).collect())
+        Ok(keys.into_iter().map(|key| Difference { db, key, is_changing: keeps_changing(&history[key]) }).collect())
     }
 
     /// Executes a batch on the original (`side` 0) or the copy (1). Fails on error replies, except those caused by a concurrently

@@ -57,6 +57,12 @@ impl Access {
 
     /// Connects to a cluster node or a standalone server.
     pub fn server(&self, address: &str) -> Result<Member> {
+        let member = self.unidentified(address)?;
+        Ok(if member.is_cluster { Member { id: member.call("CLUSTER MYID")?.text(), ..member } } else { member })
+    }
+
+    /// Like `server`, but leaves the node ID empty, so that the user needs no permission for CLUSTER.
+    pub fn unidentified(&self, address: &str) -> Result<Member> {
         let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         let port = port.ok_or_else(|| format!("{address}: expected an address of the form host:port"))?;
         let client = self.connect(address)?;
@@ -70,10 +76,7 @@ impl Access {
             is_cluster: false,
             connection: Mutex::new(Some(Connection { client, db: 0 })),
         };
-        if member.field("INFO cluster", "cluster_enabled")? != "1" {
-            return Ok(member);
-        }
-        Ok(Member { id: member.call("CLUSTER MYID")?.text(), is_cluster: true, ..member })
+        Ok(Member { is_cluster: member.field("INFO cluster", "cluster_enabled")? == "1", ..member })
     }
 }
 
@@ -195,7 +198,8 @@ impl Member {
             && let Reply::Error(error) = client.ask(&[b"SELECT", db.to_string().as_bytes()]).map_err(explain)?
         {
             return Err(format!(
-                "{self} has no database {db} ({error}): start it with cluster-databases {}",
+                "{self} has no database {db} ({error}): start it with {} {}",
+                if self.is_cluster { "cluster-databases" } else { "databases" },
                 u64::from(db) + 1
             ));
         }

@@ -52,3 +52,24 @@ fn names_a_database_that_one_server_lacks() {
     let error = tool("compare", &nodes).unwrap_err();
     assert!(error.contains("has no database 3") && !error.contains("no progress"), "{error}");
 }
+
+#[test]
+fn only_frequent_writes_excuse_a_difference() {
+    let nodes = [(); 2].map(|()| Node::start_cluster(&[]));
+    let mut clients = nodes.each_ref().map(Node::connect);
+    for client in &mut clients {
+        assert_eq!(client.run("ACL SETUSER default >secret -@all +@read +@connection +info +incr"), "+OK\r\n");
+    }
+    let writer = &mut clients[0];
+    assert_eq!((writer.run("INCR {k}hot").int(), writer.run("INCR {k}cold").int()), (1, 1));
+    let found = std::thread::scope(|scope| {
+        let comparison = scope.spawn(|| compare(&nodes));
+        for round in (0..).take_while(|_| !comparison.is_finished()) {
+            assert!(writer.run(if round == 200 { "INCR {k}cold" } else { "INCR {k}hot" }).int() > 1);
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+        comparison.join().unwrap()
+    });
+    let summary = "2 keys were compared, value by value: 1 differ; 1 were being written all the time";
+    assert_eq!(found, (Some(1), format!("{summary}\n  differs: {{k}}cold in database 0\n")));
+}

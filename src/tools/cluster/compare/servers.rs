@@ -24,7 +24,9 @@ pub fn command() -> Command {
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
-    let connect = |name| access.server(&value::<String>(options, name));
+    Progress::redirect_to_stderr();
+    // Brackets are optional around any host, because the port always follows the last colon.
+    let connect = |name| access.unidentified(&value::<String>(options, name).replace(['[', ']'], ""));
     let (original, copy) = (connect("original")?, connect("copy")?);
     // Fail now if a database exists on only one server. The router would retry the failed SELECT until it times out.
     for (one, other) in [(&original, &copy), (&copy, &original)] {
@@ -32,9 +34,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
     let mut comparison = Comparison::new([&original, &copy].map(Router::single), Selection::default())?;
     let mut report = Report::default();
-    let outcome = comparison.walk(Progress::on_stderr(), |comparison, db, keys| {
-        report.add(keys.len(), comparison.lasting_differences(db, keys)?)
-    });
+    let outcome =
+        comparison.walk(|comparison, db, keys| report.add(keys.len(), comparison.lasting_differences(db, keys)?));
     if report.differences.is_empty() {
         outcome.clone()?;
     }

@@ -67,7 +67,7 @@ impl<'a> Live<'a> {
     /// Compares all keys. Returns those that still differ after catching up, possibly because of concurrent writes.
     pub fn compare_all(&mut self, comparison: &mut Comparison) -> Result<Suspects> {
         let mut suspects = Suspects::new();
-        let count = comparison.walk(Progress::start(), |comparison, db, keys| {
+        let count = comparison.walk(|comparison, db, keys| {
             let keys = Vec::from_iter(comparison.differences(db, &keys)?.into_iter().map(|(key, _)| key));
             if !keys.is_empty() || self.caught_up.elapsed() > CHECK_INTERVAL {
                 self.catch_up()?;
