@@ -87,7 +87,8 @@ pub fn last_words(text: &str) {
     write_now(SINK.get().and_then(|sink| sink.try_lock().ok()), text);
 }
 
-/// Logs a crash report. Runs on the crash reporter thread, which may block because the signal handler's wait has a timeout.
+/// Logs a crash report. Runs on the crash reporter thread. It is safe to block on the sink's lock here, because the signal
+/// handler waits for this thread only for a limited time.
 fn report_crash(text: &str) {
     let sink = SINK.get().map(|sink| sink.lock().unwrap_or_else(PoisonError::into_inner));
     if sink.as_ref().is_none_or(|sink| sink.logs_crashes) {

@@ -36,8 +36,8 @@ struct Handover {
     /// The incarnation numbers of the source and target when the migration began. A host's number increases when its process
     /// exits.
     incarnations: [u32; 2],
-    /// The sequence number of the list of actions that `Cluster::offer` returned on the source. Executing the list persists the
-    /// offer, and `Driver::has_done` reports whether that succeeded.
+    /// Identifies the action list that persists the source's offer. Pass it to `Driver::has_done` to check whether the offer has
+    /// been persisted.
     offer: u64,
     /// The keys copied to the target.
     keys: Arc<BTreeSet<u32>>,

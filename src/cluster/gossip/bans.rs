@@ -22,8 +22,8 @@ pub struct Bans {
 
 impl Bans {
     /// Bans `id`, evicting the oldest ban if the table is full. Returns whether this is the first report of the ban. Only then
-    /// may the caller forget the node: reports carry a relative TTL, so a delayed one looks like a new FORGET and could undo a
-    /// later CLUSTER MEET.
+    /// may the caller forget the node. Gossip reports a ban's remaining seconds, not its start time, so a delayed report looks
+    /// like a new CLUSTER FORGET. Acting on it could remove a node that CLUSTER MEET has since added back.
     pub fn add(&mut self, id: NodeId, seconds: u64, now: Now) -> bool {
         let until = now.mono_ms.saturating_add(seconds.min(u32::MAX.into()) * 1000);
         let known = self.until.get(&id).copied();

@@ -160,8 +160,8 @@ impl DataCore {
         denied
     }
 
-    /// Plans sends for pending TLS protocol records that were not sent along with a reply. Skips sockets that are being handed
-    /// off, whose records move to the bus core with the session.
+    /// Schedules the sending of TLS protocol records, such as handshake messages, that did not go out with a reply. Skips sockets
+    /// that are being handed off to the bus core, because their pending records move there with the session.
     pub(super) fn plan_handshakes(&mut self) {
         for socket in std::mem::take(&mut self.secure.pending_output) {
             if self.handoffs.has(socket) {

@@ -96,10 +96,12 @@ impl Plane {
                 self.is_in_atomic_work() && state.changes_role.is_none() && (differs || has_earlier)
             }
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),
-            // An unpause must not overtake its deferred pause, or the deferred topology change that removes the paused slots.
+            // An unpause waits behind earlier deferred changes. They may include the pause that it ends, or the topology change
+            // that gives the paused slots to their new owner.
             Query::Pause(None) | Query::PauseSlots(None) => has_earlier,
-            // Answering a barrier acknowledges all earlier changes, so the barrier waits for them, but only while a script is
-            // ready to run. If the script is waiting for a query of its own, that query may in turn be waiting for this barrier.
+            // Answering a barrier acknowledges all earlier changes, so it should wait behind the deferred ones. That is safe only
+            // if the script that delays those changes is ready to run. If the script is waiting for a query of its own, that
+            // query may depend on this barrier, and deferring the barrier would deadlock.
             Query::Barrier => has_earlier && self.scripts.wants_time(),
             _ => false,
         }

@@ -215,8 +215,8 @@ impl Relay<'_> {
             call.state = State::Sent;
             forwarder.wave.sent += 1;
             let (code, rest) = error.split_once(' ').unwrap_or_default();
-            // A redirected call is safe to retry even if later calls have completed: its keys have moved, so those calls used
-            // other keys.
+            // A retry must not run after a later call that conflicts with it. That cannot happen to a redirected call: its keys
+            // had already left the node, so any later call that completed there used other keys.
             let is_redirected = matches!(code, "ASK" | "MOVED");
             let conflicting =
                 last_done.get(&slot).map_or(0, |[any, write]| if call.kind == Kind::Read { *write } else { *any });

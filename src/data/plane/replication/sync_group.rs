@@ -42,8 +42,9 @@ impl SyncGroup {
     }
 
     /// Returns how many more clients to wait for, besides those already `waiting`. If replies wait only for replicas and not for
-    /// an fsync, the result is at most a third of the recent clients. Three groups can then overlap: one sends its commands, this
-    /// core executes those of the second, and the replicas acknowledge those of the third.
+    /// an fsync, the result is at most a third of the recent clients. The clients then form three groups that overlap in time:
+    /// while one group sends commands, this core executes the second group's commands, and the replicas acknowledge the third
+    /// group's writes.
     pub fn expected(&self, waiting: usize) -> usize {
         let all = self.counts[0].max(self.counts[1]);
         all.saturating_sub(waiting).min(if self.is_for_disk { all } else { all / 3 }).min(MAX_GROUP_SIZE)

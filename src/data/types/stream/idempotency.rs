@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// Approximate bytes of an IID and of a producer, without their names.
+/// The approximate memory overhead per IID and per producer, in bytes. The IID and producer ID strings are counted separately.
 const IID_BYTES: usize = 112;
 const PRODUCER_BYTES: usize = 384;
 
