@@ -3,9 +3,9 @@
 //! them are refused. Then another tenth lose power, so packets to them are dropped. Latencies are in virtual time; CPU time and
 //! memory are real.
 //!
-//! Run `SIM_CLUSTERS="500+500 1000+0" cargo test --profile quick --test sim large -- --ignored --nocapture`. Each size is
-//! primaries+replicas. 1000 nodes take several minutes and 4 GB. `500+500:lost` tests only the power loss. `SIM_SEED` selects
-//! another seed.
+//! Run `SIM_CLUSTERS="100+100 250+250" cargo test --profile quick --test sim large -- --ignored --nocapture`. Each size is
+//! primaries+replicas. 1000 nodes take about 20 minutes, and over 20 GB while all their links open at once. `250+250:lost` tests
+//! only the power loss. `SIM_SEED` selects another seed.
 
 use crate::host::Host;
 use crate::meter::{Meter, resident_bytes};
