@@ -304,3 +304,20 @@ fn restore_replicates_the_idle_time_and_frequency() {
         assert!((98..160).contains(&found), "{option} is {found}");
     }
 }
+
+#[test]
+fn expiry_during_scan_is_logged_before_a_full_sync() {
+    let (primary, node) = (start(&[]), start(&["--appendonly yes --hz 1"]));
+    run(&primary, "SET k live");
+    run(&node, "DEBUG SET-ACTIVE-EXPIRE 0");
+    run(&node, "SET k old PX 20");
+    std::thread::sleep(std::time::Duration::from_millis(40));
+    let mut client = node.connect();
+    client.send(format!("SCAN 0 COUNT 1000\r\nREPLICAOF 127.0.0.1 {}\r\n", primary.port()).as_bytes());
+    assert_eq!(client.reply(), "*2\r\n$1\r\n0\r\n*0\r\n");
+    assert_eq!(client.reply(), "+OK\r\n");
+    catch_up(&node, &primary);
+    ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].into_iter().for_each(|field| await_info(&node, field, "0"));
+    ["REPLICAOF NO ONE", "INCR {k}later", "DEBUG LOADAOF"].into_iter().for_each(|line| run(&node, line));
+    assert_eq!(node.connect().run("GET k"), "$4\r\nlive\r\n");
+}

@@ -101,8 +101,7 @@ impl Plane {
 
     /// Executes SWAPDB with all shards held.
     pub(crate) fn swap_databases(&mut self, first: Db, second: Db) {
-        // Commands such as SCAN delete expired keys without logging that at once. Log those deletions now: after the swap, they
-        // would remove a key of the other database.
+        // Log pending expirations first. After the swap, their DELs would remove keys of the other database.
         self.propagate_removed();
         self.stores.iter_mut().for_each(|(_, store)| store.swap(first, second, self.now.unix_ms));
         self.stats.counters.changed += 1;

@@ -62,7 +62,12 @@ impl Plane {
     pub(crate) fn answer_from_store(&mut self, core: CoreId, query: &StoreQuery) -> Answer {
         let Some(mut shard) = self.shard(core) else { return Answer::Done };
         match query {
-            StoreQuery::Run(task) => task(self, core),
+            StoreQuery::Run(task) => {
+                let answer = task(self, core);
+                // Reads such as SCAN delete the expired keys that they find. Log that before the client's next command runs.
+                self.propagate_removed();
+                answer
+            }
             StoreQuery::Watch(db, keys) => Answer::Counts(keys.iter().map(|key| shard.watch(*db, key)).collect()),
             StoreQuery::DropSlots(slots) => {
                 self.drop_slots(core, slots);

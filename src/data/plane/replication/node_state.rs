@@ -75,6 +75,8 @@ impl Plane {
 
     /// Executes an operation that the bus core has requested on all shards. The caller must hold all shard locks.
     pub(crate) fn run_global_op(&mut self, number: QueryId, order: GlobalOp) {
+        // Log pending expirations first. After a load or a snapshot's cut, their DELs would apply to different data.
+        self.propagate_removed();
         let result = match order {
             GlobalOp::Cut(number, slots) => {
                 let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);
