@@ -27,11 +27,16 @@ const MAX_LAG: Duration = Duration::from_secs(10);
 /// The allowed difference between expiry times. Older servers replicate relative TTLs, which drift.
 const EXPIRY_TOLERANCE_MS: u64 = 2000;
 
-/// Returns whether successive reads of a key changed often enough for replication lag to explain a difference: about once per
-/// second or, for a key that is slow to read, at every other read. After rarer writes, a correct copy has time to catch up.
-fn keeps_changing(versions: &[u64]) -> bool {
-    let changes = versions.windows(2).filter(|pair| pair[0] != pair[1]).count();
-    changes >= (versions.len() / 2).clamp(1, MAX_LAG.as_secs() as usize)
+/// Hashes of a differing key in the original and in the copy. They cover the values or, if those are equal, the expiry times.
+type Versions = [u64; 2];
+
+/// Returns whether replication lag can explain why a key differed in all of these successive reads. It can if the copy has reached
+/// an earlier version of the original, or if the original changes too often for the reads to have seen every version.
+fn may_be_lagging(reads: &[Versions]) -> bool {
+    let has_earlier_version = reads.last().is_some_and(|[_, copy]| reads.iter().any(|[original, _]| original == copy));
+    let changes = reads.windows(2).filter(|pair| pair[0][0] != pair[1][0]).count();
+    // Too often is about once per second or, for a key that is slow to read, at every other read.
+    has_earlier_version || changes >= (reads.len() / 2).clamp(1, MAX_LAG.as_secs() as usize)
 }
 
 fn hash(value: impl Hash) -> u64 {
@@ -53,11 +58,13 @@ struct Digest {
 }
 
 impl Digest {
-    fn matches(&self, other: &Digest) -> bool {
-        self.kind == other.kind
-            && self.elements == other.elements
-            && json::are_equal(&self.document, &other.document)
-            && self.expiry.abs_diff(other.expiry) < EXPIRY_TOLERANCE_MS
+    /// Returns `None` if the copy matches.
+    fn difference(&self, copy: &Digest) -> Option<Versions> {
+        if self.kind != copy.kind || self.elements != copy.elements || !json::are_equal(&self.document, &copy.document)
+        {
+            return Some([self, copy].map(|it| hash((&it.kind, &it.elements, &it.document))));
+        }
+        (self.expiry.abs_diff(copy.expiry) >= EXPIRY_TOLERANCE_MS).then(|| [self.expiry, copy.expiry].map(hash))
     }
 
     /// Updates the digest with `reply`, which answers the command `sent`. Returns the next commands needed to read the value.
@@ -227,27 +234,25 @@ impl Comparison {
         Ok(count)
     }
 
-    /// Returns the keys that currently differ. Each comes with a hash of its value on the original, so that the caller can detect
-    /// whether the key is changing.
-    pub fn differences<'k>(&mut self, db: u32, keys: &[&'k [u8]]) -> Result<Vec<(&'k [u8], u64)>> {
+    /// Returns the keys that differ now.
+    pub fn differences<'k>(&mut self, db: u32, keys: &[&'k [u8]]) -> Result<Vec<(&'k [u8], Versions)>> {
         let (mut sizes, mut digests) = (Batch::default(), Vec::new());
         keys.iter().for_each(|key| sizes.push(key, &keyed("MEMORY USAGE", key, "")));
         for keys in read_groups(keys, self.sides[0].execute(db, &sizes)?) {
             let pairs =
                 self.read(0, db, keys)?.into_iter().zip(self.read(1, self.selection.db.map_or(db, |_| 0), keys)?);
-            digests.extend(pairs.map(|(expected, found)| {
-                (expected.matches(&found), hash((expected.elements, expected.document, expected.expiry)), expected.kind)
-            }));
+            digests.extend(pairs.map(|(expected, found)| (expected.difference(&found), expected.kind)));
         }
-        self.unreadable += digests.iter().filter(|(matches, _, kind)| *matches && !is_supported(kind)).count();
+        self.unreadable +=
+            digests.iter().filter(|(difference, kind)| difference.is_none() && !is_supported(kind)).count();
         let is_skipped = |kind: &str| self.selection.skips_unsupported && !is_supported(kind);
-        let differing = keys.iter().zip(digests).filter(|(_, (matches, _, kind))| !matches && !is_skipped(kind));
-        Ok(differing.map(|(key, (_, version, _))| (*key, version)).collect())
+        let compared = keys.iter().zip(digests).filter(|(_, (_, kind))| !is_skipped(kind));
+        Ok(compared.filter_map(|(key, (difference, _))| Some((*key, difference?))).collect())
     }
 
     /// Returns the keys that still differ after `MAX_LAG`.
     pub fn lasting_differences<'k>(&mut self, db: u32, mut keys: Vec<&'k [u8]>) -> Result<Vec<Difference<'k>>> {
-        let (mut start, mut history) = (None, std::collections::HashMap::<_, Vec<u64>>::new());
+        let (mut start, mut history) = (None, std::collections::HashMap::<_, Vec<Versions>>::new());
         while !keys.is_empty() && start.is_none_or(|start: Instant| start.elapsed() < MAX_LAG) {
             for (key, version) in self.differences(db, &std::mem::take(&mut keys))? {
                 history.entry(key).or_default().push(version);
@@ -258,7 +263,7 @@ impl Comparison {
                 std::thread::sleep(POLL_INTERVAL);
             }
         }
-        Ok(keys.into_iter().map(|key| Difference { db, key, is_changing: keeps_changing(&history[key]) }).collect())
+        Ok(keys.into_iter().map(|key| Difference { db, key, is_changing: may_be_lagging(&history[key]) }).collect())
     }
 
     /// Executes a batch on the original (`side` 0) or the copy (1). Fails on error replies, except those caused by a concurrently
@@ -294,5 +299,30 @@ impl Comparison {
             }
         }
         Ok(digests)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks 100 reads. `read` returns the value and expiry time of the original and of the copy.
+    fn is_lagging(read: impl Fn(u64) -> [(u64, u64); 2]) -> bool {
+        let digest = |(value, expiry): (u64, u64)| Digest {
+            elements: [value].into(),
+            expiry: expiry as i64,
+            ..Digest::default()
+        };
+        let reads = (0..100).map(|number| read(number).map(digest));
+        may_be_lagging(&Vec::from_iter(reads.map(|[original, copy]| original.difference(&copy).unwrap())))
+    }
+
+    #[test]
+    fn lag_is_distinguished_from_divergence() {
+        assert!(is_lagging(|n| [(n / 20 + 2, 0), (n / 20, 0)]), "the copy is two writes behind");
+        assert!(is_lagging(|n| [(1, n * 100 + 5000), (1, n * 100)]), "the copy's TTL is behind");
+        assert!(!is_lagging(|n| [(n / 20 + 50, 0), (n / 20, 0)]), "the counters have diverged");
+        assert!(!is_lagging(|n| [(1, n * 100), (2, n * 100)]), "only the TTL of a wrong value changes");
+        assert!(!is_lagging(|_| [(1, 9000), (1, 0)]), "the TTL is wrong");
     }
 }
