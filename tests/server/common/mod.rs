@@ -64,6 +64,11 @@ impl Node {
         Node::spawn(program.to_str().expect("a UTF-8 path"), Ports::reserve(), args).ready()
     }
 
+    /// Starts Redis 6.2, which is installed with the newer servers.
+    pub fn redis_6_2(args: &[&str]) -> Node {
+        Node::newer("redis-server-6.2", args)
+    }
+
     /// Starts coreslot as a single-node cluster that serves every slot, with an additional port for each data core.
     pub fn start_cluster(args: &[&str]) -> Node {
         let ports = Ports::reserve();
