@@ -132,6 +132,7 @@ impl Cluster {
         }
         if kind != GossipKind::Pong {
             self.bus.ping_received(&mut self.view, sender.is_some(), kind == GossipKind::Meet, incoming);
+            self.bus.links.set_takes_extensions(link, header.message_flags.extensions);
             // Reply to unknown senders too: gossip about them may not have arrived yet.
             match sender.filter(|_| header.stamp() != 0) {
                 Some(primary) => {

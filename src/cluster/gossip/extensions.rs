@@ -20,14 +20,16 @@ impl Bus {
             _ if header.extras.is_some() => Dialect::Coreslot,
             _ if has_valkey_types(header.flags, header.extras) => Dialect::Valkey,
             Some(_) => Dialect::Redis72,
-            None => Dialect::Redis70,
+            None if header.message_flags.extensions => Dialect::Redis70,
+            None => Dialect::Redis62,
         };
         let previous = std::mem::replace(&mut node.dialect, dialect);
         view.pending.publish |= dialect != previous && view.myself().replicaof() == Some(sender);
         let Some(link) = view.nodes[sender].link.filter(|_| dialect > previous) else { return };
         let myself = view.myself();
         let has_inherited_shard = myself.is_primary() && myself.shard_id() != myself.id;
-        if header.extras.is_none() || has_inherited_shard || myself.attributes != Attributes::default() {
+        let has_more = header.extras.is_none() || has_inherited_shard || myself.attributes != Attributes::default();
+        if !myself.hostname.is_empty() || dialect > Dialect::Redis70 && has_more {
             self.send_gossip(view, &[link.id], GossipKind::Pong, Some(sender));
         }
     }
@@ -49,15 +51,15 @@ impl View {
     pub fn apply_extensions(&mut self, sender: NodeIx, link: LinkId, extensions: Extensions) -> Vec<(NodeId, u64)> {
         let Extensions { hostname, shard, attributes, forgotten } = extensions;
         let node = &mut self.nodes[sender];
-        // A missing extension clears the hostname.
+        // A peer omits extensions until it has learned this node's dialect from a packet. Missing extensions thus mean that the
+        // peer has none only if this packet is a reply, and the peer already knows this node, as its inbound link shows.
+        let is_complete = shard.is_some() || !link.is_inbound() && node.inbound_link.is_some();
         let hostname = hostname.filter(|name| is_hostname(name)).unwrap_or_default();
-        if node.hostname != hostname {
+        if node.hostname != hostname && (is_complete || !hostname.is_empty()) {
             node.hostname = hostname;
             self.pending.config_changed();
         }
-        // A peer omits extensions until it has learned this node's dialect from a packet. Missing extensions thus mean that the
-        // peer has none only if this packet is a reply, and the peer already knows this node, as its inbound link shows.
-        if shard.is_some() || !link.is_inbound() && node.inbound_link.is_some() {
+        if is_complete {
             self.pending.publish |= node.attributes != attributes;
             (node.shard, node.attributes) = (shard.map_or(ShardId::Unsupported, ShardId::Known), attributes);
         }
@@ -65,9 +67,14 @@ impl View {
     }
 }
 
-/// Removes the extensions that `peer` would misread or log warnings about.
-pub fn restrict_extensions(view: &View, peer: Option<&Node>, packet: &mut Arc<Packet>) {
-    let dialect = peer.map(|peer| peer.dialect).unwrap_or_default();
+/// Removes the extensions that `peer` would misread or log warnings about. `link_takes_extensions` is what the link shows, even if
+/// the peer is unknown.
+pub fn restrict_extensions(view: &View, peer: Option<&Node>, link_takes_extensions: bool, packet: &mut Arc<Packet>) {
+    let mut dialect = peer.map(|peer| peer.dialect).unwrap_or_default();
+    // Unlike its dialect, a peer's hostname is known right after a restart.
+    if link_takes_extensions || peer.is_some_and(|peer| !peer.hostname.is_empty()) {
+        dialect = dialect.max(Dialect::Redis70);
+    }
     // Redis and Valkey generate a shard ID for a primary that announces none, and expect its replicas to have the same ID. If
     // this node's primary announces no shard ID, this node therefore omits its own from packets to Redis and Valkey.
     let is_invented = |primary: NodeIx| view.nodes[primary].shard == ShardId::Unsupported;

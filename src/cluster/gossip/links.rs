@@ -42,6 +42,8 @@ pub enum Peer {
         node: Option<NodeIx>,
         /// The local address of the connection, if known.
         local_ip: Option<String>,
+        /// Whether the last ping announced support for gossip extensions.
+        takes_extensions: bool,
     },
 }
 
@@ -86,13 +88,24 @@ impl Links {
             return view.pending.outgoing.push(Action::Close(link));
         }
         self.unidentified += 1;
-        self.peers.insert(link, Peer::Inbound { node: None, local_ip: None });
+        self.peers.insert(link, Peer::Inbound { node: None, local_ip: None, takes_extensions: false });
     }
 
     pub fn set_local_ip(&mut self, link: LinkId, ip: &str) {
         if let Some(Peer::Inbound { local_ip, .. }) = self.peers.get_mut(&link) {
             *local_ip = Some(ip.into());
         }
+    }
+
+    pub fn set_takes_extensions(&mut self, link: LinkId, value: bool) {
+        if let Some(Peer::Inbound { takes_extensions, .. }) = self.peers.get_mut(&link) {
+            *takes_extensions = value;
+        }
+    }
+
+    /// Returns whether the other end is known to accept gossip extensions. A probed node has sent its hostname in one.
+    pub fn takes_extensions(&self, link: LinkId) -> bool {
+        matches!(self.peer(link), Some(Peer::Probe | Peer::Inbound { takes_extensions: true, .. }))
     }
 
     /// Removes a closed link. Returns the peer if it refused a connection attempt.

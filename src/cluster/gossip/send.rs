@@ -89,7 +89,7 @@ impl Bus {
                 self.links.count_ping(view, link, kind);
                 let peer = self.links.node(link).map(|peer| &view.nodes[peer]);
                 add_tls_ports(view, peer, kind, &mut packet);
-                restrict_extensions(view, peer, &mut packet);
+                restrict_extensions(view, peer, self.links.takes_extensions(link), &mut packet);
             }
             view.pending.outgoing.push(Action::Send(link, packet));
         }

@@ -23,8 +23,11 @@ const MACHINE: u16 = u16::from_be_bytes(*b"cs");
 /// The extension types that a peer accepts. Redis logs a warning for each unknown one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Dialect {
-    /// Type 0 only. Assumed until the peer's packets show that it supports more.
+    /// None: Redis 6.2 drops a packet that has an extension. Assumed until the peer's packets show that it supports more, which
+    /// those of Redis 7.0 do only if it has a hostname.
     #[default]
+    Redis62,
+    /// Type 0 only.
     Redis70,
     /// Types 0 to 3. This also applies to Redis 8, where type 4 is an internal secret instead of Valkey's `CLIENT_IPV4`.
     Redis72,
@@ -56,6 +59,7 @@ impl Extensions {
     /// Removes the extensions that `dialect` does not support.
     pub fn restrict(&mut self, dialect: Dialect) {
         match dialect {
+            Dialect::Redis62 => *self = Extensions::default(),
             Dialect::Redis70 => *self = Extensions { hostname: self.hostname.take(), ..Extensions::default() },
             Dialect::Redis72 => {
                 self.attributes = Attributes { name: self.attributes.name.take(), ..Attributes::default() }
