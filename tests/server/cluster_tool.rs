@@ -7,6 +7,7 @@ mod import;
 mod membership;
 mod prechecks;
 mod undo;
+mod versions;
 
 use crate::common::{Node, program};
 use std::process::Command;

@@ -2,12 +2,15 @@
 
 use super::Result;
 use super::capacity::{data_size, memory_shortfall};
-use super::member::{Member, keyed, request};
-use crate::base::checksum::checksum;
+use super::formats::{check_snapshots, check_values};
+use super::member::{Member, keyed};
 use crate::data::types::value::Kind;
 use crate::node::simple_client::Reply;
 use crate::tools::progress::{Progress, print};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The oldest version of Redis with which replication and the cluster bus are tested.
+const OLDEST_SOURCE: (u32, u32) = (6, 2);
 
 /// The ACL rules of each enabled user.
 type Users = BTreeMap<String, BTreeSet<String>>;
@@ -41,12 +44,19 @@ pub fn find_unsupported(node: &Member, only_db: Option<u32>) -> Result<Option<(u
 
 /// Returns the problems that would keep `new` from replicating `old`, or from replacing it in a failover.
 pub fn replica_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
-    check_formats(std::slice::from_ref(old), std::slice::from_ref(new))?;
-    let (mut problems, info) = (serving_problems(old, new)?, new.info()?);
+    check_snapshots(old, new)?;
+    check_values(old, new, |_| true)?;
+    let (mut problems, old_info, info) = (serving_problems(old, new)?, old.info()?, new.info()?);
     let has_data = info.text("master_link_status") == "up" && new.myself()?.primary.as_ref() == Some(&old.id);
-    let more = if has_data { 0 } else { data_size(&old.info()?) as i64 - data_size(&info) as i64 };
+    let more = if has_data { 0 } else { data_size(&old_info) as i64 - data_size(&info) as i64 };
     problems.extend(memory_shortfall(new, &info, more));
     problems.extend(login_problem(old, new));
+    if let (major, minor) = old_info.version()
+        && (major, minor) < OLDEST_SOURCE
+        && info.is_coreslot()
+    {
+        problems.push(format!("{old} runs Redis {major}.{minor}, which is not supported: upgrade it to 6.2 or later"));
+    }
     Ok(problems)
 }
 
@@ -93,11 +103,21 @@ pub fn serving_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
             print(format!("warning: {old} has {name} \"{value}\", but {new} has \"{weak}\", which guarantees less"));
         }
     }
-    let is_set = |node: &Member, name| node.setting(name).as_deref() == Some("yes");
     let has_tls = old.setting("tls-port").is_some_and(|port| port != "0");
     if has_tls && is_set(new, "tls-auth-clients") && !is_set(old, "tls-auth-clients") {
         problems.push(format!("{new} requires client certificates, but {old} does not: change its tls-auth-clients"));
     }
+    problems.extend(user_problems(old, new)?);
+    Ok(problems)
+}
+
+fn is_set(node: &Member, name: &str) -> bool {
+    node.setting(name).as_deref() == Some("yes")
+}
+
+/// Returns the reasons why the ACL users of `old` could not work on `new`.
+pub fn user_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
+    let (old_info, new_info, mut problems) = (old.info()?, new.info()?, Vec::new());
     match users(old).and_then(|own| Ok((own, users(new)?))) {
         Err(error) => print(format!("warning: the users were not compared: {error}")),
         Ok((old_users, new_users)) => {
@@ -145,31 +165,6 @@ fn lost_access(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option
         (loses(&['+', '('], "+@all") || new.difference(old).any(|rule| rule.starts_with('-')))
             .then_some(("has other command permissions", false))
     }
-}
-
-/// Fails if a new node cannot read an old node's RDB version. Without this check, the failed sync would be reported only in the
-/// new node's log.
-pub fn check_formats(old: &[Member], new: &[Member]) -> Result {
-    let mut newest = None;
-    for (index, member) in old.iter().enumerate() {
-        // A dump ends with its RDB version and a checksum. Redis before 7.0 lacks FUNCTION DUMP and is skipped, which is safe
-        // because every server reads its RDB format.
-        let dump = member.pipeline(&[request("FUNCTION DUMP")])?.remove(0);
-        newest = newest.max(dump.bytes().last_chunk::<10>().map(|end| (u16::from_le_bytes([end[0], end[1]]), index)));
-    }
-    let Some((version, source)) = newest else { return Ok(()) };
-    let mut restore = request("FUNCTION RESTORE");
-    restore.push([&version.to_le_bytes()[..], &checksum(&version.to_le_bytes()).to_le_bytes()].concat());
-    for member in new {
-        if matches!(&member.pipeline(std::slice::from_ref(&restore))?[0], Reply::Error(error) if error.contains("version"))
-        {
-            return Err(format!(
-                "{member} can't read the data of {} (RDB version {version}): upgrade it first",
-                old[source]
-            ));
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use super::survey::spread;
 use super::{Result, option, seconds, value};
 use crate::base::limits::SLOTS;
 use crate::node::placement::{Place, risks};
+use crate::slot::Slot;
 use crate::tools::progress::{POLL_INTERVAL, Progress, print, wait_until};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::time::{Duration, Instant};
@@ -135,7 +136,7 @@ fn form(members: &[Member], roles: &[Role]) -> Result {
         if let Role::Primary(first, last) = role
             && myself.slots.is_empty()
         {
-            member.call(&format!("CLUSTER ADDSLOTSRANGE {first} {last}"))?;
+            member.change_slots("ADDSLOTS", &Slot::all().take(last + 1).skip(*first).collect())?;
         }
     }
     members.iter().try_for_each(|member| members[0].meet(member))?;

@@ -8,6 +8,7 @@ use crate::tools::progress::{POLL_INTERVAL, Progress, wait_until, wait_while};
 use crate::base::lock::lock;
 pub(super) use crate::node::nodes_reply::Row;
 use crate::node::placement::Place;
+use crate::slot::set::SlotSet;
 pub(super) use crate::tools::access::Access;
 use clap::ArgMatches;
 use std::fmt;
@@ -112,6 +113,20 @@ impl Info {
 
     pub fn keys(&self) -> u64 {
         self.databases().map(|(_, keys)| keys).sum()
+    }
+
+    /// Returns whether any hash has fields with a TTL.
+    pub fn has_field_ttls(&self) -> bool {
+        let counts = self.0.lines().filter(|line| line.starts_with("db")).flat_map(|line| line.split(','));
+        counts
+            .filter_map(|count| count.split_once('='))
+            .any(|(name, count)| ["subexpiry", "keys_with_volatile_items"].contains(&name) && count != "0")
+    }
+
+    /// Returns the major and minor version of Redis that the server is, or is compatible with.
+    pub fn version(&self) -> (u32, u32) {
+        let mut parts = self.text("redis_version").split('.').map(|part| part.parse().unwrap_or(0));
+        (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
     }
 
     pub fn is_coreslot(&self) -> bool {
@@ -321,6 +336,15 @@ impl Member {
             self.call(&format!("CLUSTER MEET {} {} {}", other.ip, other.port, other.myself()?.bus_port()))?;
         }
         Ok(())
+    }
+
+    /// Runs CLUSTER ADDSLOTS or DELSLOTS, which is the `subcommand`. Uses its range form, except with Redis 6.2.
+    pub fn change_slots(&self, subcommand: &str, slots: &SlotSet) -> Result {
+        if self.info()?.version() >= (7, 0) {
+            return self.call(&format!("CLUSTER {subcommand}RANGE {}", slots.to_string().replace('-', " "))).map(drop);
+        }
+        let list = String::from_iter(slots.iter().map(|slot| format!(" {}", slot.number())));
+        self.call(&format!("CLUSTER {subcommand}{list}")).map(drop).map_err(|error| error.replace(&list, ""))
     }
 
     /// Makes this node a replica of `primary`. Does nothing if it already is one, or is `primary` itself.

@@ -11,6 +11,7 @@ mod compare;
 mod compatibility;
 mod create;
 mod download;
+mod formats;
 mod import;
 mod member;
 mod move_in;

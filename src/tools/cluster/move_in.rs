@@ -3,7 +3,8 @@
 use super::add::join;
 use super::capacity::{Watch, memory_shortfall};
 use super::compare::compare;
-use super::compatibility::{check_formats, login_problem, replica_problems};
+use super::compatibility::{login_problem, replica_problems};
+use super::formats::check_promotions;
 use super::member::{Access, Member, take_over};
 use super::remove::remove_nodes;
 use super::survey::{Node, Survey, spread};
@@ -47,6 +48,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     print(format!("from {}", list(&old)));
     let mut outcome = successors.iter().fold(plan.clone(), |plan, member| plan.with_promoted(&member.id));
     old.iter().filter(|_| !options.get_flag("keep-old")).for_each(|node| outcome.remove(&node.row.id));
+    let alternative = if options.get_flag("keep-old") { ", or move in without --keep-old" } else { "" };
+    check_promotions(&cluster, &outcome).map_err(|error| error + alternative)?;
     outcome.warn(&cluster);
     refuse(options, [problems(options, &plan, &new)?, outcome.missing_acknowledgers(&cluster)].concat())?;
     if options.get_flag("dry-run") {
@@ -163,7 +166,6 @@ fn problems(options: &ArgMatches, plan: &Survey, new: &[Member]) -> Result<Vec<S
             problems.extend(replica_problems(primary.live()?, member)?);
         }
         if primary.row.id != member.id && options.get_flag("keep-old") {
-            check_formats(std::slice::from_ref(member), std::slice::from_ref(primary.live()?))?;
             problems.extend(login_problem(member, primary.live()?));
         }
     }

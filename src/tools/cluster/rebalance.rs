@@ -2,6 +2,7 @@
 
 use super::capacity::{Watch, data_size, memory_shortfall, slot_sizes};
 use super::compatibility::serving_problems;
+use super::formats::check_values;
 use super::member::{Access, Member};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, force, option, refuse, seconds, value};
@@ -148,6 +149,8 @@ impl<'a> Rebalance<'a> {
     pub fn problems(&self) -> Result<Vec<String>> {
         let (mut problems, mut gains) = (Vec::new(), IndexMap::<usize, i64>::new());
         for (&(source, target), slots) in &self.moves {
+            let moved = SlotSet::from_iter(slots.iter().copied());
+            check_values(&self.primaries[source], &self.primaries[target], |slot| moved.has(slot))?;
             problems.extend(serving_problems(&self.primaries[source], &self.primaries[target])?);
             let [own, other] = [source, target].map(|node| self.primaries[node].libraries().unwrap_or_default());
             for (name, _) in own.iter().filter(|(name, code)| other.get(*name).is_some_and(|other| other != *code)) {

@@ -189,15 +189,14 @@ fn reassign(cluster: &Survey) -> Result {
         let own =
             SlotSet::from_iter(lost.iter().zip(&owners).filter(|(_, owner)| owner.1 == index).map(|(slot, _)| slot));
         if !own.is_empty() {
-            let arguments = own.to_string().replace('-', " ");
-            // This primary may still map the slots to a former owner. Unassign those first, or ADDSLOTSRANGE would fail.
+            // This primary may still map the slots to a former owner. Unassign those first, or ADDSLOTS would fail.
             let claimed = SlotSet::from_iter(
                 primary.all_rows()?.iter().flat_map(|row| row.slots.iter()).filter(|it| own.has(*it)),
             );
             if !claimed.is_empty() {
-                primary.call(&format!("CLUSTER DELSLOTSRANGE {}", claimed.to_string().replace('-', " ")))?;
+                primary.change_slots("DELSLOTS", &claimed)?;
             }
-            primary.call(&format!("CLUSTER ADDSLOTSRANGE {arguments}"))?;
+            primary.change_slots("ADDSLOTS", &own)?;
             // Bump the config epoch, so that the slots' former owner cannot reclaim them if it restarts.
             primary.call("CLUSTER BUMPEPOCH")?;
             wait_for_ownership(primary, &cluster.members())?;

@@ -1,6 +1,7 @@
 //! `coreslot cluster remove`: removes live or dead nodes.
 
 use super::compatibility::replica_problems;
+use super::formats::check_promotions;
 use super::member::{Access, Member, forget, take_over};
 use super::rebalance::{Rebalance, tuning};
 use super::survey::{Node, Survey};
@@ -60,6 +61,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         outcome.remove(&node.row.id);
     }
     outcome.warn(&cluster);
+    problems.extend(check_promotions(&cluster, &outcome).err());
     problems.extend(outcome.missing_acknowledgers(&cluster));
     refuse(options, problems)?;
     if options.get_flag("dry-run") {

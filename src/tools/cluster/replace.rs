@@ -3,6 +3,7 @@
 use super::add::join;
 use super::capacity::memory_shortfall;
 use super::compatibility::replica_problems;
+use super::formats::check_promotions;
 use super::member::{Access, Member, take_over};
 use super::remove::{find_leaving, remove_nodes};
 use super::survey::{Node, Survey};
@@ -61,7 +62,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         let reason = if primary.row.id == old.row.id { "" } else { ", to spread the primaries" };
         print(format!("{new} then takes over from {primary}{reason}"));
     }
-    (if takes_over { as_primary } else { as_replica }).warn(&cluster);
+    let outcome = if takes_over { as_primary } else { as_replica };
+    outcome.warn(&cluster);
+    problems.extend(check_promotions(&cluster, &outcome).err());
     refuse(options, problems)?;
     if options.get_flag("dry-run") {
         return Ok(());
