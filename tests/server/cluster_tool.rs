@@ -2,6 +2,7 @@
 
 mod backup;
 mod compare;
+mod concurrent;
 mod fleet;
 mod import;
 mod membership;

@@ -1,5 +1,6 @@
 //! `coreslot cluster create`: forms a cluster from empty nodes.
 
+use super::lock::Lock;
 use super::member::{Access, Member, wait_for_membership};
 use super::survey::spread;
 use super::{Result, option, seconds, value};
@@ -39,7 +40,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     if shards == 0 {
         return Err(format!("a shard needs {shard_size} nodes: add nodes, or lower --replicas"));
     }
-    if exists(&members)? {
+    let lock = if exists(&members)? { None } else { Some(Lock::take("create", options, access)?) };
+    if lock.is_none() || exists(&members)? {
         print("these nodes already form a cluster");
         return Ok(());
     }

@@ -13,6 +13,7 @@ mod create;
 mod download;
 mod formats;
 mod import;
+mod lock;
 mod member;
 mod move_in;
 mod rebalance;
@@ -29,6 +30,7 @@ use super::access::{option, switch};
 use super::progress::print;
 use crate::base::escape;
 use clap::{Arg, ArgMatches, Command};
+use lock::Lock;
 use member::Access;
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -51,6 +53,9 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (move_in::command, move_in::run),
 ];
 
+/// The subcommands that never change a cluster. All others run under a [`Lock`].
+const READ_ONLY: [&str; 3] = ["check", "compare", "backup"];
+
 /// Runs `coreslot cluster`. The first of the `arguments` is the program name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let matches = Command::new("coreslot cluster")
@@ -60,7 +65,10 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         .arg_required_else_help(true)
         .infer_long_args(true)
         .args_override_self(true)
-        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
+        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| match command() {
+            command if READ_ONLY.contains(&command.get_name()) => command,
+            command => command.args(Lock::arguments()),
+        }))
         .arg(switch("dry-run", "Print the plan and change nothing").global(true))
         .args(
             Access::arguments()
@@ -74,7 +82,11 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         .expect("clap accepts only known subcommands");
     // A large cluster needs many connections. If the limit cannot be raised, the connection that exceeds it reports the error.
     _ = rlimit::increase_nofile_limit(1 << 16);
-    match run(options, &Access::from_options(options)) {
+    let access = Access::from_options(options);
+    // `create` takes the lock itself, once its nodes have started.
+    let lock =
+        if READ_ONLY.contains(&name) || name == "create" { Ok(None) } else { Lock::take(name, options, &access) };
+    match lock.and_then(|_lock| run(options, &access)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("coreslot cluster {name}: {}", escape::line(&error));
