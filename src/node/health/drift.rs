@@ -79,10 +79,15 @@ fn masterauth(nodes: &[&Node]) -> Option<Finding> {
 fn maxmemory(nodes: &[&Node], replica: &Node) -> Option<Finding> {
     let primary = nodes.iter().find(|node| Some(&node.id) == replica.primary.as_ref())?;
     let (own, needed) = (replica.report()?.info.number("maxmemory"), primary.report()?.info.number("maxmemory"));
-    (own > 0.0 && (needed == 0.0 || own < MAXMEMORY_TOLERANCE * needed)).then(|| {
+    is_lower_limit(own, needed).then(|| {
         let problem = format!("replica {replica} has a lower maxmemory than its primary {primary}");
         Finding::new(Warning, "settings", &[replica], problem, cli(replica, &format!("config set maxmemory {needed}")))
     })
+}
+
+/// Compares two values of `maxmemory`, where 0 means no limit.
+pub(super) fn is_lower_limit(own: f64, needed: f64) -> bool {
+    own > 0.0 && (needed == 0.0 || own < MAXMEMORY_TOLERANCE * needed)
 }
 
 fn user(nodes: &[&Node], versions: &Groups<'_, String>, name: &str) -> Option<Finding> {

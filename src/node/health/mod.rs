@@ -4,6 +4,7 @@
 //! own node's report, so it shows a subset of the findings. Only [`survey`] does I/O.
 
 mod drift;
+pub(crate) mod handover;
 mod local;
 pub mod report;
 pub mod survey;

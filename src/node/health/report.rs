@@ -9,10 +9,13 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The settings that should be equal on all nodes, because clients would notice a difference after a redirect or a failover.
-const SHARED_SETTINGS: [&str; 20] = [
+const SHARED_SETTINGS: [&str; 23] = [
     "ack-policy",
     "appendfsync",
     "appendonly",
+    "bf-error-rate",
+    "bf-expansion-factor",
+    "bf-initial-size",
     "cluster-allow-reads-when-down",
     "cluster-confine-scripts",
     "cluster-databases",
@@ -225,11 +228,17 @@ impl Report {
     }
 
     /// Adds one pair of the reply to CONFIG GET, if a rule needs it.
-    pub(super) fn add_setting(&mut self, name: &str, value: &str) {
+    pub(crate) fn add_setting(&mut self, name: &str, value: &str) {
         if name == "masterauth" {
             self.has_masterauth = Some(!value.is_empty());
         } else if let Some(name) = SHARED_SETTINGS.into_iter().find(|shared| *shared == name) {
-            self.settings.insert(name, value.into());
+            let value = match name {
+                // Servers print these flags in different orders, and this number with different precisions.
+                "notify-keyspace-events" => BTreeSet::from_iter(value.chars()).into_iter().collect(),
+                "bf-error-rate" => value.parse().map_or(value.into(), |rate: f64| rate.to_string()),
+                _ => value.into(),
+            };
+            self.settings.insert(name, value);
         }
     }
 

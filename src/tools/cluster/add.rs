@@ -46,7 +46,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
     problems.extend(rebalance.as_ref().map(Rebalance::problems).transpose()?.into_iter().flatten());
     let outcome = rebalance.as_ref().map_or(&plan, Rebalance::outcome);
-    outcome.warn(&cluster);
+    outcome.warn(&cluster)?;
     problems.extend(outcome.missing_acknowledgers(&cluster));
     refuse(options, problems)?;
     if options.get_flag("dry-run") {

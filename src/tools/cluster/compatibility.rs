@@ -96,13 +96,6 @@ pub fn serving_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
             problems.push(format!("{old} would reject commands once {new} joins: set its {name} to {default}"));
         }
     }
-    for (name, weak) in [("appendonly", "no"), ("save", ""), ("ack-policy", "memory"), ("read-policy", "local")] {
-        if let Some(value) =
-            old.setting(name).filter(|value| value != weak && new.setting(name).as_deref() == Some(weak))
-        {
-            print(format!("warning: {old} has {name} \"{value}\", but {new} has \"{weak}\", which guarantees less"));
-        }
-    }
     let has_tls = old.setting("tls-port").is_some_and(|port| port != "0");
     if has_tls && is_set(new, "tls-auth-clients") && !is_set(old, "tls-auth-clients") {
         problems.push(format!("{new} requires client certificates, but {old} does not: change its tls-auth-clients"));

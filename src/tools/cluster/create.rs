@@ -2,6 +2,7 @@
 
 use super::lock::Lock;
 use super::member::{Access, Member, wait_for_membership};
+use super::settings::warn_of_changes;
 use super::survey::spread;
 use super::{Result, option, seconds, value};
 use crate::base::limits::SLOTS;
@@ -58,6 +59,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print("warning: automatic failover needs at least 3 primaries");
     }
     risks(&places_by_shard(&places, &roles)).iter().for_each(|risk| print(format!("warning: {risk}")));
+    warn_of_changes(&Vec::from_iter(members[1..].iter().map(|member| (&members[0], member))))?;
     if !options.get_flag("dry-run") {
         form(&members, &roles)?;
         print(format!("the cluster is ready: {shards} primaries, {} replicas", members.len() - shards));

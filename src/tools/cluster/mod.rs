@@ -22,6 +22,7 @@ mod remove;
 mod replace;
 mod restore;
 mod router;
+mod settings;
 mod survey;
 mod upload;
 

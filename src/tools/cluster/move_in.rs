@@ -50,7 +50,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     old.iter().filter(|_| !options.get_flag("keep-old")).for_each(|node| outcome.remove(&node.row.id));
     let alternative = if options.get_flag("keep-old") { ", or move in without --keep-old" } else { "" };
     check_promotions(&cluster, &outcome).map_err(|error| error + alternative)?;
-    outcome.warn(&cluster);
+    outcome.warn(&cluster)?;
     refuse(options, [problems(options, &plan, &new)?, outcome.missing_acknowledgers(&cluster)].concat())?;
     if options.get_flag("dry-run") {
         for (member, primary) in successors.iter().zip(&primaries) {

@@ -63,7 +63,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Ok(());
     }
     let rebalance = Rebalance::plan(options, &cluster, |node| leaving.iter().any(|other| other.row.id == node.row.id))?;
-    rebalance.outcome.warn(&cluster);
+    rebalance.outcome.warn(&cluster)?;
     refuse(options, [rebalance.problems()?, rebalance.outcome.missing_acknowledgers(&cluster)].concat())?;
     if options.get_flag("dry-run") { Ok(()) } else { rebalance.run() }
 }

@@ -60,7 +60,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         ));
         outcome.remove(&node.row.id);
     }
-    outcome.warn(&cluster);
+    outcome.warn(&cluster)?;
     problems.extend(check_promotions(&cluster, &outcome).err());
     problems.extend(outcome.missing_acknowledgers(&cluster));
     refuse(options, problems)?;

@@ -63,7 +63,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print(format!("{new} then takes over from {primary}{reason}"));
     }
     let outcome = if takes_over { as_primary } else { as_replica };
-    outcome.warn(&cluster);
+    outcome.warn(&cluster)?;
     problems.extend(check_promotions(&cluster, &outcome).err());
     refuse(options, problems)?;
     if options.get_flag("dry-run") {

@@ -3,6 +3,7 @@
 
 use super::Result;
 use super::member::{Member, Row};
+use super::settings::warn_of_changes;
 use crate::base::limits::SLOTS;
 use crate::node::placement::{Place, Risk, risks};
 use crate::node::simple_client::Reply;
@@ -239,8 +240,8 @@ impl Survey {
         if self.risks().iter().any(|risk| risk.loses_quorum) { overlaps.sum() } else { 0 }
     }
 
-    /// Prints warnings about this plan's redundancy. `before` is the current cluster.
-    pub fn warn(&self, before: &Survey) {
+    /// Prints warnings about this plan's redundancy, and the settings that it changes. `before` is the current cluster.
+    pub fn warn(&self, before: &Survey) -> Result {
         let counts = Vec::from_iter(before.primaries().map(|primary| before.replicas(&primary.row.id).len()));
         let usual = counts.iter().copied().filter(|count| *count > 0).min().unwrap_or(0);
         for primary in self.primaries() {
@@ -254,6 +255,21 @@ impl Survey {
             print("warning: automatic failover needs at least 3 primaries");
         }
         self.risks().iter().for_each(|risk| print(format!("warning: {risk}")));
+        warn_of_changes(&self.handovers(before))
+    }
+
+    /// Pairs each primary of `before` with the nodes that start to serve or replicate any of its slots under this plan.
+    fn handovers<'a>(&'a self, before: &'a Survey) -> Vec<(&'a Member, &'a Member)> {
+        let (owners, mut pairs) = (Vec::from_iter(before.primaries()), Vec::new());
+        for primary in self.primaries() {
+            for old in owners.iter().filter(|old| old.row.slots.overlaps(&primary.row.slots)) {
+                let mut heirs = self.replicas(&primary.row.id);
+                heirs.retain(|node| before.get(&node.row.id).is_none_or(|it| it.shard() != old.row.id));
+                heirs.extend((primary.row.id != old.row.id).then_some(primary));
+                pairs.extend(heirs.into_iter().filter_map(|new| old.member.as_ref().zip(new.member.as_ref())));
+            }
+        }
+        pairs
     }
 
     /// Returns an error message for each `min-replicas-to-write` or `ack-policy` setting that needs more replicas than this plan

@@ -90,3 +90,32 @@ fn an_uninvolved_redis_primary_does_not_prevent_a_rebalance() {
     Node::form_cluster(&nodes.each_ref(), 2);
     prints(tool(&format!("rebalance {} --dry-run --without", plain(&nodes[0])), &nodes[1..2]), "8192 slots");
 }
+
+#[test]
+fn every_changed_setting_is_reported_once() {
+    let settings = [
+        ("maxmemory-policy", "allkeys-lru"),
+        ("appendfsync", "always"),
+        ("notify-keyspace-events", "Ex"),
+        ("maxmemory", "900000000"),
+    ];
+    let (old, new) = ([(); 2].map(|()| Node::start(&ARGS)), [(); 2].map(|()| Node::start(&ARGS)));
+    let configure = |node: &Node| {
+        settings.iter().for_each(|(name, value)| _ = node.connect().run(&format!("CONFIG SET {name} {value}")))
+    };
+    configure(&old[0]);
+    prints(tool("create", &old), "has appendfsync \"always\"");
+    configure(&old[1]);
+    let entry = plain(&old[0]);
+    let plans = || {
+        [("move-in", "--to", 2), ("add", "--shard", 2), ("add", "--", 1), ("replace", &entry, 1)]
+            .map(|(command, rest, count)| tool(&format!("{command} {entry} --dry-run {rest}"), &new[..count]).unwrap())
+    };
+    for output in plans() {
+        for (name, value) in settings {
+            assert_eq!(output.matches(&format!("config set {name} {value}\n")).count(), 1, "{name}: {output}");
+        }
+    }
+    new.iter().for_each(configure);
+    plans().iter().for_each(|output| assert!(!output.contains("config set"), "{output}"));
+}
