@@ -121,3 +121,25 @@ fn a_cluster_that_cannot_be_queried_is_never_healthy() {
     node.terminate();
     await_rules(&node, "--ignore unreachable", "unreachable");
 }
+
+#[test]
+fn function_libraries_are_compared_between_shards() {
+    // The last node has no slots, so it needs no libraries.
+    let nodes = [Node::start(&ARGS), Node::redis(&ARGS), Node::start(&ARGS), Node::start(&ARGS)];
+    Node::form_cluster(&nodes.each_ref(), 3);
+    let load = |node: &Node, result: u8| {
+        let code = format!("#!lua name=billing\nredis.register_function('f', function() return {result} end)");
+        assert!(node.connect().call(&["FUNCTION", "LOAD", "REPLACE", &code]).contains("billing"));
+    };
+    let options = "--ignore no-replica,placement,versions";
+    nodes[..2].iter().for_each(|node| load(node, 1));
+    for (state, next) in [("is missing", 2), ("has different code", 1)] {
+        let expected = format!("function library billing {state} on 127.0.0.1:{}", nodes[2].port());
+        assert_eq!(await_rules(&nodes[0], options, "functions")[0]["problem"], expected);
+        load(&nodes[2], next);
+    }
+    await_rules(&nodes[0], options, "");
+    run(&nodes[1], "ACL SETUSER default -function");
+    let (status, report) = check(&nodes[0], &format!("{options},users --timeout 30"));
+    assert!(status == 0 && report.contains("not checked: function libraries"), "{report}");
+}

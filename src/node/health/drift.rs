@@ -1,4 +1,4 @@
-//! Rules about settings, users and versions that differ between nodes.
+//! Rules about settings, users, function libraries and versions that differ between nodes.
 
 use super::Severity::Warning;
 use super::report::{Node, Report};
@@ -22,6 +22,7 @@ pub(super) fn assess(nodes: &[&Node]) -> Vec<Finding> {
     findings.extend(masterauth(nodes));
     findings.extend(nodes.iter().filter_map(|replica| maxmemory(nodes, replica)));
     findings.extend(users.into_iter().filter_map(|name| user(nodes, &versions, name)));
+    findings.extend(libraries(nodes));
     findings.extend(minority(&versions).map(|others| {
         let entry = shell_quote(&versions[0].1[0].address);
         let fix = format!("upgrade the older nodes one at a time, or: coreslot cluster replace {entry} OLD NEW");
@@ -106,4 +107,29 @@ fn user(nodes: &[&Node], versions: &Groups<'_, String>, name: &str) -> Option<Fi
     let command = cli(others[0], &format!("acl setuser {name} reset RULES..."));
     let fix = format!("copy its rules from ACL LIST on another node: {command}");
     Some(Finding::new(Warning, "users", &others, format!("user {name} {state} on {}", list(&others)), fix))
+}
+
+/// Compares the libraries of the nodes that serve slots. A replica that is not in sync is reported by another rule.
+fn libraries(nodes: &[&Node]) -> Vec<Finding> {
+    let mut serving = Vec::from_iter(nodes.iter().copied().filter(|node| !node.slots.is_empty()));
+    let owners = BTreeSet::from_iter(serving.iter().copied().map(|node| &node.id));
+    serving.extend(nodes.iter().filter(|node| {
+        node.primary.as_ref().is_some_and(|id| owners.contains(id))
+            && node.report().is_some_and(|report| report.info.text("master_link_status") == "up")
+    }));
+    let names = serving.iter().filter_map(|node| node.report()?.libraries.as_ref()).flat_map(|all| all.keys());
+    BTreeSet::from_iter(names).into_iter().filter_map(|name| library(&serving, name)).collect()
+}
+
+fn library(nodes: &[&Node], name: &str) -> Option<Finding> {
+    let versions = group(nodes, |report| report.libraries.as_ref()?.get(name).copied());
+    let (state, others) = match lacking(nodes, |report| Some(report.libraries.as_ref()?.contains_key(name))) {
+        Some(missing) => ("is missing", missing),
+        None => ("has different code", minority(&versions)?),
+    };
+    let primary = nodes.iter().find(|node| Some(&node.id) == others[0].primary.as_ref()).unwrap_or(&others[0]);
+    let command = cli(primary, "function load replace CODE");
+    let fix = format!("copy its code from FUNCTION LIST WITHCODE on {}: {command}", versions[0].1[0]);
+    let problem = format!("function library {} {state} on {}", shell_quote(name), list(&others));
+    Some(Finding::new(Warning, "functions", &others, problem, fix))
 }

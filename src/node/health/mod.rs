@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use std::fmt;
 
 /// The names of all rules. Within a severity, findings are sorted in this order.
-pub const RULES: [&str; 19] = [
+pub const RULES: [&str; 20] = [
     "cluster-down",
     "quorum",
     "coverage",
@@ -37,6 +37,7 @@ pub const RULES: [&str; 19] = [
     "placement",
     "settings",
     "users",
+    "functions",
     "versions",
 ];
 
@@ -108,6 +109,7 @@ pub fn not_checked(nodes: &[Node]) -> Vec<String> {
         ("CLUSTER NODES", "slots and topology"),
         ("CONFIG GET", "settings"),
         ("ACL LIST", "users"),
+        ("FUNCTION LIST", "function libraries"),
     ];
     let describe = |(command, subject)| {
         let refused = |node: &&Node| node.report().is_some_and(|report| report.refused.contains(&command));

@@ -195,6 +195,8 @@ pub struct Report {
     pub(super) settings: BTreeMap<&'static str, String>,
     pub(super) has_masterauth: Option<bool>,
     pub(super) users: Option<BTreeMap<String, User>>,
+    /// A digest of the code of each function library.
+    pub(super) libraries: Option<BTreeMap<String, u64>>,
 }
 
 /// Digests of an ACL user's rules.
@@ -258,6 +260,11 @@ impl Report {
         }
         let user = User { access: digest(access), commands: digest(commands) };
         self.users.get_or_insert_default().insert(name.into(), user);
+    }
+
+    /// Sets the name and code of all function libraries.
+    pub(super) fn set_libraries<'a>(&mut self, libraries: impl Iterator<Item = (String, &'a [u8])>) {
+        self.libraries = Some(libraries.map(|(name, code)| (name, digest(code))).collect());
     }
 
     /// Returns the server's name and version, such as `valkey 9.1.0`.

@@ -22,7 +22,7 @@ pub type Connect = Box<dyn Fn(&str) -> Result<SimpleClient, String> + Sync>;
 pub enum Depth {
     /// INFO, CLUSTER INFO and CLUSTER NODES.
     State,
-    /// Also CONFIG GET and ACL LIST.
+    /// Also CONFIG GET, ACL LIST and FUNCTION LIST.
     Configuration,
 }
 
@@ -164,6 +164,15 @@ fn collect(mut client: SimpleClient, depth: Depth) -> io::Result<Visit> {
             report.add_setting(&name.text(), &value.text());
         }
         ask("ACL LIST", None)?.list().iter().for_each(|line| report.add_user(&line.text()));
+        if report.info.text("redis_version").starts_with("6.") {
+            report.set_libraries(std::iter::empty());
+        } else if let Reply::List(libraries) = ask("FUNCTION LIST", Some("WITHCODE"))? {
+            report.set_libraries(
+                libraries
+                    .iter()
+                    .filter_map(|it| Some((it.field("library_name")?.text(), it.field("library_code")?.bytes()))),
+            );
+        }
     }
     Ok(Visit { client, report: Report { refused, ..report }, view })
 }
