@@ -3,7 +3,7 @@
 use super::Result;
 use crate::node::simple_client::{Reply, SimpleClient};
 use crate::tools::access::describe;
-use crate::tools::progress::{POLL_INTERVAL, Progress, wait_until, wait_while};
+use crate::tools::progress::{POLL_INTERVAL, Progress, print, wait_until, wait_while};
 
 use crate::base::lock::lock;
 pub(super) use crate::node::nodes_reply::Row;
@@ -384,7 +384,7 @@ pub fn wait_for_membership(members: &[&Member]) -> Result {
 
 /// Promotes a replica without losing writes, and waits until every node in `all` sees the promotion.
 pub fn take_over(member: &Member, all: &[&Member]) -> Result {
-    let mut requested: Option<Instant> = None;
+    let (former, mut requested) = (member.myself()?.primary, None::<Instant>);
     wait_until(&format!("{member} takes over"), || {
         let is_primary = member.myself()?.primary.is_none();
         if !is_primary && requested.is_none_or(|at| at.elapsed() > FAILOVER_RETRY) {
@@ -393,6 +393,15 @@ pub fn take_over(member: &Member, all: &[&Member]) -> Result {
         }
         Ok(is_primary)
     })?;
+    // Redis 6.2 keeps its clients paused for 10 s, even once it is a replica and could redirect them.
+    if let Some(former) = all.iter().find(|other| Some(&other.id) == former.as_ref())
+        && former.info()?.version() < (7, 0)
+    {
+        wait_until(&format!("{former} is a replica"), || Ok(former.myself()?.primary.is_some()))?;
+        if let Err(error) = former.call("CLIENT UNPAUSE") {
+            print(format!("warning: writes may wait for 10 s, because {error}"));
+        }
+    }
     wait_for_ownership(member, all)
 }
 
