@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const OLDEST_SOURCE: (u32, u32) = (6, 2);
 
 /// The ACL rules of each enabled user.
-type Users = BTreeMap<String, BTreeSet<String>>;
+pub type Users = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns whether coreslot supports a type, given its name in a TYPE reply.
 pub fn is_supported(kind: &str) -> bool {
@@ -130,7 +130,7 @@ pub fn user_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
     Ok(problems)
 }
 
-fn users(node: &Member) -> Result<Users> {
+pub fn users(node: &Member) -> Result<Users> {
     let parse = |line: &Reply| {
         let line = line.text();
         let mut tokens = line.split(' ').skip(1).map(String::from);
@@ -140,13 +140,13 @@ fn users(node: &Member) -> Result<Users> {
 }
 
 /// Returns whether the default user is enabled and has `nopass`.
-fn needs_no_password(users: &Users) -> bool {
+pub fn needs_no_password(users: &Users) -> bool {
     users.get("default").is_some_and(|rules| rules.contains("nopass"))
 }
 
 /// Returns a description of the access that a user would lose under the `new` rules, and whether the loss is certain. A loss of
 /// command permissions is uncertain, because servers format those rules differently.
-fn lost_access(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<(&'static str, bool)> {
+pub fn lost_access(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Option<(&'static str, bool)> {
     let Some(new) = new else { return Some(("is missing or disabled", true)) };
     let loses =
         |starts: &[char], all: &str| !new.contains(all) && old.difference(new).any(|rule| rule.starts_with(starts));

@@ -151,7 +151,7 @@ fn check_dead(cluster: &Survey, node: &Node) -> Result {
     Ok(())
 }
 
-fn confirm() -> Result {
+pub fn confirm() -> Result {
     print("Type yes to continue:");
     match std::io::stdin().lines().next() {
         Some(Ok(answer)) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
