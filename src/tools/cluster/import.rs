@@ -161,8 +161,10 @@ impl Import<'_> {
     fn copy(&self, replicas: Option<Replicas>, erases: bool) -> Result {
         let Import { options, source, target, selection } = self;
         let (evicted, writes) = (checks::evictions(source)?, checks::write_calls(source)?);
-        let sides = (!options.get_flag("no-compare")).then(|| [source.clone(), target.clone()]);
-        let mut comparison = sides.map(|sides| Comparison::new(sides, selection.clone())).transpose()?;
+        let new_comparison = || {
+            Comparison::new([source.clone(), target.clone()], selection.clone()).map(Comparison::without_expiry_delay)
+        };
+        let mut comparison = (!options.get_flag("no-compare")).then(new_comparison).transpose()?;
         target.primaries().iter().filter(|_| erases).try_for_each(erase)?;
         let mut watch = Watch::start(target.primaries(), options.get_flag("force"))?;
         let (mut copier, is_live) = (Copier::new(target.clone(), selection.clone()), replicas.is_some());
@@ -185,8 +187,10 @@ impl Import<'_> {
         if is_live {
             live.catch_up()?;
             live.wait_for_idle(options.get_one("until-idle").copied())?;
+            live.complete(new_comparison)?;
         }
         comparison.as_mut().zip(suspects).map_or(Ok(()), |(comparison, keys)| live.compare_again(comparison, keys))?;
+        comparison.iter().flat_map(Comparison::warnings).for_each(|warning| print(format!("warning: {warning}")));
         self.compare_counts(&mut live).and_then(|()| check_idle())?;
         if let count @ 1.. = checks::evictions(source)?.saturating_sub(evicted) {
             print(format!("warning: the source is full, and has evicted {count} keys meanwhile"));

@@ -1,7 +1,9 @@
 //! `coreslot cluster compare`, run through `scripts/compare`.
 
+use super::fleet::{fails, outcome, plain, prints};
+use super::import::run_all;
 use super::{ARGS, tool};
-use crate::common::{Node, program};
+use crate::common::{Node, eventually, program};
 use std::process::Command;
 
 /// Returns the script's exit status and standard output.
@@ -72,4 +74,111 @@ fn only_frequent_writes_excuse_a_difference() {
     });
     let summary = "2 keys were compared, value by value: 1 differ; 1 were being written all the time";
     assert_eq!(found, (Some(1), format!("{summary}\n  differs: {{k}}cold in database 0\n")));
+}
+
+/// Returns standard output followed by standard error.
+fn run(original: &Node, copy: &Node, options: &str) -> Result<String, String> {
+    let arguments = format!("cluster compare {} {} {options}", plain(original), plain(copy));
+    outcome(Command::new(program()).args(arguments.split_whitespace()))
+}
+
+#[test]
+fn a_server_is_not_compared_with_itself() {
+    let node = [Node::start_cluster(&[])];
+    fails(tool(&format!("compare 127.0.0.1:{}", node[0].core_port(0)), &node), "are the same server");
+    fails(run(&node[0], &node[0], "--clusters"), "are the same server");
+}
+
+#[test]
+fn the_whole_state_of_streams_is_compared() {
+    let nodes = ["1", "3"].map(|cores| Node::start(&["--data-cores", cores]));
+    let cases = [
+        ("same", "XACK % g 1"),
+        ("pending", "XACK % g 100#"),
+        ("owner", "XCLAIM % g bob 0 # JUSTID"),
+        ("deliveries", "XCLAIM % g alice 0 1 RETRYCOUNT #"),
+        ("consumer", "XGROUP CREATECONSUMER % g idle#"),
+        ("last", "XSETID % 200#"),
+        ("added", "XSETID % 2000 ENTRIESADDED 200#"),
+        ("deleted", "XSETID % 2000 MAXDELETEDID 0-#"),
+        ("read", "XGROUP SETID % g 5 ENTRIESREAD #"),
+        ("idempotency", "XCFGSET % IDMP-MAXSIZE #"),
+    ];
+    for (node, number) in nodes.iter().zip(["1", "2"]) {
+        for (key, change) in cases {
+            let script = "for i = 1, ARGV[1] do redis.call('xadd', KEYS[1], i, 'f', i) end";
+            node.connect().call(&["EVAL", script, "1", key, if key == "pending" { "1002" } else { "5" }]);
+            let lines = format!("XGROUP CREATE % g 0,XREADGROUP GROUP g alice STREAMS % >,{change}");
+            run_all(node, &lines.replace('%', key).replace('#', number));
+        }
+    }
+    let output = run(&nodes[0], &nodes[1], "").unwrap_err();
+    for (key, _) in cases {
+        assert_eq!(output.contains(&format!("differs: {key} in")), key != "same", "{key}: {output}");
+    }
+}
+
+#[test]
+fn ttls_are_compared_with_a_server_that_lacks_the_commands() {
+    let (old, new) = (Node::redis_6_2(&[]), Node::start(&[]));
+    for node in [&old, &new] {
+        run_all(node, "HSET same f 1,EXPIREAT same 4000000000,HSET field f 1,SETEX lost 900 1,SETEX longer 900 1");
+    }
+    run_all(&new, "HEXPIRE field 900 FIELDS 1 f,PERSIST lost,EXPIRE longer 2000");
+    let keys = ["field", "longer", "lost"].map(|key| format!("  differs: {key} in database 0\n"));
+    fails(run(&old, &new, ""), &format!(": 3 differ\n{}", keys.concat()));
+}
+
+#[test]
+fn state_that_redis_does_not_replicate_is_only_a_warning() {
+    let args = ["--repl-diskless-sync-delay", "0"];
+    let newer = ["redis-server", "valkey-server"].map(|name| Node::newer(name, &args));
+    for (index, primary) in [Node::redis_6_2(&args), Node::redis(&args)].iter().chain(&newer).enumerate() {
+        run_all(primary, "XADD x 1 f 1,XADD x 2 f 2,XADD x 3 f 3,XDEL x 2,XGROUP CREATE x g 0,PFADD sketch a b");
+        let replica = Node::start(&[&format!("--replicaof 127.0.0.1 {}", primary.port())]);
+        eventually("the replica has synced", || replica.connect().run("INFO").contains("link_status:up"));
+        run_all(&replica, "PFCOUNT sketch");
+        run_all(primary, "XREADGROUP GROUP g alice STREAMS x >,XREADGROUP GROUP g alice STREAMS x 0");
+        run_all(primary, "XREADGROUP GROUP g idle STREAMS x >,XAUTOCLAIM x g other 900000 0");
+        prints(run(primary, &replica, ""), if index < 2 { "1 keys differ in idle consumers" } else { "none differ" });
+    }
+}
+
+#[test]
+fn a_relative_ttl_may_end_later_by_the_lag() {
+    let (old, new) = (Node::redis_6_2(&[]), Node::start(&[]));
+    run_all(&old, "SET k 1 PXAT 4000000000000");
+    run_all(&new, "SET k 1 PXAT 4000000003000");
+    let has_run_for = |seconds| new.connect().run("INFO").contains(&format!("uptime_in_seconds:{seconds}\r"));
+    eventually("the copy has run for 2 s", || !(0..2).any(has_run_for));
+    prints(run(&old, &new, ""), "1 keys expire later on the copy");
+}
+
+#[test]
+fn hidden_functions_are_reported() {
+    let hiding = Node::redis(&["--rename-command", "FUNCTION", "HIDDEN"]);
+    hiding.connect().call(&["HIDDEN", "LOAD", "#!lua name=lib\nredis.register_function('f', function() end)"]);
+    prints(run(&hiding, &Node::start(&[]), ""), "the functions were not compared");
+}
+
+#[test]
+fn whole_clusters_are_compared() {
+    let (one, two) = (Node::start_cluster(&[]), [(); 2].map(|()| Node::start(&ARGS)));
+    tool("create", &two).unwrap();
+    run_all(&one, "SET a 1,SET b 1");
+    run_all(&two[0], "SET b 1");
+    run_all(&two[1], "SET a 1");
+    fails(run(&one, &two[0], ""), "use compare --clusters");
+    fails(run(&two[0], &two[1], "--clusters"), "are the same server");
+    prints(run(&two[0], &one, "--clusters"), "2 keys were compared, value by value: none differ");
+
+    let standalone = Node::start(&["--requirepass", "other"]);
+    run_all(&standalone, "AUTH other,SET unselected 1,SELECT 2,MSET a 1 b 1");
+    prints(run(&standalone, &two[0], "--clusters --db 2 --from-pass other"), "2 keys were compared");
+
+    run_all(&two[1], "RENAME a {a}extra");
+    two[1].connect().call(&["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() end)"]);
+    let expected =
+        "3 differ\n  differs: a in database 0\n  differs: {a}extra in database 0\n  differs: the functions of";
+    fails(run(&one, &two[0], "--clusters"), &format!("{expected} {}", plain(&two[1])));
 }

@@ -23,7 +23,7 @@ fn import(fleet: &Fleet, arguments: &str, on_synced: impl FnOnce(u32)) -> Result
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-fn run_all(node: &Node, lines: &str) {
+pub fn run_all(node: &Node, lines: &str) {
     let mut client = node.connect();
     lines.split(',').for_each(|line| assert!(!client.run(line).starts_with(b"-"), "{line}"));
 }
@@ -137,4 +137,70 @@ fn incomplete_import_fails() {
     fails(import(&fleet, &arguments, |_| run_all(&nodes[0], "DEL counter:1")), "the target has 499");
     fails(fleet.run(&format!("import {arguments} --from 127.0.0.1:{}", proxy.base())), "a proxy of the target");
     assert_eq!(nodes[0].connect().run("DBSIZE").int(), 499);
+}
+
+fn reply(node: &Node, line: &str) -> String {
+    node.connect().run(line).text()
+}
+
+/// Compares a plaintext server or cluster with a cluster of the fleet.
+fn assert_copied(source: &Node, target: &Node) {
+    prints(super::tool(&format!("compare --clusters {} {}", plain(source), plain(target)), &[]), "none differ");
+}
+
+#[test]
+fn redis_6_2_is_imported_with_relative_ttls_and_whole_scripts() {
+    let (fleet, source) = (Fleet::new(), Node::redis_6_2(&["--lua-replicate-commands", "no"]));
+    let nodes = fleet.cluster(1, 0, &[]);
+    run_all(&source, "HSET hash f 1,MSET gone 1 hidden 1,SET extended 1 EX 900");
+    let on_synced = |_| {
+        run_all(&source, "HINCRBY hash f 1,EXPIRE hash 5000");
+        eventually("the TTL arrives", || nodes[0].connect().run("TTL hash").int() > 4000);
+        assert!(!reply(&source, "INFO commandstats").contains("cmdstat_dump"), "EXPIRE must not copy the value");
+        run_all(&source, "SET a 1 EX 5000,SETEX b 5000 1,SET c 1,GETEX c EX 5000,SET d 1,EXPIRE d 50,PERSIST d");
+        let script = "local call = redis.call call('incr', KEYS[1]) call('del', 'gone') call('set', 'new', 1)
+            call('expire', 'extended', 5000) return call('incr', 'hidden')";
+        assert_eq!(source.connect().call(&["EVAL", script, "1", "declared"]).int(), 2);
+        run_all(&source, "INCR hidden");
+    };
+    prints(import(&fleet, &format!("{} --from {}", at(&nodes[0]), plain(&source)), on_synced), "Switch the clients");
+    assert_copied(&source, &nodes[0]);
+    assert_eq!(reply(&nodes[0], "GET hidden"), "$1\r\n3\r\n");
+    for key in ["a", "b", "c", "extended"] {
+        assert!((4000..=5000).contains(&nodes[0].connect().run(&format!("TTL {key}")).int()), "{key}");
+    }
+}
+
+#[test]
+fn a_cluster_of_redis_6_2_is_imported() {
+    let (fleet, old) = (Fleet::new(), [(); 2].map(|()| Node::redis_6_2(&["--cluster-enabled", "yes"])));
+    for (node, slots) in old.iter().zip([0..8192, 8192..16384]) {
+        run_all(node, &slots.fold("CLUSTER ADDSLOTS".to_owned(), |line, slot| format!("{line} {slot}")));
+    }
+    run_all(&old[0], &format!("CLUSTER MEET 127.0.0.1 {}", old[1].port()));
+    let nodes = fleet.cluster(1, 0, &[]);
+    eventually("the cluster is up", || old.iter().all(|node| reply(node, "CLUSTER INFO").contains("state:ok")));
+    run_all(&old[0], "XADD b 1 f 1,XGROUP CREATE b g 0,XREADGROUP GROUP g alice STREAMS b >");
+    let on_synced = |_| {
+        run_all(&old[0], "XDEL b 1,XCLAIM b g bob 0 1 JUSTID");
+        run_all(&old[1], "SETEX a 5000 1");
+    };
+    let arguments = format!("{} --from {}", at(&nodes[0]), plain(&old[0]));
+    prints(import(&fleet, &arguments, on_synced), "complete, with 2 keys");
+    assert!(reply(&nodes[0], "XPENDING b g").contains("bob"));
+    assert_copied(&old[1], &nodes[0]);
+    prints(fleet.run(&format!("import {arguments} --scan --erase-target")), "complete, with 2 keys");
+}
+
+#[test]
+fn consumer_groups_keep_their_lag() {
+    let fleet = Fleet::new();
+    let nodes = fleet.cluster(1, 0, &[]);
+    for source in [Node::redis_6_2(&[]), Node::redis(&SOURCE), Node::newer("valkey-server", &SOURCE)] {
+        run_all(&source, "XADD x 1 f 1,XADD x 2 f 2,XGROUP CREATE x g 0,XREADGROUP GROUP g alice COUNT 1 STREAMS x >");
+        let on_synced = |_| run_all(&source, "XADD x 3 f 3,XREADGROUP GROUP g alice STREAMS x >");
+        let arguments = format!("{} --erase-target --from {}", at(&nodes[0]), plain(&source));
+        prints(import(&fleet, &arguments, on_synced), "Switch the clients");
+        assert!(reply(&nodes[0], "XINFO GROUPS x").ends_with("lag\r\n:0\r\n"));
+    }
 }

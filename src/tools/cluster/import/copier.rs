@@ -4,10 +4,11 @@ use crate::node::simple_client::{Reply, SimpleClient, write_command};
 use crate::tools::Result;
 use crate::tools::cluster::capacity::read_groups;
 use crate::tools::cluster::census::{Selection, check_database};
+use crate::tools::cluster::compare::dialect::{expiry_time, is_legacy, server_time};
 use crate::tools::cluster::compatibility::is_supported;
-use crate::tools::cluster::member::{Info, Member, keyed};
+use crate::tools::cluster::member::{Info, Member, keyed, request};
 use crate::tools::cluster::router::{Batch, Router};
-use crate::tools::progress::{print, unix_ms};
+use crate::tools::progress::print;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Instant;
@@ -21,7 +22,7 @@ const LARGE_VALUE_BYTES: usize = 1 << 20;
 /// A primary to copy from.
 pub struct Origin {
     pub node: Member,
-    has_expiry_times: bool,
+    is_legacy: bool,
     is_coreslot: bool,
     is_valkey: bool,
 }
@@ -29,13 +30,16 @@ pub struct Origin {
 impl Origin {
     pub fn new(node: &Member) -> Result<Origin> {
         let info = node.info()?;
-        let major = info.text("redis_version").split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0);
         Ok(Origin {
             node: node.clone(),
-            has_expiry_times: major >= 7,
+            is_legacy: is_legacy(&info),
             is_coreslot: info.is_coreslot(),
             is_valkey: info.is_valkey(),
         })
+    }
+
+    pub fn is_legacy(&self) -> bool {
+        self.is_legacy
     }
 
     /// Returns whether the command `name` can have a different effect on this server than on coreslot.
@@ -102,8 +106,12 @@ impl Copier {
         let Some(target_db) = self.target_db(db)? else { return Ok(0..0) };
         let (node, mut commands, mut batch) = (&origin.node, Vec::new(), Batch::default());
         write_command(&mut commands, &["INFO", "replication"]);
+        if origin.is_legacy {
+            write_command(&mut commands, &["INFO", "server"]);
+        }
         for key in keys {
-            for name in ["TYPE", "DUMP", if origin.has_expiry_times { "PEXPIRETIME" } else { "PTTL" }] {
+            // PTTL counts from the time that INFO reported, so it must precede a slow DUMP. A large value is last in its group.
+            for name in [if origin.is_legacy { "PTTL" } else { "PEXPIRETIME" }, "TYPE", "DUMP"] {
                 write_command(&mut commands, &[name.as_bytes(), key.as_ref()]);
             }
         }
@@ -117,17 +125,17 @@ impl Copier {
         let start = || node.with_client(db, |client| client.send(&commands).and_then(|()| client.receive()));
         let receive = || node.with_client(db, SimpleClient::receive).and_then(check);
         let before = Info::from(start().or_else(|_| start()).and_then(check)?).number("master_repl_offset");
-        let base = if origin.has_expiry_times { 0 } else { unix_ms() };
+        let base = if origin.is_legacy { server_time(&receive()?.into()) } else { 0 };
         for key in keys.iter().map(AsRef::as_ref) {
-            let (kind, value, expiry) = (receive()?.text(), receive()?, receive()?.text());
+            let (expiry, kind, value) = (receive()?, receive()?.text(), receive()?);
             largest = value.bytes().len().max(largest);
             if !is_supported(&kind) && !self.may_skip(&format!("keys of type {kind}")) {
                 self.selection.skip(db, key, &format!("of type {kind}"))?;
             }
-            if value.bytes().is_empty() || expiry == "-2" || !is_supported(&kind) {
+            if value.bytes().is_empty() || expiry == Reply::Number(-2) || !is_supported(&kind) {
                 batch.push(key, &[b"UNLINK", key]);
             } else {
-                let expiry = expiry.parse().map_or(0, |time: u64| base + time).to_string();
+                let expiry = expiry_time(&expiry, base).unwrap_or(0).to_string();
                 batch.push(key, &[b"RESTORE", key, expiry.as_bytes(), value.bytes(), b"REPLACE", b"ABSTTL"]);
             }
             if batch.is_full() {
@@ -142,6 +150,44 @@ impl Copier {
             std::thread::sleep(3 * started.elapsed());
         }
         self.router.write(target_db, &mut batch).map(|()| before..after)
+    }
+
+    /// Copies only the expiry times of `keys`. Returns those that no longer have one, or that the target lacks.
+    pub fn copy_expiries<'k>(&mut self, origin: &Origin, db: u32, keys: &[&'k [u8]]) -> Result<Vec<&'k [u8]>> {
+        let Some(target_db) = self.target_db(db)? else { return Ok(Vec::new()) };
+        let queries = [request("INFO server")].into_iter().chain(keys.iter().map(|key| keyed("PTTL", key, "")));
+        let mut replies = origin.node.pipeline_in(db, &Vec::from_iter(queries))?;
+        let base = server_time(&replies.remove(0).into());
+        let (mut batch, mut sent, mut failed) = (Batch::default(), Vec::new(), Vec::new());
+        for (&key, reply) in keys.iter().zip(&replies) {
+            if let Some(time) = expiry_time(reply, base) {
+                batch.push(key, &keyed("PEXPIREAT", key, &time.to_string()));
+                sent.push(key);
+            } else {
+                failed.push(key);
+            }
+        }
+        let replies = sent.into_iter().zip(self.router.execute(target_db, &batch)?);
+        failed.extend(replies.filter(|(_, reply)| *reply != Reply::Number(1)).map(|(key, _)| key));
+        Ok(failed)
+    }
+
+    /// Copies the read counters of the consumer groups of `keys`. If the source has none, the target estimates them again.
+    pub fn copy_read_counters(&mut self, origin: &Origin, db: u32, keys: &[&[u8]]) -> Result {
+        let Some(target_db) = self.target_db(db)? else { return Ok(()) };
+        let (queries, mut batch) = (keys.iter().map(|key| keyed("XINFO GROUPS", key, "")), Batch::default());
+        for (&key, groups) in keys.iter().zip(origin.node.pipeline_in(db, &Vec::from_iter(queries))?) {
+            check_stream_reply(&groups)?;
+            for group in groups.list() {
+                let [name, id] = ["name", "last-delivered-id"].map(|it| group.field(it).map_or(&[][..], Reply::bytes));
+                let count = if let Some(Reply::Number(count)) = group.field("entries-read") { *count } else { -1 };
+                batch.push(
+                    key,
+                    &[b"XGROUP", &b"SETID"[..], key, name, id, b"ENTRIESREAD", count.to_string().as_bytes()],
+                );
+            }
+        }
+        self.router.execute(target_db, &batch)?.iter().try_for_each(check_stream_reply)
     }
 
     /// Deletes the target's keys that match `is_flushed`. `only` restricts this to one source database.
@@ -173,5 +219,15 @@ impl Copier {
         }
         self.libraries = libraries;
         Ok(())
+    }
+}
+
+/// Fails on an error reply, unless it means that the stream has expired or was replaced.
+fn check_stream_reply(reply: &Reply) -> Result {
+    match reply {
+        Reply::Error(error) if !["WRONGTYPE", "no such key", "key to exist"].iter().any(|it| error.contains(it)) => {
+            Err(format!("cannot copy the position of a consumer group: {error}"))
+        }
+        _ => Ok(()),
     }
 }

@@ -18,6 +18,7 @@ use crate::tools::Result;
 use crate::tools::cluster::member::{Member, request};
 use crate::tools::cluster::router::Batch;
 use crate::tools::commands::{self, Logged};
+use crate::tools::progress::print;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::Instant;
@@ -28,15 +29,15 @@ const SAFE_TTL_MS: i64 = 2000;
 /// The maximum number of entries in `Follower::copied`. Above it, the map is cleared, and every write makes its keys stale until
 /// the stream has passed the latest copy.
 const MAX_COPIED: usize = 1 << 19;
+/// The maximum number of entries in `Follower::read_streams`. Further streams are copied whenever a group reads them.
+const MAX_READ_STREAMS: usize = 1 << 19;
 
 /// Commands whose effect depends on the time at which they run.
-const TIME_DEPENDENT: [&str; 14] = [
+const TIME_DEPENDENT: [&str; 12] = [
     "set",
     "setex",
     "psetex",
     "getex",
-    "expire",
-    "pexpire",
     "restore",
     "hexpire",
     "hpexpire",
@@ -48,15 +49,27 @@ const TIME_DEPENDENT: [&str; 14] = [
 ];
 
 /// A source database number and a key.
-type DbKey = (u32, Vec<u8>);
+pub type DbKey = (u32, Vec<u8>);
 
-/// Why a command is preceded by PTTL.
+/// Splits `names` into batches of at most `size` keys of one database.
+pub fn batches(names: &BTreeSet<DbKey>, size: usize) -> impl Iterator<Item = (u32, Vec<&[u8]>)> {
+    let mut names = names.iter().peekable();
+    std::iter::from_fn(move || {
+        let db = names.peek()?.0;
+        let batch = std::iter::from_fn(|| names.next_if(|name| name.0 == db));
+        Some((db, batch.take(size).map(|(_, key)| &key[..]).collect()))
+    })
+}
+
+/// What a reply of the target must show. `Value` and `Deletion` apply to a PTTL that precedes the command.
 #[derive(Clone, Copy, PartialEq)]
 enum Check {
     /// The command depends on the old value, which must not have expired on the target.
     Value,
     /// The command deletes the key. The TTL distinguishes a client's deletion from an expiry.
     Deletion,
+    /// XCLAIM must claim its entry. Redis before 7.0 keeps a deleted entry pending, which the target drops instead.
+    Claim,
 }
 
 pub struct Follower {
@@ -69,9 +82,14 @@ pub struct Follower {
     offset: u64,
     db: u32,
     batch: Batch,
-    /// The key of each command in the batch. For a PTTL, also the reason for the check.
+    /// The key of each command in the batch, and the check for its reply.
     batch_keys: Vec<(Vec<u8>, Option<Check>)>,
     stale: BTreeSet<DbKey>,
+    /// The keys that got a relative TTL. Replaying it would extend it by the lag, so their expiry times are copied.
+    stale_expiries: BTreeSet<DbKey>,
+    /// The streams that a group has read. A read is replicated as XCLAIM, which does not advance the group's read counter.
+    read_streams: BTreeSet<DbKey>,
+    has_seen_scripts: bool,
     /// For each recently copied key, the source's offsets before and after the copy.
     copied: HashMap<DbKey, Range<u64>>,
     /// The highest end offset of any copy.
@@ -96,6 +114,9 @@ impl Follower {
             batch,
             batch_keys,
             stale,
+            stale_expiries: BTreeSet::new(),
+            read_streams: BTreeSet::new(),
+            has_seen_scripts: false,
             copied,
             copied_until,
             forgotten_until,
@@ -110,6 +131,23 @@ impl Follower {
     /// Returns when the last write arrived. Deletions that may have been caused by expiry are ignored.
     pub fn last_write(&self) -> Instant {
         self.last_write
+    }
+
+    /// Returns whether the source has replicated a whole script, which may have written to any key.
+    pub fn has_seen_scripts(&self) -> bool {
+        self.has_seen_scripts
+    }
+
+    /// Has the next step copy those of `keys` that belong to this source.
+    pub fn copy_again(&mut self, db: u32, keys: &[&[u8]]) {
+        let own = keys.iter().filter(|key| self.slots.has(Slot::of_key(key)));
+        self.stale.extend(own.map(|key| (db, key.to_vec())));
+    }
+
+    /// Corrects the read counters of consumer groups. The source's writes must have stopped.
+    pub fn copy_read_counters(&self, copier: &mut Copier) -> Result {
+        batches(&self.read_streams, MAX_KEYS_PER_COPY)
+            .try_for_each(|(db, keys)| copier.copy_read_counters(&self.origin, db, &keys))
     }
 
     /// Returns the source's replication offset. Fails if the source has failed over or is being resharded, because other nodes
@@ -136,11 +174,13 @@ impl Follower {
         input.drain(..size);
         (self.offset, self.input) = (start + size as u64, input);
         self.send(copier)?;
-        let stale = Vec::from_iter(std::mem::take(&mut self.stale));
-        for names in stale.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(MAX_KEYS_PER_COPY)) {
-            let offsets = copier.copy(&self.origin, names[0].0, &Vec::from_iter(names.iter().map(|(_, key)| key)))?;
+        for (db, keys) in batches(&std::mem::take(&mut self.stale_expiries), MAX_KEYS_PER_COPY) {
+            self.copy_again(db, &copier.copy_expiries(&self.origin, db, &keys)?);
+        }
+        for (db, keys) in batches(&std::mem::take(&mut self.stale), MAX_KEYS_PER_COPY) {
+            let offsets = copier.copy(&self.origin, db, &keys)?;
             self.copied_until = self.copied_until.max(offsets.end);
-            self.copied.extend(names.iter().map(|name| (name.clone(), offsets.clone())));
+            self.copied.extend(keys.iter().map(|key| ((db, key.to_vec()), offsets.clone())));
         }
         if self.copied.len() > MAX_COPIED || self.copied_until <= self.offset {
             self.forget_copies();
@@ -173,10 +213,13 @@ impl Follower {
                     keys.iter().for_each(|key| self.mark_stale(db, key));
                 }
             }
-            "swapdb" | "eval" | "evalsha" | "fcall" => return Err(self.cannot_follow(command)),
+            "eval" | "evalsha" => self.apply_script(&keys),
+            "swapdb" | "fcall" => return Err(self.cannot_follow(command)),
             _ if copier.target_db(self.db)?.is_none() => return Ok(()),
             "" => self.apply_unknown(command, copier)?,
             _ if keys.is_empty() => return Err(self.cannot_follow(command)),
+            "expire" | "pexpire" => _ = self.stale_expiries.insert((self.db, keys[0].to_vec())),
+            "xclaim" if !self.track_read(keys[0]) => self.mark_stale(self.db, keys[0]),
             _ => match command.independent_keys() {
                 Some(parts) => parts.for_each(|args| {
                     self.replay(
@@ -195,6 +238,24 @@ impl Follower {
             self.last_write = Instant::now();
         }
         Ok(())
+    }
+
+    fn apply_script(&mut self, declared_keys: &[&[u8]]) {
+        if !std::mem::replace(&mut self.has_seen_scripts, true) {
+            print(format!(
+                "warning: {} replicates whole scripts, so all keys are compared again after the writes stop. \
+                 To avoid that delay, set lua-replicate-commands yes and start again",
+                self.origin.node
+            ));
+        }
+        declared_keys.iter().for_each(|key| self.mark_stale(self.db, key));
+    }
+
+    /// Adds a stream to `read_streams`. Returns false if there is no room.
+    fn track_read(&mut self, key: &[u8]) -> bool {
+        let name = (self.db, key.to_vec());
+        self.read_streams.contains(&name)
+            || self.read_streams.len() < MAX_READ_STREAMS && self.read_streams.insert(name)
     }
 
     fn cannot_follow(&self, command: &Logged<'_>) -> String {
@@ -228,7 +289,8 @@ impl Follower {
                 self.batch_keys.push((key.to_vec(), check));
             }
             self.batch.push(key, args);
-            self.batch_keys.push((name.1, None));
+            let is_legacy_claim = self.origin.is_legacy() && args[0].eq_ignore_ascii_case(b"xclaim");
+            self.batch_keys.push((name.1, is_legacy_claim.then_some(Check::Claim)));
         }
     }
 
@@ -243,7 +305,10 @@ impl Follower {
             if check == Some(Check::Deletion) && is_alive {
                 self.last_write = Instant::now();
             }
-            if matches!(reply, Reply::Error(_)) || check == Some(Check::Value) && !is_alive {
+            if matches!(reply, Reply::Error(_))
+                || check == Some(Check::Value) && !is_alive
+                || check == Some(Check::Claim) && reply.list().is_empty()
+            {
                 self.stale.insert((self.db, key));
             }
         }

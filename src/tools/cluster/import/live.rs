@@ -1,7 +1,7 @@
 //! Keeps the target up to date until the source's writes have stopped.
 
 use super::copier::Copier;
-use super::follower::Follower;
+use super::follower::{DbKey, Follower, batches};
 use crate::tools::Result;
 use crate::tools::cluster::capacity::Watch;
 use crate::tools::cluster::compare::Comparison;
@@ -18,7 +18,7 @@ const COMPARE_BATCH: usize = 200;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keys that differed, with their databases.
-type Suspects = BTreeSet<(u32, Vec<u8>)>;
+type Suspects = BTreeSet<DbKey>;
 
 /// Drives one follower per source primary, and compares the source with the target. An import by SCAN has no followers, so it
 /// only compares.
@@ -68,11 +68,11 @@ impl<'a> Live<'a> {
     pub fn compare_all(&mut self, comparison: &mut Comparison) -> Result<Suspects> {
         let mut suspects = Suspects::new();
         let count = comparison.walk(|comparison, db, keys| {
-            let keys = Vec::from_iter(comparison.differences(db, &keys)?.into_iter().map(|(key, _)| key));
+            let keys = comparison.differences(db, &keys)?;
             if !keys.is_empty() || self.caught_up.elapsed() > CHECK_INTERVAL {
                 self.catch_up()?;
             }
-            suspects.extend(comparison.differences(db, &keys)?.into_iter().map(|(key, _)| (db, key.to_vec())));
+            suspects.extend(comparison.differences(db, &keys)?.into_iter().map(|key| (db, key.to_vec())));
             match suspects.len() {
                 ..MAX_SUSPECTS => Ok(()),
                 _ => Err(format!("over {MAX_SUSPECTS} keys differ: import when the source has fewer writes")),
@@ -87,13 +87,24 @@ impl<'a> Live<'a> {
         Ok(suspects)
     }
 
+    /// Copies the changes that the replication streams do not describe. The source's writes must have stopped.
+    pub fn complete(&mut self, new_comparison: impl FnOnce() -> Result<Comparison>) -> Result {
+        if self.followers.iter().any(Follower::has_seen_scripts) {
+            print("looking for keys that scripts have changed");
+            new_comparison()?.walk(|comparison, db, keys| {
+                let keys = comparison.differences(db, &keys)?;
+                self.followers.iter_mut().for_each(|follower| follower.copy_again(db, &keys));
+                if keys.is_empty() { Ok(()) } else { self.catch_up().map(drop) }
+            })?;
+        }
+        self.followers.iter().try_for_each(|follower| follower.copy_read_counters(self.copier))
+    }
+
     /// Fails if one of the `suspects` still differs.
     pub fn compare_again(&mut self, comparison: &mut Comparison, suspects: Suspects) -> Result {
-        let suspects = Vec::from_iter(suspects);
-        for names in suspects.chunk_by(|one, other| one.0 == other.0).flat_map(|names| names.chunks(COMPARE_BATCH)) {
+        for (db, keys) in batches(&suspects, COMPARE_BATCH) {
             self.catch_up()?;
-            let keys = names.iter().map(|(_, key)| &key[..]).collect();
-            if let Some(key) = comparison.lasting_differences(names[0].0, keys)?.first() {
+            if let Some(key) = comparison.lasting_differences(db, keys)?.first() {
                 return Err(format!("{key} differs from the source: make sure that nothing writes to either side"));
             }
         }
