@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-fn args(cores: &'static str) -> Vec<&'static str> {
+pub fn args(cores: &'static str) -> Vec<&'static str> {
     vec!["--cluster-enabled", "yes", "--data-cores", cores, "--pin-cores", "no", "--save", ""]
 }
 
@@ -17,7 +17,7 @@ fn ok(client: &mut Client, line: &str) {
     assert_eq!(client.run(line), "+OK\r\n", "{line}");
 }
 
-fn pair(args: &[&str]) -> [Node; 2] {
+pub fn pair(args: &[&str]) -> [Node; 2] {
     let nodes = [Node::start(args), Node::start(args)];
     Node::form_cluster(&nodes.each_ref(), 2);
     nodes
@@ -30,7 +30,7 @@ fn migration(node: &Node, field: &str) -> String {
     index.map_or(String::new(), |index| report[index + 1].clone())
 }
 
-fn state(node: &Node) -> String {
+pub fn state(node: &Node) -> String {
     migration(node, "state")
 }
 
@@ -169,13 +169,13 @@ fn migration_from_valkey() {
 }
 
 /// Sends a subcommand of CLUSTER SYNCSLOTS, the protocol between the source and target of a migration.
-fn send_syncslots(client: &mut Client, subcommand: &str) {
+pub fn send_syncslots(client: &mut Client, subcommand: &str) {
     let command: Vec<&str> = ["CLUSTER", "SYNCSLOTS"].into_iter().chain(subcommand.split(' ')).collect();
     client.send(&encode(&command));
 }
 
 /// Acts as `source` to start migrating slots 0 to 8191 to `target`, and sends two keys. Returns the migration connection.
-fn begin_import(source: &Node, target: &Node) -> Client {
+pub fn begin_import(source: &Node, target: &Node) -> Client {
     let mut client = target.connect();
     let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 0 8191", source.id(), "7".repeat(40));
     send_syncslots(&mut client, &establish);
@@ -189,7 +189,7 @@ fn begin_import(source: &Node, target: &Node) -> Client {
 }
 
 /// Reads messages until one contains `keyword`, skipping ACKs.
-fn await_message(client: &mut Client, keyword: &str) {
+pub fn await_message(client: &mut Client, keyword: &str) {
     loop {
         let message = client.reply();
         if message.contains(keyword) {

@@ -129,6 +129,14 @@ impl Client {
         reply
     }
 
+    /// Runs commands that are separated by `; `. Panics if one fails.
+    pub fn run_all(&mut self, lines: &str) {
+        for line in lines.split("; ") {
+            let reply = self.run(line);
+            assert!(!reply.starts_with(b"-"), "{line}: {reply:?}");
+        }
+    }
+
     /// Sends one command like [`Client::run`], and does not wait for its reply.
     pub fn begin(&mut self, line: &str) {
         self.send(&encode(&line.split(' ').collect::<Vec<_>>()));

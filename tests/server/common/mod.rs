@@ -272,6 +272,27 @@ impl Node {
         self.connect().run("CLUSTER MYID").strings().remove(0)
     }
 
+    /// Returns a field of INFO.
+    pub fn info(&self, field: &str) -> String {
+        let text = self.connect().run("INFO").text();
+        text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).expect(field).to_owned()
+    }
+
+    /// Makes this standalone node a replica, and waits until it is in sync.
+    pub fn follow(&self, primary: &Node) {
+        primary.connect().run_all("CONFIG SET repl-diskless-sync-delay 0");
+        self.connect().run_all(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+        self.catch_up(primary);
+    }
+
+    /// Waits until this replica has applied all writes of its primary.
+    pub fn catch_up(&self, primary: &Node) {
+        eventually("the replica is in sync", || {
+            self.info("master_link_status") == "up"
+                && self.info("master_repl_offset") == primary.info("master_repl_offset")
+        });
+    }
+
     /// Returns the process's resident memory in bytes.
     pub fn resident_bytes(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the node still runs");
