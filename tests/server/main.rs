@@ -19,6 +19,7 @@ mod core_ports;
 mod crash_log;
 mod data_cores;
 mod divergence;
+mod expiry_owner;
 mod failover;
 mod first_moments;
 mod full_sync;

@@ -178,9 +178,7 @@ pub fn scan(
             batch.push(key);
         }
     });
-    if !store.policy.keep_expired {
-        expired.into_iter().for_each(|handle| store.expire_now(db, handle));
-    }
+    expired.into_iter().for_each(|handle| store.expire_now(db, handle));
     (cursor, batch)
 }
 

@@ -321,14 +321,12 @@ impl Plane {
 
     /// Applies the current settings and node state to this core's store. If a lock holder has the store, this happens on unlock.
     fn sync_store(&mut self) {
-        let (keeps_expired, imports) =
-            (self.holds.is_paused() || self.role.keeps_expired(), self.role.is_in_import_mode());
         if let Some(store) = self.stores.at(self.options.core) {
             store.configure(&self.settings);
             self.stats.sync_store(store);
             store.policy.record_removed |= self.role.state().log;
-            store.policy.keep_expired = keeps_expired;
-            store.policy.forbid_eviction = imports;
+            store.policy.keep_expired = self.holds.is_paused() || self.role.keeps_expired();
+            store.policy.forbid_eviction = self.role.is_in_import_mode() || self.role.ignores_maxmemory();
             store.set_heard_prefixes(self.push.invalidations.every_prefix());
             self.holds.set_check(Reason::MultiCoreWaiter, store.has_multi_core_waiters());
         }

@@ -11,7 +11,7 @@ use super::table::ENTRIES_PER_LINE;
 use crate::base::ids::Db;
 use crate::base::prefetch::prefetch;
 use crate::contract::settings::EvictionPolicy;
-use crate::slot::hash_tag;
+use crate::slot::{Slot, hash_tag};
 use arrayvec::ArrayVec;
 
 /// The maximum number of candidates in the pool. Source: Redis's `EVPOOL_SIZE`.
@@ -75,7 +75,7 @@ pub struct Pool {
 struct Candidate {
     warmth: u64,
     db: Db,
-    slot: usize,
+    slot: Slot,
     hash: u64,
 }
 
@@ -92,7 +92,7 @@ impl Store {
             self.pool.candidates.clear();
         }
         let (db, handle) = match policy {
-            _ if self.policy.forbid_eviction => return None,
+            _ if !self.may_remove_any(Removal::Evicted) => return None,
             NoEviction => return None,
             AllKeysRandom | VolatileRandom => self.random_victim(policy == VolatileRandom)?,
             _ => self.sampled_victim(samples.max(1), now)?,
@@ -129,7 +129,7 @@ impl Store {
 
     /// Returns whether `policy` has a key to evict. May return a false positive.
     pub fn has_victims(&self, policy: EvictionPolicy) -> bool {
-        !self.policy.forbid_eviction
+        self.may_remove_any(Removal::Evicted)
             && self.databases.iter().any(|database| match needs_ttl(policy) {
                 true => !database.volatile.is_empty(),
                 false => policy != EvictionPolicy::NoEviction && database.len() > 0,
@@ -155,7 +155,9 @@ impl Store {
         for _ in 0..2 {
             Db::all(self.databases.len()).for_each(|db| self.sample(db, samples, now));
             while let Some(&Candidate { warmth, db, slot, hash }) = self.pool.candidates.last() {
-                let table = self.databases[db.index()].table(slot, hash).filter(|_| !self.is_hidden(slot));
+                let table = self.databases[db.index()]
+                    .table(slot.index(), hash)
+                    .filter(|_| self.may_remove(slot, Removal::Evicted));
                 let is_as_cold = |handle| self.warmth(handle, now).is_some_and(|current| current <= warmth);
                 if let Some((_, handle)) = table.and_then(|table| table.find(self.arena.memory(), hash, is_as_cold)) {
                     return Some((db, handle));
@@ -172,7 +174,7 @@ impl Store {
             for handle in self.draw_many(db, DRAW_SIZE.min(samples - first)) {
                 if let Some(warmth) = self.warmth(handle, now).filter(|warmth| self.pool.accepts(*warmth)) {
                     let key = self.hasher.key(self.key_of(self.handle(handle)));
-                    self.pool.insert(Candidate { warmth, db, slot: key.slot.index(), hash: key.hash });
+                    self.pool.insert(Candidate { warmth, db, slot: key.slot, hash: key.hash });
                 }
             }
         }
@@ -219,7 +221,7 @@ impl Store {
         (0..ENTRIES_PER_LINE).find_map(|_| {
             let list = &self.databases[db.index()].volatile;
             let handle = list.get(self.random.index(list.len()))?;
-            self.place_of(db, handle).filter(|(at, _)| !self.is_hidden(at.slot.index())).map(|_| handle)
+            self.place_of(db, handle).filter(|(at, _)| self.may_remove(at.slot, Removal::Evicted)).map(|_| handle)
         })
     }
 }

@@ -3,6 +3,7 @@
 use super::change::{Location, Removal};
 use super::entry::{self};
 use super::lookup::key_at;
+use super::permission::RETRY_MS;
 use super::table::Place;
 use super::{Handle, Store};
 use crate::base::ids::Db;
@@ -13,13 +14,11 @@ use std::ops::Range;
 
 /// Keys sampled per estimate of the average TTL.
 const SAMPLE: usize = 20;
-/// The delay before rechecking an expired key in a slot that is being imported or freed.
-const RETRY_MS: u64 = 1000;
 
 impl Store {
     /// Deletes expired keys, checking about `budget` keys. Returns whether more may have expired.
     pub fn expire_some(&mut self, now: u64, mut budget: usize) -> bool {
-        if self.policy.keep_expired {
+        if !self.may_remove_any(Removal::Expired) {
             return false;
         }
         for _ in 0..self.databases.len() {
@@ -46,7 +45,7 @@ impl Store {
             let handle = self.databases[db.index()].volatile.get(position).expect("only later entries were removed");
             let next_check = match entry::deadline(self.arena.memory(), handle) {
                 time if time >= now => time,
-                _ if !self.is_entry_hidden(handle) && self.expire_entry(db, handle) => continue,
+                _ if self.expire_entry(db, handle) => continue,
                 _ => now.saturating_add(RETRY_MS),
             };
             self.databases[db.index()].volatile.schedule(position, next_check);
@@ -71,15 +70,24 @@ impl Store {
         self.remove_entry(db, handle, Removal::Expired)
     }
 
-    /// Deletes a key that the caller has found to be expired.
+    /// Deletes a key that the caller has found to be expired, if this store may.
     pub fn expire_now(&mut self, db: Db, handle: Handle) {
         self.assert_live(handle);
         self.expire_entry(db, handle.0);
     }
 
-    /// Deletes the entry `handle` and records the reason. Returns false if it was already flushed and is waiting to be freed.
+    /// Deletes an expired key that a client wrote to this replica. The primary does not know its TTL, and will not delete it.
+    pub(crate) fn expire_local(&mut self, db: Db, handle: Handle) {
+        let keeps_expired = std::mem::take(&mut self.policy.keep_expired);
+        self.expire_now(db, handle);
+        self.policy.keep_expired = keeps_expired;
+    }
+
+    /// Deletes the entry `handle` and records the reason. Returns false if this store may not delete it, or if it was already
+    /// flushed and is waiting to be freed.
     pub(super) fn remove_entry(&mut self, db: Db, handle: u32, reason: Removal) -> bool {
-        self.place_of(db, handle).map(|(at, place)| self.delete(at, place, reason)).is_some()
+        let found = self.place_of(db, handle).filter(|(at, _)| self.may_remove(at.slot, reason));
+        found.map(|(at, place)| self.delete(at, place, reason)).is_some()
     }
 
     /// Returns the `Location` and table position of the entry `handle`, or `None` if it has been flushed and is in no table.

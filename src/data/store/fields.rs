@@ -3,6 +3,8 @@
 //! The index in `part_expiry` records when each hash must next be checked for expired fields. Flushing a slot leaves stale keys
 //! in that index. A sweep removes them, and continues as long as more than a tenth of the keys that it checks are stale.
 
+use super::change::Removal;
+use super::permission::RETRY_MS;
 use super::{Handle, Removed, Store};
 use crate::base::ids::Db;
 use crate::data::key::Key;
@@ -25,15 +27,16 @@ impl Store {
     pub fn expire_fields(&mut self, now: u64, mut budget: usize) -> bool {
         let mut has_stale_keys = false;
         for db in self.observers.fields.databases() {
-            while !self.policy.keep_expired
+            while self.may_remove_any(Removal::Expired)
                 && let Some(name) = self.observers.fields.due(db, now)
             {
                 if budget == 0 {
                     return true;
                 }
                 let key = self.hasher.key(&name);
+                let may_expire = self.may_remove(key.slot, Removal::Expired);
                 let work = match self.earliest_field(db, &key) {
-                    Some((handle, time)) if time <= now => {
+                    Some((handle, time)) if time <= now && may_expire => {
                         self.delete_fields(db, &key, handle, |hash| hash.expire_some(now, budget))
                     }
                     _ => 1,
@@ -41,7 +44,8 @@ impl Store {
                 budget = budget.saturating_sub(work);
                 // The earliest scheduled hash is checked first. Schedule no earlier than `now`, so that a hash that still has
                 // expired fields does not starve other overdue hashes.
-                let next_check = self.earliest_field(db, &key).map(|(_, time)| time.max(now));
+                let earliest = if may_expire { now } else { now.saturating_add(RETRY_MS) };
+                let next_check = self.earliest_field(db, &key).map(|(_, time)| time.max(earliest));
                 self.observers.fields.schedule(db, &name, next_check);
             }
             has_stale_keys |= self.sweep_stale_hashes(db);
@@ -69,7 +73,9 @@ impl Store {
     /// Deletes the expired fields among `fields` on access. If `fields` is empty, checks a batch of arbitrary fields.
     #[cold]
     pub fn expire_lazily(&mut self, db: Db, key: &Key<'_>, fields: &[&[u8]], now: u64) {
-        let Some(handle) = self.peek(db, key, now).filter(|_| !self.policy.keep_expired) else { return };
+        let Some(handle) = self.peek(db, key, now).filter(|_| self.may_remove(key.slot, Removal::Expired)) else {
+            return;
+        };
         self.delete_fields(db, key, handle, |hash| match fields {
             [] => hash.expire_some(now, LAZY_EXPIRY_BATCH),
             _ => (
@@ -87,6 +93,7 @@ impl Store {
         handle: Handle,
         delete: impl FnOnce(&mut Hash) -> (Vec<Box<[u8]>>, usize),
     ) -> usize {
+        debug_assert!(self.may_remove(key.slot, Removal::Expired), "only a slot's serving primary expires its fields");
         let edited = self.edit_entry(db, key, handle.0, |hash: &mut Hash| {
             let (fields, seen) = delete(hash);
             let is_changed = !fields.is_empty();

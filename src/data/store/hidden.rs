@@ -63,7 +63,7 @@ impl Store {
     }
 
     /// Returns whether an entry is in a hidden slot.
-    pub(super) fn is_entry_hidden(&self, handle: u32) -> bool {
+    fn is_entry_hidden(&self, handle: u32) -> bool {
         let key = || key_at(self.arena.memory(), &self.long_keys, handle);
         self.observers.hidden.as_ref().is_some_and(|hidden| hidden.slots.has(Slot::of_key(key())))
     }

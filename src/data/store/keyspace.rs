@@ -79,14 +79,12 @@ impl Store {
             if self.is_live(handle, now) {
                 return Some(self.handle(handle));
             }
-            if self.policy.keep_expired {
+            if !self.expire_entry(db, handle) {
                 tries += 1;
                 if tries == RANDOM_TRIES {
                     // Give up and return an expired key, as Redis does, because all keys may be expired.
                     return Some(self.handle(handle));
                 }
-            } else {
-                self.expire_entry(db, handle);
             }
         }
     }

@@ -87,10 +87,10 @@ impl Store {
         !Header::read(self.arena.memory(), handle).has(VOLATILE) || !self.is_past(handle, now)
     }
 
-    /// Deletes an expired entry, unless `keep_expired` is set.
+    /// Deletes an expired entry, if this store may.
     #[cold]
     fn expire(&mut self, db: Db, key: &Key<'_>, place: Place, handle: u32) {
-        if !self.policy.keep_expired {
+        if self.may_remove(key.slot, Removal::Expired) {
             self.delete(Location::new(db, key, handle), place, Removal::Expired);
         }
     }

@@ -47,6 +47,7 @@ mod lookup;
 mod names;
 mod observer;
 mod part_expiry;
+mod permission;
 mod scan;
 mod seam;
 mod snapshot;

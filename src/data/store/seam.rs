@@ -156,6 +156,7 @@ impl Store {
     /// Must precede the removal of an entry from its table.
     #[inline(always)]
     pub(super) fn before_removal(&mut self, at: Location, reason: Removal) {
+        debug_assert!(self.may_remove(at.slot, reason), "only a slot's serving primary expires or evicts its keys");
         if self.observes_key(at.cell) {
             self.notify_before_removal(at, reason);
         }

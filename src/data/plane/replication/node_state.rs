@@ -66,7 +66,7 @@ impl Plane {
             let deadline = store.deadline(handle);
             let is_expired = deadline.is_some_and(|deadline| deadline < now);
             if is_expired {
-                store.expire_now(*db, handle);
+                store.expire_local(*db, handle);
             }
             deadline.is_some() && !is_expired
         });

@@ -1,0 +1,34 @@
+//! Only the primary that serves a slot expires its data, and every expiration reaches the other copies.
+
+use crate::common::eventually;
+use crate::slot_migration::{args, await_message, begin_import, pair, send_syncslots, state};
+
+#[test]
+fn a_migration_target_keeps_fields_whose_ttl_is_extended_late() {
+    for cores in ["1", "3"] {
+        let [source, target] = pair(&args(cores));
+        let (mut link, mut client) = (begin_import(&source, &target), target.connect());
+        let keys = Vec::from_iter((0..100).map(|number| format!("{{{}}}{number}", ["b", "c", "f", "j"][number % 4])));
+        for key in &keys {
+            link.begin(&format!("HSET {key} extended 1 persisted 2 expired 3"));
+            link.begin(&format!("HPEXPIREAT {key} 1 FIELDS 3 extended persisted expired"));
+        }
+        eventually("the hashes have arrived", || client.run("INFO commandstats").contains("hpexpireat:calls=100,"));
+        // The target's own hashes show when active expiry has run on every core.
+        (0..100).for_each(|key| _ = client.run(&format!("HSETEX {key} PX 1 FIELDS 1 a 1")));
+        eventually("the target's own hashes have expired", || client.run("DBSIZE").int() == 0);
+        for key in &keys {
+            link.begin(&format!("HPEXPIREAT {key} 8000000000000 FIELDS 1 extended"));
+            link.begin(&format!("HPERSIST {key} FIELDS 1 persisted"));
+        }
+        send_syncslots(&mut link, "PAUSED");
+        await_message(&mut link, "REQUEST-FAILOVER");
+        send_syncslots(&mut link, "FAILOVER-GRANTED");
+        eventually("the import succeeds", || state(&target) == "success" && client.run("EXISTS b") == ":0\r\n");
+        for key in &keys {
+            let times = client.run(&format!("HPEXPIRETIME {key} FIELDS 2 extended persisted"));
+            assert_eq!(times, "*2\r\n:8000000000000\r\n:-1\r\n", "{key}");
+            eventually("the new owner expires the third field", || client.run(&format!("HLEN {key}")).int() == 2);
+        }
+    }
+}
