@@ -25,7 +25,7 @@ pub struct Exec<'t> {
     /// The selected database.
     pub db: Db,
     /// The Unix time of this event loop turn, in milliseconds. Constant during a command. It is 0 for a command from the primary
-    /// or the AOF: see `is_applying`.
+    /// or the AOF, so that nothing expires. Use it only to decide what has expired, and compute times from `unix_ms`.
     pub now: u64,
     /// The reply writer.
     pub reply: Reply<'t>,
@@ -94,8 +94,14 @@ impl<'t> Exec<'t> {
     }
 
     /// Returns the Unix time in milliseconds, even for a command from the primary or the AOF, for which `now` is 0.
-    pub fn wall_clock(&mut self, key: &Key<'_>) -> u64 {
-        if self.is_applying() { self.store(key.slot).clock.at_zero } else { self.now }
+    #[inline]
+    pub(crate) fn unix_ms(&self) -> u64 {
+        if self.is_applying() { self.stores.home().clock.at_zero } else { self.now }
+    }
+
+    #[doc(hidden)]
+    pub fn wall_clock(&mut self, _: &Key<'_>) -> u64 {
+        self.unix_ms()
     }
 
     /// Returns whether setting this expiry time deletes the key or field immediately. In `import-mode` it never does.

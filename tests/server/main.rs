@@ -50,6 +50,7 @@ mod protocol_bad_input;
 mod proxy;
 mod publishing;
 mod recipes;
+mod replay;
 mod replica_disk;
 mod replication;
 mod resharding;

@@ -43,7 +43,7 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         at if options.absolute => Some(at),
         // Expiry times must fit in 63 bits wherever they are stored.
         ttl => {
-            let at = now.checked_add(ttl).filter(|at| i64::try_from(*at).is_ok());
+            let at = exec.unix_ms().checked_add(ttl).filter(|at| i64::try_from(*at).is_ok());
             Some(at.ok_or_else(|| Error::InvalidExpire("restore".into()))?)
         }
     };

@@ -34,7 +34,7 @@ pub fn pexpireat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn run(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base, name: &'static str) -> Result<(), Error> {
     let condition = Condition::parse(&args[3..])?;
     let number = parse_i64(args[2]).ok_or_else(|| Error::NotAnInteger)?;
-    let deadline = deadline(number, unit, base, exec.now).ok_or_else(|| Error::InvalidExpire(name.into()))?;
+    let deadline = deadline(number, unit, base, exec.unix_ms()).ok_or_else(|| Error::InvalidExpire(name.into()))?;
     let key = exec.key(args[1]);
 
     let (db, now) = (exec.db, exec.now);
@@ -44,7 +44,9 @@ fn run(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base, name: &'stat
     if !allowed {
         return Ok(());
     }
-    if exec.expires_at_once(deadline.max(0) as u64) {
+    // A TTL of zero or less deletes the key at any time, so also when the command is replayed.
+    let time = if base == Base::Now && number <= 0 { 0 } else { deadline.max(0) as u64 };
+    if exec.expires_at_once(time) {
         remove(exec, &key);
     } else {
         set(exec, &key, deadline.max(1) as u64, &args[3..]);

@@ -45,7 +45,7 @@ fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, base: Base) -> 
     const NO_KEY: i64 = -2;
     const NO_TTL: i64 = -1;
     let key = exec.key(args[1]);
-    let now = exec.now;
+    let now = exec.unix_ms();
     let answer = match read_no_touch(exec, &key).map(|handle| exec.store(key.slot).deadline(handle)) {
         None => NO_KEY,
         Some(None) => NO_TTL,

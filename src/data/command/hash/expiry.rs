@@ -166,7 +166,7 @@ pub fn hpexpireat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn expire(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit) -> Result<(), Error> {
-    let deadline = unit.deadline(args[2], exec.now, args[0])?;
+    let deadline = unit.deadline(args[2], exec.unix_ms(), args[0])?;
     let args = &*options_first(args, 1);
     let (condition, field_args) = match Condition::of(args[3]) {
         Some(condition) => {
@@ -262,13 +262,13 @@ pub fn hpexpiretime(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], convert: fn(u64, u64) -> u64) -> Result<(), Error> {
     let fields = fields(&args[2..], NO_COUNT)?;
-    let (key, now) = (exec.key(args[1]), exec.now);
+    let (key, now, time) = (exec.key(args[1]), exec.now, exec.unix_ms());
     let hash = read::<Hash>(exec.stores, exec.db, &key, now)?;
     exec.reply.array(fields.len());
     for field in fields {
         exec.reply.int(match hash.filter(|hash| hash.at(now).contains(field)) {
             None => MISSING,
-            Some(hash) => hash.deadline(field).map_or(NO_TTL, |deadline| convert(deadline, now) as i64),
+            Some(hash) => hash.deadline(field).map_or(NO_TTL, |deadline| convert(deadline, time) as i64),
         });
     }
     if hash.is_none() {

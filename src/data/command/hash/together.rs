@@ -25,7 +25,7 @@ enum Change {
 pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let args = &*expiry::options_first(args, 1);
     let (change, remaining) = match Unit::of(args[2]) {
-        Some(unit) => (Change::expire_at(exec, unit.deadline(args[3], exec.now, args[0])?), &args[4..]),
+        Some(unit) => (Change::expire_at(exec, unit.deadline(args[3], exec.unix_ms(), args[0])?), &args[4..]),
         None if args[2].eq_ignore_ascii_case(b"PERSIST") => (Change::Clear, &args[3..]),
         None => (Change::Keep, &args[2..]),
     };
@@ -137,7 +137,8 @@ impl<'a, 'b> Options<'a, 'b> {
                 }
                 [option, time, rest @ ..] if Unit::of(option).is_some() => {
                     let unit = Unit::of(option).unwrap_or(Unit::EX);
-                    if change.replace(Change::expire_at(exec, unit.deadline(time, exec.now, args[0])?)).is_some() {
+                    if change.replace(Change::expire_at(exec, unit.deadline(time, exec.unix_ms(), args[0])?)).is_some()
+                    {
                         return Err(Error::new(DUPLICATE_EXPIRY));
                     }
                     rest

@@ -26,14 +26,13 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     if new == NewId::Given(Id::ZERO) {
         return Err(Error::new("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let (key, now) = (exec.key(args[1]), exec.now);
+    let (key, now) = (exec.key(args[1]), exec.unix_ms());
     let token = options.producer.map(|producer| Token::new(producer, options.iid, pairs));
     if let Some(token) = &token
         && idempotency::reply_if_duplicate(exec, &key, token, new)?
     {
         return Ok(());
     }
-    let wall_clock = exec.wall_clock(&key);
     if options.no_new && super::edit(exec, &key, |_, _| ((), false))?.is_none() {
         exec.reply.null();
         return Ok(());
@@ -46,7 +45,7 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         };
         stream.push(id, pairs, limits);
         if let Some(state) = &mut stream.idempotency {
-            state.expire(wall_clock, MAX_EXPIRED_PER_ADD);
+            state.expire(now, MAX_EXPIRED_PER_ADD);
         }
         if let Some(trim) = options.trim {
             trimmed = Deleted::by_trim(stream, trim, options.references);

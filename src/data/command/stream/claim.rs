@@ -15,8 +15,6 @@ struct Claim<'a> {
     consumer: &'a [u8],
     min_idle: u64,
     delivered: u64,
-    /// The time to record as the consumer's `seen-time` and `active-time`.
-    seen: u64,
     retries: Option<u64>,
     force: bool,
     just_id: bool,
@@ -47,8 +45,8 @@ impl Claim<'_> {
         if old.is_none() && !self.force || self.min_idle > 0 && idle < self.min_idle {
             return Outcome::Skipped;
         }
-        let (consumer, _) = group.consumer_named(self.consumer, self.seen);
-        group.set_active(consumer, Some(self.seen));
+        let (consumer, _) = group.consumer_named(self.consumer, now);
+        group.set_active(consumer, Some(now));
         let before = old.map_or(0, |old| old.count);
         let count = self.retries.unwrap_or(if self.just_id { before } else { Pending::once_more(before) });
         // As in Redis, a pending entry created by FORCE starts with a delivery count of 1.
@@ -71,15 +69,13 @@ fn number(text: &[u8], error_message: &'static str) -> Result<i64, Error> {
 /// `XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-ms] [RETRYCOUNT count] [FORCE]
 /// [JUSTID] [LASTID lastid]`
 pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let (key, now) = (exec.key(args[1]), exec.now);
+    let (key, now) = (exec.key(args[1]), exec.unix_ms());
     let found = edit(exec, &key, |stream, _| (group_of(stream, args).map(|_| ()), false))?;
     found.unwrap_or_else(|| Err(no_group(args[1], args[2])))?;
     let min_idle = number(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?.max(0) as u64;
     let count = args[5..].iter().take_while(|text| args::id(text, 0).is_ok()).count();
     let ids: Vec<Id> = args[5..5 + count].iter().filter_map(|text| args::id(text, 0).ok()).collect();
-    let seen = exec.wall_clock(&key);
-    let mut claim =
-        Claim { consumer: args[3], min_idle, delivered: now, seen, retries: None, force: false, just_id: false };
+    let mut claim = Claim { consumer: args[3], min_idle, delivered: now, retries: None, force: false, just_id: false };
     let (mut time, mut last_id) = (None, None);
     let mut options = args[5 + count..].iter();
     while let Some(option) = options.next() {
@@ -100,8 +96,8 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             _ => return Err(Error::Bytes([b"ERR Unrecognized XCLAIM option '", *option, b"'"].concat())),
         }
     }
-    // Replicated commands run with `now == 0`, and skip the check for a time in the future.
-    let is_valid_time = |time: &i64| *time >= 0 && (now == 0 || *time as u64 <= now);
+    // A replicated time can be in the future, because the primary's clock may be ahead.
+    let is_valid_time = |time: &i64| *time >= 0 && (exec.is_applying() || *time as u64 <= now);
     claim.delivered = time.filter(is_valid_time).map_or(now, |time| time as u64);
     ensure_consumer(exec, &key, args)?;
     let (claimed, written, moved) = claim_all(exec, args, &claim, &ids, last_id)?;
@@ -116,7 +112,7 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 /// Creates the claiming consumer if the group exists. The consumer is created even if the command claims no entries.
 fn ensure_consumer(exec: &mut Exec<'_>, key: &Key<'_>, args: &[&[u8]]) -> Done {
-    let now = exec.wall_clock(key);
+    let now = exec.unix_ms();
     let created = edit(exec, key, |stream, _| {
         let created = stream.groups.get_mut(args[2]).is_some_and(|group| group.consumer_named(args[3], now).1);
         (created, created)
@@ -142,10 +138,10 @@ fn claim_all(
     ids: &[Id],
     last_id: Option<Id>,
 ) -> Result<AllClaimed, Error> {
-    let (key, now, proto) = (exec.key(args[1]), exec.now, exec.reply.proto());
-    // XREADGROUP is replicated as one XCLAIM per entry, with LASTID equal to that entry's ID. A replicated command (`now == 0`)
+    let (key, now, proto) = (exec.key(args[1]), exec.unix_ms(), exec.reply.proto());
+    // XREADGROUP is replicated as one XCLAIM per entry, with LASTID equal to that entry's ID. A replicated command
     // of that form must therefore also advance the group's read counter.
-    let is_replicated = now == 0;
+    let is_replicated = exec.is_applying();
     let all = edit(exec, &key, |stream, _| {
         let mut moved = None;
         if let Some(last) = last_id
@@ -199,9 +195,8 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             return Err(Error::Syntax);
         }
     }
-    let (key, now, proto) = (exec.key(args[1]), exec.now, exec.reply.proto());
-    let seen = exec.wall_clock(&key);
-    let claim = Claim { consumer: args[3], min_idle, delivered: now, seen, retries: None, force: false, just_id };
+    let (key, now, proto) = (exec.key(args[1]), exec.unix_ms(), exec.reply.proto());
+    let claim = Claim { consumer: args[3], min_idle, delivered: now, retries: None, force: false, just_id };
     ensure_consumer(exec, &key, args)?;
     let all = edit(exec, &key, |stream, _| {
         let group = match group_of(stream, args) {

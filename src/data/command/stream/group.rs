@@ -115,7 +115,7 @@ pub fn destroy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 /// `XGROUP CREATECONSUMER key group consumer`
 pub fn create_consumer(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[2]);
-    let now = exec.wall_clock(&key);
+    let now = exec.unix_ms();
     let created = edit(exec, &key, |stream, _| {
         let Some(group) = stream.groups.get_mut(args[3]) else {
             return (Err(no_group(args[3], args[2])), false);

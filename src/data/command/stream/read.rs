@@ -242,7 +242,7 @@ fn serve_group(
     (name, consumer): (&[u8], &[u8]),
     start: From,
 ) -> Result<GroupRead, Error> {
-    let (key, now, woken) = (exec.key(bytes), exec.now, exec.woken.is_some());
+    let (key, now, woken) = (exec.key(bytes), exec.unix_ms(), exec.woken.is_some());
     let read = edit(exec, &key, |stream, reply| {
         // Move the groups out, so that one can be modified while the stream is borrowed.
         let mut groups = std::mem::take(&mut stream.groups);

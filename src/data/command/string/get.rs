@@ -53,14 +53,14 @@ pub fn getdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
 pub fn getex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let expiry = getex_options(&args[2..])?;
-    let key = exec.key(args[1]);
+    let (key, time) = (exec.key(args[1]), exec.unix_ms());
     let Some(value) = read(exec.stores, exec.db, &key, exec.now)? else {
         exec.reply.null();
         missed(exec, &key);
         return Ok(());
     };
     let expires_at = match expiry {
-        Expiry::At(number, unit, base) => Some((deadline(number, unit, base, exec.now, "getex")?, base)),
+        Expiry::At(number, unit, base) => Some((deadline(number, unit, base, time, "getex")?, base)),
         _ => None,
     };
     exec.reply.bulk(value);

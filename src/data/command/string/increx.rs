@@ -166,7 +166,7 @@ pub fn increx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn add<N: Number>(exec: &mut Exec<'_>, key: &Key<'_>, increment: N, options: &Options<'_>) -> Result<(), Error> {
     let (low, high) = options.bounds::<N>()?;
     let expires_at = match options.expiry {
-        Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.now, "increx")?),
+        Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.unix_ms(), "increx")?),
         _ => None,
     };
     let old = current(exec.stores, exec.db, key, exec.now)?.map_or(Ok(N::ZERO), N::parse)?;

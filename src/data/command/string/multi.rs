@@ -70,7 +70,7 @@ pub fn msetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (pair_args, options) = args[2..].split_at_checked(count * 2).ok_or_else(|| Error::Syntax)?;
     let (condition, expiry) = msetex_options(options)?;
     let expires_at = match expiry {
-        Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.now, "msetex")?),
+        Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.unix_ms(), "msetex")?),
         _ => None,
     };
     let (pairs, _) = pair_args.as_chunks();

@@ -43,7 +43,7 @@ pub fn psetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn set_with_ttl(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, command: &'static str) -> Result<(), Error> {
-    let deadline = deadline(args[2], unit, Base::Now, exec.now, command)?;
+    let deadline = deadline(args[2], unit, Base::Now, exec.unix_ms(), command)?;
     let key = exec.key(args[1]);
     write_with_expiry(exec, &key, args[3], deadline);
     exec.reply.ok();
@@ -54,7 +54,7 @@ fn set_with_ttl(exec: &mut Exec<'_>, args: &[&[u8]], unit: Unit, command: &'stat
 fn set_with_options(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let options = Options::parse(&args[3..])?;
     let expires_at = match options.expiry {
-        Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.now, "set")?),
+        Expiry::At(number, unit, base) => Some(deadline(number, unit, base, exec.unix_ms(), "set")?),
         _ => None,
     };
     let key = exec.key(args[1]);

@@ -1,7 +1,8 @@
 //! Applies the replication stream, which other threads have parsed and routed.
 //!
-//! Commands run in stream order and without a client. They see a current time of 0, so no key expires until the primary deletes
-//! it. A transaction remains one atomic unit in this node's log.
+//! Commands run in stream order and without a client. Their lookups use a time of 0, so no key expires until the primary deletes
+//! it. Relative TTLs, which Redis sent until 6.2, count from the real time. A transaction remains one atomic unit in this
+//! node's log.
 
 use crate::base::ids::Db;
 use crate::base::user_data;

@@ -1,0 +1,59 @@
+//! A command from a primary or an AOF has the effect that it had on its source. `generated::sources` covers all commands.
+
+use crate::common::Node;
+use crate::common::client::encode;
+
+/// Runs `write` on `primary`, and returns promoted replicas with 1 and 3 cores that have applied it without an error.
+fn promoted_after(primary: &Node, write: impl FnOnce()) -> [Node; 2] {
+    let replicas = ["1", "3"].map(|cores| Node::start(&["--data-cores", cores]));
+    replicas.iter().for_each(|replica| replica.follow(primary));
+    write();
+    for replica in &replicas {
+        replica.catch_up(primary);
+        assert_eq!(replica.info("replica_apply_errors"), "0");
+        replica.connect().run_all("REPLICAOF NO ONE");
+    }
+    replicas
+}
+
+/// Returns nodes with 1 and 3 cores that have loaded `aof` without an error.
+fn loaded_from(aof: &[u8]) -> [Node; 2] {
+    ["1", "3"].map(|cores| {
+        let mut node = Node::start(&[]);
+        assert!(node.terminate().success());
+        std::fs::write(node.folder().join("appendonly.aof"), aof).unwrap();
+        node.restart(&["--data-cores", cores, "--appendonly", "yes", "--enable-debug-command", "yes"]);
+        assert_eq!(node.info("unexpected_error_replies"), "0");
+        node
+    })
+}
+
+#[test]
+fn relative_ttls_of_redis_6_2_survive_promotion() {
+    let primary = Node::redis_6_2(&[]);
+    let (mut client, lines) = (primary.connect(), ["SET @ v EX 3600", "SETEX @ 3600 v", "SET @ v; EXPIRE @ 3600"]);
+    let write = || (0..300).for_each(|key| client.run_all(&lines[key % 3].replace('@', &key.to_string())));
+    for replica in promoted_after(&primary, write) {
+        let mut client = replica.connect();
+        (0..300).for_each(|key| assert!((3400..=3600).contains(&client.run(&format!("TTL {key}")).int()), "{key}"));
+    }
+}
+
+#[test]
+fn relative_times_in_an_aof_count_from_the_load() {
+    let lines = "SET 0 v PX 3600000; PSETEX 1 3600000 v; MSET 2 v 3 v gone v; PEXPIRE 2 3600000; GETEX 3 EX 3600; \
+        MSETEX 1 4 v EX 3600; INCREX 5 EX 3600; RESTORE 6 3600000 \0\x01v\n\0\0\0\0\0\0\0\0\0; EXPIRE gone 0; INCR gone; \
+        HSET h a 1 b 2; HEXPIRE h 3600 FIELDS 1 a; HGETEX h EX 3600 FIELDS 1 b; HSETEX h EX 3600 FIELDS 1 c 3; \
+        XADD s 1 f v; XADD s 2 f v; XADD s * f v; XGROUP CREATE s g 0; XREADGROUP GROUP g a STREAMS s >; \
+        XCLAIM s g b 0 1; XAUTOCLAIM s g b 0 2 COUNT 1";
+    let aof = Vec::from_iter(lines.split("; ").flat_map(|line| encode(&Vec::from_iter(line.split(' ')))));
+    for node in loaded_from(&aof) {
+        let mut client = node.connect();
+        (0..7).for_each(|key| assert!((3400..=3600).contains(&client.run(&format!("TTL {key}")).int()), "{key}"));
+        assert_eq!(client.run("GET gone").strings(), ["1"]);
+        assert_eq!(client.run("HEXPIRE h 3400 LT FIELDS 3 a b c"), "*3\r\n:1\r\n:1\r\n:1\r\n");
+        assert!(client.run("XRANGE s 1000000000000 +").starts_with(b"*1\r\n"));
+        assert!(client.run("XPENDING s g - + 9").starts_with(b"*3\r\n"));
+        assert_eq!(client.run("XPENDING s g IDLE 200000 - + 9"), "*0\r\n");
+    }
+}
