@@ -104,6 +104,12 @@ impl<'t> Exec<'t> {
         self.unix_ms()
     }
 
+    /// Returns the time that decides which hash fields have expired. It is 0 for an import source, which sees expired data.
+    #[inline(always)]
+    pub(crate) fn field_clock(&self) -> u64 {
+        if self.settings.server.import_mode && self.stores.ignores_expiry() { 0 } else { self.now }
+    }
+
     /// Returns whether setting this expiry time deletes the key or field immediately. In `import-mode` it never does.
     pub fn expires_at_once(&self, time: u64) -> bool {
         time <= self.now && !self.settings.server.import_mode

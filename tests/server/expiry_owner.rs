@@ -1,6 +1,6 @@
 //! Only the primary that serves a slot expires its data, and every expiration reaches the other copies.
 
-use crate::common::eventually;
+use crate::common::{Node, eventually};
 use crate::slot_migration::{args, await_message, begin_import, pair, send_syncslots, state};
 
 #[test]
@@ -30,5 +30,19 @@ fn a_migration_target_keeps_fields_whose_ttl_is_extended_late() {
             assert_eq!(times, "*2\r\n:8000000000000\r\n:-1\r\n", "{key}");
             eventually("the new owner expires the third field", || client.run(&format!("HLEN {key}")).int() == 2);
         }
+    }
+}
+
+#[test]
+fn an_import_source_can_extend_the_ttl_of_an_expired_field() {
+    let ours = |cores| Node::start(&["--data-cores", cores]);
+    for node in [Node::newer("valkey-server", &[]), ours("1"), ours("3")] {
+        let mut source = node.connect();
+        source.run_all(
+            "CONFIG SET import-mode yes; CLIENT IMPORT-SOURCE ON; HSET h a 1 b 2; HPEXPIREAT h 1 FIELDS 2 a b",
+        );
+        assert_eq!(node.connect().run("HEXISTS h a").int(), 0);
+        source.run_all("HINCRBY h a 5; HPERSIST h FIELDS 1 a; HEXPIRE h 9000 FIELDS 1 b");
+        assert_eq!(node.connect().run("HMGET h a b").strings(), ["6", "2"]);
     }
 }

@@ -182,6 +182,12 @@ impl Stores {
         self.held.iter().flatten().any(|store| store.policy.keep_expired)
     }
 
+    /// Returns whether the held stores treat expired keys as live.
+    #[cold]
+    pub(crate) fn ignores_expiry(&self) -> bool {
+        self.held.iter().flatten().any(|store| store.policy.ignore_expiry)
+    }
+
     /// Returns whether any held store has pending tracking invalidations.
     pub fn has_changes(&self) -> bool {
         self.held.iter().flatten().any(|store| store.has_changes())

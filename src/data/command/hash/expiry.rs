@@ -98,7 +98,7 @@ pub fn replicate(exec: &mut Exec<'_>, prefix: &[&[u8]], fields: &[&[u8]]) {
 /// Deletes the expired fields among `fields`. If `fields` is empty, deletes a batch of any expired fields.
 #[cold]
 pub fn expire_lazily(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
-    let (db, now) = (exec.db, exec.now);
+    let (db, now) = (exec.db, exec.field_clock());
     exec.store(key.slot).expire_lazily(db, key, fields, now);
 }
 
@@ -195,7 +195,7 @@ fn set_expiry_times(
     deadline: u64,
     condition: Condition,
 ) -> Result<Vec<i64>, Error> {
-    let (db, now, hasher) = (exec.db, exec.now, exec.hasher);
+    let (db, now, hasher) = (exec.db, exec.field_clock(), exec.hasher);
     let (deletes, deadline) = (exec.expires_at_once(deadline), deadline.max(1));
     let replies = exec.store(key.slot).edit(db, key, now, |hash: &mut Hash| {
         let mut set = |field: &[u8]| match hash.at(now).contains(field) {
@@ -262,7 +262,7 @@ pub fn hpexpiretime(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], convert: fn(u64, u64) -> u64) -> Result<(), Error> {
     let fields = fields(&args[2..], NO_COUNT)?;
-    let (key, now, time) = (exec.key(args[1]), exec.now, exec.unix_ms());
+    let (key, now, time) = (exec.key(args[1]), exec.field_clock(), exec.unix_ms());
     let hash = read::<Hash>(exec.stores, exec.db, &key, now)?;
     exec.reply.array(fields.len());
     for field in fields {
@@ -280,7 +280,7 @@ fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], convert: fn(u64, u64) -> u6
 /// `HPERSIST key FIELDS count field [field ...]`
 pub fn hpersist(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let fields = fields(&args[2..], NO_COUNT)?;
-    let (key, db, now) = (exec.key(args[1]), exec.db, exec.now);
+    let (key, db, now) = (exec.key(args[1]), exec.db, exec.field_clock());
     let replies = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
         let mut persist = |field: &[u8]| match hash.at(now).contains(field) {
             false => MISSING,

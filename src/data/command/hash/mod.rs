@@ -47,7 +47,7 @@ pub const HANDLERS: &[(&str, Handler)] = &[
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 pub fn hscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (now, scan_args) = (exec.now, super::scan::without(args, b"NOVALUES"));
+    let (now, scan_args) = (exec.field_clock(), super::scan::without(args, b"NOVALUES"));
     let with_values = scan_args.len() == args.len();
     super::scan::scan(exec, &scan_args, |hash: &Hash, cursor, visit| {
         let unexpired = hash.at(now);

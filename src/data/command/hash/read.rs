@@ -9,7 +9,7 @@ use crate::resp::{Error, Reply};
 
 /// `HGET key field`
 pub fn hget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (key, now) = (exec.key(args[1]), exec.now);
+    let (key, now) = (exec.key(args[1]), exec.field_clock());
     match read::<Hash>(exec.stores, exec.db, &key, now)? {
         Some(hash) => match hash.at(now).get(args[2]) {
             Some(value) => write_entry(&mut exec.reply, value),
@@ -31,9 +31,10 @@ pub fn hget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `HMGET key field [field ...]`
 pub fn hmget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    let hash = read::<Hash>(exec.stores, exec.db, &key, exec.now)?;
+    let now = exec.field_clock();
+    let hash = read::<Hash>(exec.stores, exec.db, &key, now)?;
     let is_missing = hash.is_none();
-    let (has_expired, hash) = (hash.is_some_and(|hash| hash.has_dead(exec.now)), hash.map(|hash| hash.at(exec.now)));
+    let (has_expired, hash) = (hash.is_some_and(|hash| hash.has_dead(now)), hash.map(|hash| hash.at(now)));
     exec.reply.array(args.len() - 2);
     for field in &args[2..] {
         write_or_null(&mut exec.reply, hash.and_then(|hash| hash.get(field)));
@@ -49,9 +50,10 @@ pub fn hmget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `HGETALL key`
 pub fn hgetall(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    match read::<Hash>(exec.stores, exec.db, &key, exec.now)? {
+    let now = exec.field_clock();
+    match read::<Hash>(exec.stores, exec.db, &key, now)? {
         Some(hash) => {
-            let hash = hash.at(exec.now);
+            let hash = hash.at(now);
             exec.reply.map(hash.len());
             for (field, value) in hash.iter() {
                 write_entry(&mut exec.reply, field);
@@ -82,9 +84,10 @@ fn reply_fields_or_values(
     choose: for<'h> fn((Entry<'h>, Entry<'h>)) -> Entry<'h>,
 ) -> Result<(), Error> {
     let key = exec.key(key);
-    match read::<Hash>(exec.stores, exec.db, &key, exec.now)? {
+    let now = exec.field_clock();
+    match read::<Hash>(exec.stores, exec.db, &key, now)? {
         Some(hash) => {
-            let hash = hash.at(exec.now);
+            let hash = hash.at(now);
             exec.reply.array(hash.len());
             hash.iter().for_each(|pair| write_entry(&mut exec.reply, choose(pair)));
         }
@@ -104,22 +107,23 @@ pub fn hlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `HSTRLEN key field`
 pub fn hstrlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let now = exec.now;
+    let now = exec.field_clock();
     reply_number(exec, args, |hash| hash.at(now).get(args[2]).map_or(0, Entry::text_len))
 }
 
 /// `HEXISTS key field`
 pub fn hexists(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let now = exec.now;
+    let now = exec.field_clock();
     reply_number(exec, args, |hash| usize::from(hash.at(now).contains(args[2])))
 }
 
 /// Replies with `number(hash)`, or 0 if the key is missing.
 fn reply_number(exec: &mut Exec<'_>, args: &[&[u8]], number: impl FnOnce(&Hash) -> usize) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    let hash = read::<Hash>(exec.stores, exec.db, &key, exec.now)?;
+    let now = exec.field_clock();
+    let hash = read::<Hash>(exec.stores, exec.db, &key, now)?;
     let is_missing = hash.is_none();
-    let has_expired = args.len() > 2 && hash.is_some_and(|hash| hash.has_dead(exec.now));
+    let has_expired = args.len() > 2 && hash.is_some_and(|hash| hash.has_dead(now));
     exec.reply.int(hash.map_or(0, number) as i64);
     if is_missing {
         missed(exec, &key);

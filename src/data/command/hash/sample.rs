@@ -10,12 +10,12 @@ use crate::resp::{Error, Proto, Reply};
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
 pub fn hrandfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let key = exec.key(args[1]);
+    let (key, now) = (exec.key(args[1]), exec.field_clock());
     let wanted = Wanted::parse_in_pairs(&args[2..], "WITHVALUES")?;
     let end = wanted.map_or(Ok(usize::MAX), |(wanted, _)| wanted.end_of_reply(exec));
     let mut random = exec.store(key.slot).fork_random();
-    match read::<Hash>(exec.stores, exec.db, &key, exec.now)? {
-        Some(hash) => match hash.at(exec.now).living() {
+    match read::<Hash>(exec.stores, exec.db, &key, now)? {
+        Some(hash) => match hash.at(now).living() {
             None => draw(&mut exec.reply, hash, wanted, end?, &mut random),
             Some(unexpired) => {
                 draw(&mut exec.reply, &Unexpired(unexpired), wanted, end?, &mut random);

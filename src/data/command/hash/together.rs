@@ -33,7 +33,7 @@ pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::Arity("hgetex".into()));
     }
     let fields = fields(remaining, NO_COUNT)?;
-    let (key, db, now, hasher) = (exec.key(args[1]), exec.db, exec.now, exec.hasher);
+    let (key, db, now, hasher) = (exec.key(args[1]), exec.db, exec.field_clock(), exec.hasher);
     expiry::expire_lazily(exec, &key, fields);
     let found = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
         let (mut values, mut changed) = (Vec::with_capacity(fields.len()), Vec::new());
@@ -161,7 +161,7 @@ impl<'a, 'b> Options<'a, 'b> {
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX ... | PX ... | EXAT ... | PXAT ... | KEEPTTL] FIELDS count field value ...`
 pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
+    let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.field_clock());
     let args = &*expiry::options_first(args, 2);
     let options = Options::parse(args, exec)?;
     let Options { change, pairs, .. } = options;

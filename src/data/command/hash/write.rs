@@ -28,7 +28,7 @@ fn set_all(exec: &mut Exec<'_>, args: &[&[u8]], name: &'static str) -> Result<i6
         return Err(Error::Arity(name.into()));
     }
     let (key, encoding) = (exec.key(args[1]), exec.encoding());
-    let (pairs, now) = (args[2..].as_chunks::<2>().0, exec.now);
+    let (pairs, now) = (args[2..].as_chunks::<2>().0, exec.field_clock());
     let mut expired = Vec::new();
     let created = edit_or_create(exec, &key, |hash: &mut Hash| {
         let mut created = 0;
@@ -48,7 +48,7 @@ fn set_all(exec: &mut Exec<'_>, args: &[&[u8]], name: &'static str) -> Result<i6
 
 /// `HSETNX key field value`
 pub fn hsetnx(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
+    let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.field_clock());
     let mut was_expired = false;
     let is_new = edit_or_create(exec, &key, |hash: &mut Hash| {
         was_expired = hash.drop_dead(args[2], now);
@@ -85,7 +85,7 @@ pub(super) fn delete_fields(
     fields: &[&[u8]],
     mut inspect: impl FnMut(&Hash, &[u8]),
 ) -> Result<usize, Error> {
-    let (key, db, now) = (exec.key(key), exec.db, exec.now);
+    let (key, db, now) = (exec.key(key), exec.db, exec.field_clock());
     let (mut removed, mut expired) = (SmallVec::<[&[u8]; 8]>::new(), 0_usize);
     let is_empty = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
         for field in fields {
@@ -112,7 +112,7 @@ pub(super) fn delete_fields(
 /// `HINCRBY key field increment`
 pub fn hincrby(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let increment = parse_i64(args[3]).ok_or_else(|| Error::NotAnInteger)?;
-    let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
+    let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.field_clock());
     let mut was_expired = false;
     let sum = edit_or_create(exec, &key, |hash: &mut Hash| {
         was_expired = hash.drop_dead(args[2], now);
@@ -144,7 +144,7 @@ pub fn hincrbyfloat(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if matches!(increment, LongDouble::Infinite { .. }) {
         return Err(Error::new("ERR value is NaN or Infinity"));
     }
-    let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.now);
+    let (key, encoding, now) = (exec.key(args[1]), exec.encoding(), exec.field_clock());
     let (mut has_ttl, mut was_expired) = (false, false);
     let text = edit_or_create(exec, &key, |hash: &mut Hash| {
         was_expired = hash.drop_dead(args[2], now);
