@@ -254,6 +254,9 @@ pub struct Effects {
     pub long_argument: Option<Arc<Vec<u8>>>,
     /// The commands to replicate instead of the original. If empty, the original is replicated unchanged.
     pub rewritten: Rewritten,
+    /// The HDEL of the expired fields that the command has overwritten or deleted. It is logged only for the destinations that
+    /// `redis.set_repl` excludes. For the others, it could empty the hash and so remove the key's TTL.
+    pub implied_expiry: Option<Vec<Box<[u8]>>>,
 }
 
 /// The parameters of a blocked command.

@@ -157,6 +157,17 @@ impl Log {
         }
     }
 
+    /// Logs a command for the destinations that are currently excluded.
+    pub(crate) fn command_for_excluded(&mut self, db: Db, args: &[impl AsRef<[u8]>]) {
+        let excluded = match self.audience {
+            Some(Audience::All) => return,
+            Some(Audience::Disk) => Audience::Replicas,
+            Some(Audience::Replicas) => Audience::Disk,
+            None => Audience::All,
+        };
+        self.command_for(excluded, db, args);
+    }
+
     /// Returns whether logging is enabled and the current destinations include the replicas.
     pub(crate) fn reaches_replicas(&self) -> bool {
         self.on && matches!(self.audience, Some(Audience::All | Audience::Replicas))

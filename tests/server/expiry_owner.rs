@@ -46,3 +46,36 @@ fn an_import_source_can_extend_the_ttl_of_an_expired_field() {
         assert_eq!(node.connect().run("HMGET h a b").strings(), ["6", "2"]);
     }
 }
+
+#[test]
+fn a_field_that_an_unreplicated_write_finds_expired_is_deleted_in_every_copy() {
+    let writes = ["HINCRBY f 1", "HSETNX f 1", "HINCRBYFLOAT f 1", "HSET f 1", "HDEL f", "HSETEX KEEPTTL FIELDS 1 f 1"];
+    let script = "redis.set_repl(redis[ARGV[1]]) redis.call(ARGV[2], KEYS[1], unpack(ARGV, 3))";
+    for cores in ["1", "3"] {
+        let args = ["--data-cores", cores, "--appendonly", "yes", "--enable-debug-command", "yes"];
+        let (primary, replica) = (Node::start(&args), Node::start(&args[..2]));
+        replica.follow(&primary);
+        let mut client = primary.connect();
+        client.run_all("DEBUG SET-ACTIVE-EXPIRE 0");
+        for (mode, excluded) in
+            [("REPL_NONE", vec![&replica, &primary]), ("REPL_AOF", vec![&replica]), ("REPL_REPLICA", vec![&primary])]
+        {
+            for (key, write) in writes.iter().enumerate() {
+                client.run_all(&format!("HSET {key} f 1 other 2; HPEXPIRE {key} 1 FIELDS 1 f"));
+                eventually("the field has expired", || client.run(&format!("HPTTL {key} FIELDS 1 f")).contains("-2"));
+                let args = format!("1 {key} {mode} {write}");
+                assert_eq!(
+                    client.call(&Vec::from_iter(["EVAL", script].into_iter().chain(args.split(' ')))),
+                    "$-1\r\n"
+                );
+            }
+            replica.catch_up(&primary);
+            client.run_all("DEBUG LOADAOF");
+            for node in excluded {
+                let lengths =
+                    Vec::from_iter((0..writes.len()).map(|key| node.connect().run(&format!("HLEN {key}")).int()));
+                assert_eq!(lengths, [1; 6], "{mode}");
+            }
+        }
+    }
+}

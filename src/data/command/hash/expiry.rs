@@ -109,6 +109,16 @@ pub fn report_expired(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
     if !fields.is_empty() {
         exec.store(key.slot).stats.expired_fields += fields.len() as u64;
         exec.notify_fields("hexpired", key, fields);
+        imply_expiry(exec, key, fields);
+    }
+}
+
+/// Ensures that the expired `fields`, which this command removes, are also removed where the command is not propagated.
+#[cold]
+pub(super) fn imply_expiry(exec: &mut Exec<'_>, key: &Key<'_>, fields: &[&[u8]]) {
+    if exec.effects.logged {
+        exec.effects.implied_expiry =
+            Some([b"HDEL", key.bytes].iter().chain(fields).map(|arg| Box::from(*arg)).collect());
     }
 }
 

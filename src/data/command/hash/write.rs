@@ -1,6 +1,6 @@
 //! Writing hashes: HSET, HSETNX, HMSET, HDEL, HINCRBY and HINCRBYFLOAT.
 
-use super::expiry::report_expired;
+use super::expiry::{imply_expiry, report_expired};
 use crate::base::number::{LongDouble, parse_i64};
 use crate::data::command::collection::{edit_or_create, remove_emptied};
 use crate::data::exec::Exec;
@@ -86,23 +86,26 @@ pub(super) fn delete_fields(
     mut inspect: impl FnMut(&Hash, &[u8]),
 ) -> Result<usize, Error> {
     let (key, db, now) = (exec.key(key), exec.db, exec.field_clock());
-    let (mut removed, mut expired) = (SmallVec::<[&[u8]; 8]>::new(), 0_usize);
+    let (mut removed, mut expired) = (SmallVec::<[&[u8]; 8]>::new(), Vec::new());
     let is_empty = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
         for field in fields {
             if hash.drop_dead(field, now) {
-                expired += 1;
+                expired.push(*field);
             }
             inspect(hash, field);
             if hash.remove(field) {
                 removed.push(*field);
             }
         }
-        (hash.is_empty(), removed.len() + expired > 0)
+        (hash.is_empty(), removed.len() + expired.len() > 0)
     })?;
     if !removed.is_empty() {
         exec.notify_fields("hdel", &key, &removed);
     }
-    exec.changed((removed.len() + expired) as u64);
+    if !expired.is_empty() {
+        imply_expiry(exec, &key, &expired);
+    }
+    exec.changed((removed.len() + expired.len()) as u64);
     if is_empty == Some(true) {
         remove_emptied(exec, &key);
     }

@@ -46,7 +46,7 @@ impl Plane {
     #[inline(always)]
     fn propagate_changes(&mut self, db: Db, args: &[&[u8]], removed: &[Removed]) {
         if self.replication.log.on && (self.effects.changed != 0 || !removed.is_empty()) {
-            log_effects(&mut self.replication.log, &self.settings, &self.effects, db, args, removed);
+            log_effects(&mut self.replication.log, &self.settings, &mut self.effects, db, args, removed);
         }
         if self.effects.changed != 0 {
             if self.role.state().replica {
@@ -149,7 +149,7 @@ impl Plane {
 
 /// Logs removed keys and then the command's effects, as one atomic unit if that takes several commands.
 #[cold]
-fn log_effects(log: &mut Log, settings: &Settings, effects: &Effects, db: Db, args: &[&[u8]], removed: &[Removed]) {
+fn log_effects(log: &mut Log, settings: &Settings, effects: &mut Effects, db: Db, args: &[&[u8]], removed: &[Removed]) {
     let own = match (effects.changed, effects.rewritten.len()) {
         (0, _) => 0,
         (_, 0) => 1,
@@ -160,6 +160,9 @@ fn log_effects(log: &mut Log, settings: &Settings, effects: &Effects, db: Db, ar
         log.resume(Unit::default());
     }
     log_removed(log, settings, removed);
+    if let Some(deletion) = effects.implied_expiry.take() {
+        log.command_for_excluded(db, &deletion);
+    }
     if own > 0 && effects.rewritten.is_empty() {
         log.command(db, args);
     }

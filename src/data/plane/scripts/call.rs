@@ -139,7 +139,7 @@ impl Plane {
             self.stats.count_error(error);
         }
         if undone {
-            (self.effects.changed, self.effects.events) = Default::default();
+            (self.effects.changed, self.effects.events, self.effects.implied_expiry) = Default::default();
         }
         self.with_audience(audience, |plane| {
             plane.propagate_effects(db, request.args, Some(plane.scripts.job().origin))
