@@ -199,17 +199,26 @@ impl Store {
         tables.into_iter().for_each(|tables| self.lazy_free.free_entries_later(tables));
     }
 
+    /// Asserts that all expirations and evictions have been logged. After a swap, a load, a slot move or the start of a snapshot,
+    /// their deletions would apply to other data.
+    pub(super) fn assert_removals_logged(&self) {
+        debug_assert!(self.removed.is_empty(), "an expiration or eviction has not been logged");
+    }
+
     pub(super) fn after_swap(&mut self, a: Db, b: Db, now: u64) {
+        self.assert_removals_logged();
         let (contents, observers) = self.split();
         notify!(observers => |it| it.after_swap(contents, a, b, now));
     }
 
     pub(super) fn after_load(&mut self, loaded: &mut Observers) {
+        self.assert_removals_logged();
         notify!(self.observers, loaded => |it, loaded| it.after_load(loaded));
         self.observers.refresh();
     }
 
     pub(super) fn after_slot_move(&mut self, slot: Slot, to: &mut Store) {
+        self.assert_removals_logged();
         let (contents, observers) = to.split();
         notify!(self.observers, observers => |it, to| it.after_slot_move(slot, contents, to));
         self.observers.refresh();

@@ -106,6 +106,7 @@ pub enum Progress {
 impl Store {
     /// Starts snapshot `number` of the store's current state, aborting any snapshot in progress.
     pub fn snapshot_begin(&mut self, number: u64, style: Style, now: u64) {
+        self.assert_removals_logged();
         self.snapshot_end();
         let budget =
             Threshold::SnapshotBudget.scale(limits::SNAPSHOT_BUDGET.max(self.used_bytes() / limits::SNAPSHOT_SHARE));
