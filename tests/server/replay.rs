@@ -57,3 +57,12 @@ fn relative_times_in_an_aof_count_from_the_load() {
         assert_eq!(client.run("XPENDING s g IDLE 200000 - + 9"), "*0\r\n");
     }
 }
+
+#[test]
+fn a_trim_with_a_limit_is_applied() {
+    let primary = Node::redis(&["--stream-node-max-entries", "1"]);
+    let lines = "XADD s 1 f v; XADD s 2 f v; XADD s 3 f v; XADD s MAXLEN ~ 0 LIMIT 1 4 f v; XTRIM s MINID ~ 9 LIMIT 2";
+    for replica in promoted_after(&primary, || primary.connect().run_all(lines)) {
+        assert_eq!(replica.connect().run("XRANGE s - +").strings(), ["4-0", "f", "v"]);
+    }
+}

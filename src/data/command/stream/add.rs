@@ -18,7 +18,7 @@ const MAX_EXPIRED_PER_ADD: usize = 8;
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
 pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let limits = limits(exec);
-    let options = args::options(args, true, limits.entries)?;
+    let options = args::options_for(exec, args, true)?;
     let pairs = options.id.map(|(_, id_index)| &args[id_index + 1..]).unwrap_or_default();
     let Some((new, id_index)) = options.id.filter(|_| pairs.len() >= 2 && pairs.len() % 2 == 0) else {
         return Err(Error::Arity("xadd".into()));

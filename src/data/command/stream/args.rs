@@ -2,6 +2,7 @@
 
 use crate::base::bytes::to_lower;
 use crate::base::number::parse_i64;
+use crate::data::exec::Exec;
 use crate::data::types::stream::{Id, Keep, References};
 use crate::resp::Error;
 
@@ -112,6 +113,20 @@ pub fn references(keyword: &[u8]) -> Option<References> {
 /// Parses the options of XADD (if `is_xadd`) or XTRIM. The default LIMIT is derived from `node_entries`, the capacity of a
 /// stream node.
 pub fn options<'a>(args: &[&'a [u8]], is_xadd: bool, node_entries: usize) -> Result<Options<'a>, Error> {
+    let (options, limit) = parse_options(args, is_xadd)?;
+    finish(options, limit, is_xadd, node_entries)
+}
+
+/// Like [`options`], for a command that may be replayed. Redis and Valkey replicate an approximate trim as an exact one, but leave
+/// in its LIMIT, which then has no effect.
+pub(super) fn options_for<'a>(exec: &Exec<'_>, args: &[&'a [u8]], is_xadd: bool) -> Result<Options<'a>, Error> {
+    let (options, limit) = parse_options(args, is_xadd)?;
+    let limit = limit.filter(|_| !exec.is_applying() || options.trim.is_some_and(|trim| trim.about));
+    finish(options, limit, is_xadd, exec.settings.encodings.stream_node_entries)
+}
+
+/// Returns the options and the argument of LIMIT.
+fn parse_options<'a>(args: &[&'a [u8]], is_xadd: bool) -> Result<(Options<'a>, Option<u64>), Error> {
     let mut options = Options::default();
     let mut limit = None;
     let mut index = 2;
@@ -173,7 +188,7 @@ pub fn options<'a>(args: &[&'a [u8]], is_xadd: bool, node_entries: usize) -> Res
         }
         index += 1;
     }
-    finish(options, limit, is_xadd, node_entries)
+    Ok((options, limit))
 }
 
 fn finish(

@@ -12,7 +12,7 @@ use crate::resp::Error;
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 pub fn xtrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
-    let options = args::options(args, false, exec.settings.encodings.stream_node_entries)?;
+    let options = args::options_for(exec, args, false)?;
     let Some(trim) = options.trim else { return Err(Error::Syntax) };
     let key = exec.key(args[1]);
     let trimmed = super::edit(exec, &key, |stream, _| {
