@@ -21,3 +21,23 @@ fn trims_consumers_and_redeliveries_reach_replicas_and_the_aof() {
         assert!(client.run("XPENDING c g - + 1").ends_with(b":2\r\n"), "delivered twice");
     }
 }
+
+#[test]
+fn redis_and_valkey_replicas_know_the_lag_of_a_group() {
+    for cores in ["1", "3"] {
+        let node = Node::start(&["--data-cores", cores]);
+        let replicas = [Node::redis(&[]), Node::newer("redis-server", &[]), Node::newer("valkey-server", &[])];
+        replicas.iter().for_each(|replica| replica.follow(&node));
+        let mut client = node.connect();
+        client.run_all("XGROUP CREATE s g 0 MKSTREAM ENTRIESREAD 0");
+        (0..1000).for_each(|_| client.run_all("XADD s * f v"));
+        for lag in [400, 0] {
+            client.run_all("XREADGROUP GROUP g c COUNT 600 STREAMS s >");
+            for replica in &replicas {
+                replica.catch_up(&node);
+                let groups = replica.connect().run("XINFO GROUPS s");
+                assert!(groups.contains(&format!("lag\r\n:{lag}\r\n")), "{groups:?}");
+            }
+        }
+    }
+}

@@ -139,8 +139,8 @@ fn claim_all(
     last_id: Option<Id>,
 ) -> Result<AllClaimed, Error> {
     let (key, now, proto) = (exec.key(args[1]), exec.unix_ms(), exec.reply.proto());
-    // XREADGROUP is replicated as one XCLAIM per entry, with LASTID equal to that entry's ID. A replicated command
-    // of that form must therefore also advance the group's read counter.
+    // Older servers replicate XREADGROUP only as one XCLAIM per entry, with LASTID equal to that entry's ID. A
+    // replicated command of that form must therefore also advance the group's read counter.
     let is_replicated = exec.is_applying();
     let all = edit(exec, &key, |stream, _| {
         let mut moved = None;

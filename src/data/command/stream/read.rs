@@ -285,8 +285,8 @@ fn serve_group(
 #[derive(Default)]
 struct Delivery {
     claimed: Vec<Claimed>,
-    /// The group's last delivered ID and read counter after a NOACK read. Other reads replicate the position through XCLAIM, but
-    /// NOACK creates no pending entries and therefore no XCLAIM.
+    /// The group's last delivered ID and read counter after a read of new entries. On Redis and Valkey, XCLAIM does not
+    /// advance the counter.
     new_position: Option<(Id, Option<u64>)>,
 }
 
@@ -370,7 +370,7 @@ fn deliver(
     if !delivery.claimed.is_empty() {
         group.set_active(consumer, Some(now));
     }
-    if options.no_ack && has_new_entries {
+    if has_new_entries {
         delivery.new_position = Some((group.last_id, group.entries_read));
     }
     reply.insert_at(position, |reply| reply.array(written));

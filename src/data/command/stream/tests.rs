@@ -124,7 +124,10 @@ fn xreadgroup_claims_idle_entries_first() {
     let xclaim = |id: u8, count: u8, last: u8| {
         format!("XCLAIM s a you 0 {id}-0 TIME {time} RETRYCOUNT {count} FORCE JUSTID LASTID {last}-0")
     };
-    assert_eq!(bench.replicated(), [xclaim(3, 2, 5), xclaim(4, 2, 5), xclaim(6, 1, 6)]);
+    assert_eq!(
+        bench.replicated(),
+        [xclaim(3, 2, 5), xclaim(4, 2, 5), xclaim(6, 1, 6), "XGROUP SETID s a 6-0 ENTRIESREAD 6".into()]
+    );
     check(bench, &[(line, "*-1", &[])]);
 }
 
