@@ -1,6 +1,7 @@
 //! Some stream commands are propagated in a rewritten form. Replicas and the AOF must still end up with the primary's data.
 
 use crate::common::{Node, eventually};
+use crate::slot_migration::{args, state};
 
 #[test]
 fn trims_consumers_and_redeliveries_reach_replicas_and_the_aof() {
@@ -39,5 +40,45 @@ fn redis_and_valkey_replicas_know_the_lag_of_a_group() {
                 assert!(groups.contains(&format!("lag\r\n:{lag}\r\n")), "{groups:?}");
             }
         }
+    }
+}
+
+#[test]
+fn slot_migration_keeps_the_counters_and_the_pending_entries_of_removed_messages() {
+    let read =
+        "XGROUP CREATE @ g 0; XGROUP CREATE @ h 2; XREADGROUP GROUP g a STREAMS @ >; XREADGROUP GROUP h b STREAMS @ >";
+    // Each case is a number of entries, and what happens after they are read. Valkey cannot represent the last one.
+    let cases = [
+        (5, "XTRIM @ MAXLEN 2"),
+        (5, "XTRIM @ MAXLEN 0"),
+        (6, "XACK @ g 3; XDEL @ 1 3 4 6"),
+        (5, "XTRIM @ MAXLEN 1; XSETID @ 5 ENTRIESADDED 1"),
+        (5000, "XTRIM @ MAXLEN 2000; XDEL @ 4000 5000"),
+        (1, "XADD @ 9 f v; XDEL @ 9; XSETID @ 5"),
+    ];
+    let state_of = |node: &Node, case: usize| {
+        let text = node.connect().run(&format!("XINFO STREAM {{b}}{case} FULL COUNT 0")).text();
+        let lines = Vec::from_iter(text.lines().filter(|line| !line.starts_with(['*', '$'])));
+        let may_differ = |name: &str| name.starts_with("radix-tree") || name.ends_with("-time") || name == "lag";
+        Vec::from_iter(lines.windows(2).filter(|pair| !may_differ(pair[0])).map(|pair| pair[1].to_owned()))
+    };
+    let valkey = Node::newer("valkey-server", &["--cluster-enabled", "yes"]);
+    for (cores, target, count) in
+        [("1", Node::start(&args("3")), 6), ("3", Node::start(&args("1")), 6), ("1", valkey, 5)]
+    {
+        let source = Node::start(&args(cores));
+        Node::form_cluster(&[&source, &target], 2);
+        let mut client = source.connect();
+        for (case, (entries, lines)) in cases[..count].iter().enumerate() {
+            let (key, fill) =
+                (format!("{{b}}{case}"), "for id = 1, ARGV[1] do redis.call('xadd', KEYS[1], id, 'f', 'v') end");
+            client.call(&["EVAL", fill, "1", &key, &entries.to_string()]);
+            client.run_all(&format!("{read}; {lines}").replace('@', &key));
+        }
+        let expected = Vec::from_iter((0..count).map(|case| state_of(&source, case)));
+        client.run_all(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
+        eventually("the migration ends", || ["success", "failed"].contains(&&*state(&source)));
+        assert_eq!(state(&source), "success");
+        (0..count).for_each(|case| assert!(state_of(&target, case) == expected[case], "{:?}", cases[case]));
     }
 }
