@@ -93,6 +93,8 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
     match cores.next() {
         Some(core) if cores.all(|other| other == core) => Target::Core(core),
         None if matches!(command.run, Run::Keyed(_)) => Target::Core(CoreId(0)),
+        // The cores share the script cache, and some clients load their scripts before every call.
+        None if command.spec.full_name() == "script|load" => Target::Core(CoreId(0)),
         // A command with keys on several cores locks all shards. So does a database-wide command, so that it gets a single log
         // position.
         _ => Target::Several,

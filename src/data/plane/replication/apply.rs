@@ -217,7 +217,7 @@ impl Plane {
 
     /// Executes a node-wide command and logs it verbatim. The caller holds all shards, which orders the command against every
     /// core's writes. PUBLISH is an exception: it is not logged, and it may also run without the shard locks, in which case every
-    /// core executes it for its own subscribers.
+    /// core executes it for its own subscribers. SCRIPT LOAD needs no locks either.
     fn apply_to_node(&mut self, db: Db, args: &[&[u8]], command: &Command) -> Result<(), Error> {
         match command.spec.full_name() {
             name @ ("publish" | "spublish") => {
@@ -239,6 +239,13 @@ impl Plane {
             // Ignore the slot migration state that newer servers replicate. This node learns the final owner from the cluster
             // bus.
             "cluster|setslot" | "cluster|syncslots" => return Ok(()),
+            // Redis propagated these until 6.2. They are not logged, because this node logs the effects of scripts.
+            "script|load" => return self.scripts.runtime.load(args[2], &self.settings).map(drop),
+            "script|flush" => {
+                self.scripts.runtime.known.texts().flush();
+                self.scripts.flush();
+                return Ok(());
+            }
             "flushdb" => self.flush_stores(Some(db)),
             "swapdb" => {
                 let (first, second) = keyspace::parse_databases(args[1], args[2], &self.settings)?;
