@@ -81,3 +81,18 @@ fn the_script_cache_of_redis_6_2_is_replicated() {
         assert_eq!(replica.connect().run(&format!("SCRIPT EXISTS {}", names.join(" "))), "*2\r\n:0\r\n:1\r\n");
     }
 }
+
+#[test]
+fn a_library_that_is_too_slow_for_a_client_loads_from_files_on_every_core() {
+    let library = |steps: u64| {
+        format!("#!lua name=l\nfor i = 1, {steps} do end redis.register_function('f', function() return 7 end)")
+    };
+    let node = Node::start(&["--data-cores", "1"]);
+    let times_out = |code: &String| node.connect().call(&["FUNCTION", "LOAD", "REPLACE", code]).contains("timeout");
+    let slow = (22..40).map(|power| library(1 << power)).find(times_out).unwrap();
+    for node in loaded_from(&encode(&["FUNCTION", "LOAD", &slow])) {
+        node.connect().run_all("DEBUG RELOAD");
+        // Connections are spread over the cores.
+        [(); 6].map(|()| node.connect()).iter_mut().for_each(|client| assert_eq!(client.run("FCALL f 0").int(), 7));
+    }
+}

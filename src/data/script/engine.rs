@@ -15,7 +15,7 @@ use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
-use std::cell::Ref;
+use std::cell::{Cell, Ref};
 use std::ffi::c_int;
 use std::rc::Rc;
 
@@ -114,6 +114,8 @@ pub struct Engine {
     /// The heap size after the last GC cycle of a background collection.
     cycle_bytes: usize,
     deprecated: bool,
+    /// Whether the limits on memory and on a library's load time apply.
+    is_limited: Cell<bool>,
 }
 
 impl Engine {
@@ -156,6 +158,7 @@ impl Engine {
             idle_cycles: 0,
             cycle_bytes: 0,
             deprecated,
+            is_limited: Cell::new(true),
             lua,
         };
         engine.install_hook()?;
@@ -194,6 +197,23 @@ impl Engine {
         result
     }
 
+    /// Runs `work` without the limits that protect the node from clients. Use it for code that has already run on a primary or
+    /// on another core: a slower or fuller core must get the same result.
+    pub(crate) fn without_limits<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.set_limited(false);
+        let result = work();
+        self.set_limited(true);
+        result
+    }
+
+    fn set_limited(&self, is_limited: bool) {
+        self.is_limited.set(is_limited);
+        // Keep a memory limit, because it prevents an overflow in Lua's parser. The extra room suffices for anything that ran
+        // within the ordinary limit.
+        let bytes = limits::SCRIPT_MEMORY + if is_limited { 0 } else { self.memory() };
+        self.lua.set_memory_limit(bytes).expect("the interpreter uses mlua's allocator");
+    }
+
     /// Compiles a script, or returns the error message.
     pub fn compile(&self, text: &[u8], source: &str) -> Result<Function, Vec<u8>> {
         let text = self.lua.create_string(text).map_err(|error| error.to_string().into_bytes())?;
@@ -229,7 +249,9 @@ impl Engine {
     /// Runs a library's top-level code without yielding. Returns the result, and the functions registered before any error.
     pub(super) fn run_library(&self, library: Function) -> (Result<(), Vec<u8>>, Vec<Defined>) {
         *self.registering.borrow_mut() = Some(Vec::new());
-        self.bridge.load_ends.set((self.bridge.clock)() + limits::LIBRARY_LOAD_NS);
+        if self.is_limited.get() {
+            self.bridge.load_ends.set((self.bridge.clock)() + limits::LIBRARY_LOAD_NS);
+        }
         let result = match self.ignoring_kill(|| self.load_library.call::<(bool, Value)>(library)) {
             Ok((true, _)) => Ok(()),
             Ok((false, problem)) => match error_of(&problem) {

@@ -9,6 +9,7 @@ use crate::data::plane::commands::script::kill;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::script::{Change, SlowScript};
 use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
+use crate::data::plane::scripts::runtime::Attempt;
 use crate::data::rdb::dump;
 use crate::data::script::functions::Policy;
 use crate::data::script::registration::Flags;
@@ -30,8 +31,8 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
 impl Plane {
     /// Changes the libraries on all cores. The caller must hold all shard locks. Returns the bulk string to reply with, or an
     /// empty string if the reply is OK.
-    pub(crate) fn change_all_functions(&mut self, change: &Change) -> Result<Vec<u8>, Error> {
-        let answer = self.scripts.change_functions(change, &self.settings)?;
+    pub(crate) fn change_all_functions(&mut self, change: &Change, attempt: Attempt) -> Result<Vec<u8>, Error> {
+        let answer = self.scripts.change_functions(change, attempt, &self.settings)?;
         self.outbox.broadcast(|| Notice::Functions(change.clone()));
         self.stats.counters.changed += 1;
         Ok(answer)
@@ -43,7 +44,7 @@ impl Plane {
             return Ok(());
         }
         let change = Change::Restore(codes.into(), policy);
-        self.scripts.change_functions(&change, &self.settings)?;
+        self.scripts.change_functions(&change, Attempt::Replay, &self.settings)?;
         self.outbox.broadcast(|| Notice::Functions(change.clone()));
         Ok(())
     }
@@ -109,7 +110,7 @@ fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.on_locked_node(at, request, move |plane, args| {
         let answer = match plane.is_shard_for(at).then(|| plane.scripts.repeat(&change)).flatten() {
             Some(answer) => answer,
-            None => plane.change_all_functions(&change).inspect(|_| plane.log_as_sent(Db(0), args))?,
+            None => plane.change_all_functions(&change, Attempt::First).inspect(|_| plane.log_as_sent(Db(0), args))?,
         };
         plane.respond(at, |reply| if answer.is_empty() { reply.ok() } else { reply.bulk(&answer) })
     })

@@ -20,6 +20,7 @@ use crate::data::plane::message::replication::ApplyBatch;
 use crate::data::plane::message::{Message, Notice, ThreadId};
 use crate::data::plane::request::{Command, Outcome, Request, Run};
 use crate::data::plane::scripts::job::{Call, Caller, Ended};
+use crate::data::plane::scripts::runtime::Attempt;
 use crate::data::plane::{Plane, execute};
 use crate::data::rdb::shown;
 use crate::data::write_log::Unit;
@@ -252,7 +253,7 @@ impl Plane {
                 self.swap_databases(first, second);
             }
             name if name.starts_with("function|") => {
-                self.change_all_functions(&function::change_of(args)?)?;
+                self.change_all_functions(&function::change_of(args)?, Attempt::Replay)?;
             }
             _ => return Err(Error::new("ERR it is not a command for replicas")),
         }

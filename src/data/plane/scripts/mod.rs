@@ -27,6 +27,7 @@ use crate::data::plane::message::query::Query;
 use crate::data::plane::message::script::Change;
 use crate::data::plane::request::CommandLine;
 use crate::data::plane::scripts::job::Job;
+use crate::data::plane::scripts::runtime::Attempt;
 use crate::data::script::known::Known;
 use crate::data::script::registration::Flags;
 use crate::data::script::texts::Texts;
@@ -140,16 +141,21 @@ impl Scripts {
     }
 
     /// Changes the libraries of this core.
-    pub(crate) fn change_functions(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
+    pub(crate) fn change_functions(
+        &mut self,
+        change: &Change,
+        attempt: Attempt,
+        settings: &Settings,
+    ) -> Result<Vec<u8>, Error> {
         // Forget which scripts were proven to stay in their slot, because a function may be redefined under the same name.
         self.confinement.forget_analysis();
         self.last_remote_change = None;
-        self.runtime.change(change, settings)
+        self.runtime.change(change, attempt, settings)
     }
 
     /// Applies a library change made by another core.
     pub(crate) fn follow(&mut self, change: Change, settings: &Settings) {
-        match self.change_functions(&change, settings) {
+        match self.change_functions(&change, Attempt::Replay, settings) {
             Ok(answer) => self.last_remote_change = Some((change, answer)),
             Err(error) => log::error!("A core failed to apply a function library change: {error}"),
         }

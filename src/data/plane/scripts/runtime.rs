@@ -44,6 +44,15 @@ const SHA_DIGITS: usize = 40;
 
 pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
+/// Whether a library change is new, or has already succeeded elsewhere.
+#[derive(Clone, Copy)]
+pub(crate) enum Attempt {
+    /// A client's request, to which the limits apply.
+    First,
+    /// It comes from a primary, a file or another core.
+    Replay,
+}
+
 /// One core's Lua interpreter, with the scripts and functions that it can run.
 pub struct Runtime {
     /// The Lua interpreter, created on first use.
@@ -83,7 +92,7 @@ impl Runtime {
         let deprecated = settings.lua_enable_deprecated_api;
         if self.engine.as_ref().is_none_or(|engine| engine.has_deprecated_api() != deprecated && !engine.is_running()) {
             let engine = Engine::new(self.clock, deprecated).map_err(|error| Error::new(format!("ERR {error}")))?;
-            self.libraries.restore(&engine, &self.sources(), Policy::Flush)?;
+            engine.without_limits(|| self.libraries.restore(&engine, &self.sources(), Policy::Flush))?;
             self.known.forget_compiled();
             self.engine = Some(Box::new(engine));
         }
@@ -131,14 +140,14 @@ impl Runtime {
     }
 
     /// Applies a library change. Returns the library's name for FUNCTION LOAD, and an empty vector otherwise.
-    pub(super) fn change(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
+    pub(super) fn change(&mut self, change: &Change, attempt: Attempt, settings: &Settings) -> Result<Vec<u8>, Error> {
         let before = self.libraries.bytes();
-        let result = self.apply(change, settings);
+        let result = self.apply(change, attempt, settings);
         self.known.texts().resize_libraries(before, self.libraries.bytes());
         result
     }
 
-    fn apply(&mut self, change: &Change, settings: &Settings) -> Result<Vec<u8>, Error> {
+    fn apply(&mut self, change: &Change, attempt: Attempt, settings: &Settings) -> Result<Vec<u8>, Error> {
         if let Change::Flush = change {
             self.libraries = Libraries::default();
             self.release_engine();
@@ -147,13 +156,16 @@ impl Runtime {
         let (engine, _, libraries) = self.open(settings)?;
         // Collect the previous change's garbage, since this core may never run a script.
         engine.collect_some();
-        match change {
-            Change::Load(code, replace) => return libraries.load(engine, code, *replace),
-            Change::Delete(name) if !libraries.delete(name) => return Err(Error::new("ERR Library not found")),
-            Change::Delete(_) | Change::Flush => {}
-            Change::Restore(codes, policy) => libraries.restore(engine, codes, *policy)?,
+        let mut apply = || match change {
+            Change::Load(code, replace) => libraries.load(engine, code, *replace),
+            Change::Delete(name) if !libraries.delete(name) => Err(Error::new("ERR Library not found")),
+            Change::Delete(_) | Change::Flush => Ok(Vec::new()),
+            Change::Restore(codes, policy) => libraries.restore(engine, codes, *policy).map(|()| Vec::new()),
+        };
+        match attempt {
+            Attempt::First => apply(),
+            Attempt::Replay => engine.without_limits(apply),
         }
-        Ok(Vec::new())
     }
 
     /// Drops an unused interpreter if that is cheap, and otherwise collects garbage. Does nothing while a script runs.
