@@ -96,3 +96,20 @@ fn a_library_that_is_too_slow_for_a_client_loads_from_files_on_every_core() {
         [(); 6].map(|()| node.connect()).iter_mut().for_each(|client| assert_eq!(client.run("FCALL f 0").int(), 7));
     }
 }
+
+#[test]
+fn a_verbatim_script_sees_the_same_random_numbers_and_order() {
+    let primary = Node::redis_6_2(&["--lua-replicate-commands", "no"]);
+    let mut client = primary.connect();
+    let script = "redis.call('rpush', 'out', math.random(1e6), unpack(redis.call(unpack(ARGV))))";
+    let replicas = promoted_after(&primary, || {
+        let sha = client.call(&["SCRIPT", "LOAD", script]).strings().remove(0);
+        client.run_all("SADD s z y x w v u; HSET h z c y b x a");
+        for read in ["SMEMBERS s", "SUNION s t", "HKEYS h", "HVALS h", "KEYS *", "SINTER s t"] {
+            client.run_all(&format!("EVALSHA {sha} 0 {read}"));
+        }
+    });
+    for replica in replicas {
+        assert_eq!(replica.connect().run("LRANGE out 0 -1"), client.run("LRANGE out 0 -1"));
+    }
+}

@@ -228,7 +228,7 @@ fn random(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
         let Some(seed) = seed else {
             return failure("bad argument #1 to 'randomseed' (number expected, got no value)");
         };
-        inner.random.set(u64::from(seed as i64 as u32) << 16 | 0x330e);
+        inner.seed_random(seed as i64 as u32);
         Ok(Value::Nil)
     })?;
     Ok(table)

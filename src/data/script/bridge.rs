@@ -135,6 +135,11 @@ impl Bridge {
         }
     }
 
+    /// Implements `math.randomseed`.
+    pub(super) fn seed_random(&self, seed: u32) {
+        self.random.set(u64::from(seed) << 16 | 0x330e);
+    }
+
     /// Runs a coroutine's `body` with `yielder` installed.
     pub fn enter<R>(&self, yielder: &Yielder<Resume, Suspend>, body: impl FnOnce() -> R) -> R {
         /// Clears the yielder on return or unwinding.

@@ -284,6 +284,13 @@ impl Engine {
         self.bridge.arguments.borrow()
     }
 
+    /// Prepares for a script that Redis 6.2 or earlier has propagated verbatim. Those versions start each script with the same
+    /// random seed. The limits apply again when the script ends.
+    pub(crate) fn begin_replay(&mut self) {
+        self.bridge.seed_random(0);
+        self.set_limited(false);
+    }
+
     /// Starts a script. No other script may be running.
     pub fn start(&mut self, invocation: Invocation<'_>) -> Step {
         debug_assert!(self.running.is_none(), "an engine runs one script at a time");
@@ -346,6 +353,9 @@ impl Engine {
             CoroutineResult::Return(outcome) => {
                 self.stack = self.running.take().map(Coroutine::into_stack);
                 self.bridge.killed.set(false);
+                if !self.is_limited.get() {
+                    self.set_limited(true);
+                }
                 self.collect();
                 Step::Done(outcome)
             }

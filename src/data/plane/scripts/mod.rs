@@ -9,6 +9,7 @@ pub mod job;
 pub mod late_lock;
 pub mod run;
 pub mod runtime;
+mod verbatim;
 
 #[cfg(test)]
 mod debugger_tests;

@@ -28,6 +28,7 @@ use crate::data::plane::scripts::debugger;
 use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
 use crate::data::plane::scripts::late_lock::restart_reply;
 use crate::data::plane::scripts::runtime::Prepared;
+use crate::data::plane::scripts::verbatim;
 use crate::data::plane::shard_lock::Holder;
 use crate::data::plane::shard_lock::Purpose;
 use crate::data::plane::stats::Stats;
@@ -269,6 +270,9 @@ impl Plane {
             }
             log::warn!("Lua debugging session started");
         }
+        if self.replication.applying {
+            engine.begin_replay();
+        }
         self.scripts.begun = self.scripts.begun.wrapping_add(1);
         let slice_ends =
             if self.replication.applying { u64::MAX } else { began_ns + Threshold::ScriptSliceNs.get() as u64 };
@@ -342,7 +346,10 @@ impl Plane {
                 Step::Check | Step::Call => {
                     let reply =
                         if matches!(step, Step::Call) { self.call_from_script() } else { Some(self.check_call()) };
-                    let Some(reply) = reply else { return self.suspend() };
+                    let Some(mut reply) = reply else { return self.suspend() };
+                    if self.replication.applying {
+                        verbatim::sort_unordered(self.scripts.runtime.engine(), &mut reply);
+                    }
                     self.scripts.runtime.engine().reply(reply)
                 }
             };
