@@ -88,16 +88,16 @@ fn check(topology: Topology, cores: usize) {
     assert!(runner.succeeded * 2 > runner.generated, "too few commands were valid");
 }
 
-struct Planner<'a> {
-    topology: Topology,
-    targets: &'a [Target],
-    random: Random,
+pub struct Planner<'a> {
+    pub topology: Topology,
+    pub targets: &'a [Target],
+    pub random: Random,
 }
 
 impl Planner<'_> {
     /// Plans a fixture followed by three calls in varying order: a valid call of `command` with the option `token`, a mutated
     /// call of `command`, and a call of a related command.
-    fn scenario(&mut self, (command, token): &Target) -> Vec<Step> {
+    pub fn scenario(&mut self, (command, token): &Target) -> Vec<Step> {
         let one_slot = self.topology != Topology::Standalone && self.random.index(20) > 0;
         let keys = Keys::new(&mut self.random, one_slot);
         let mut steps = vec![Step::Fixture(keys.fixture(command, &mut self.random))];
@@ -125,7 +125,7 @@ impl Planner<'_> {
     }
 
     /// Plans blocking calls of `command` that cover each way to unblock it: every write command of its group, and the timeout.
-    fn blocking_scenarios(&mut self, (command, token): &Target) -> Vec<Step> {
+    pub fn blocking_scenarios(&mut self, (command, token): &Target) -> Vec<Step> {
         let writes = self.targets.iter().map(|(other, _)| other);
         let writes = writes.filter(|other| other.group == command.group && other.writes && !other.blocks);
         let writes: BTreeMap<&str, &Rc<Command>> = writes.map(|write| (write.name.as_str(), write)).collect();

@@ -13,6 +13,8 @@ mod normalize;
 mod rig;
 mod samples;
 mod server;
+mod sources;
+mod state;
 mod trim;
 mod value;
 
@@ -30,6 +32,7 @@ fn start_reference(name: &str, args: &[&str]) -> Node {
     match name {
         "Redis 8.8" => Node::newer("redis-server", args),
         "Valkey 9.1" => Node::newer("valkey-server", args),
+        "Redis 6.2" => Node::redis_6_2(args),
         _ => Node::redis(args),
     }
 }

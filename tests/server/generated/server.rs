@@ -10,7 +10,7 @@ use crate::common::{Node, eventually};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// How a command reaches the server.
 #[derive(Clone, Debug)]
@@ -137,10 +137,7 @@ impl Server {
     pub fn data(&mut self, keys: &BTreeSet<String>) -> Data {
         let mut data = Data::new();
         for (db, client) in self.databases.iter_mut().enumerate() {
-            let types = pipeline(client, &keys.iter().map(|key| vec!["TYPE", key]).collect::<Vec<_>>());
-            for (key, kind) in keys.iter().zip(types).filter(|(_, kind)| kind.text() != "none") {
-                data.insert((db, key.clone()), contents(client, key, kind));
-            }
+            data.extend(contents(client, keys).map(|(key, value)| ((db, key.clone()), value)));
         }
         data
     }
@@ -152,8 +149,18 @@ fn blocked_client(control: &mut Client) -> Option<String> {
     Some(line.strip_prefix("id=")?.split(' ').next()?.to_owned())
 }
 
-fn contents(client: &mut Client, key: &str, kind: Value) -> Value {
-    let (read, normalize): (Vec<&str>, fn(&mut Value)) = match kind.text() {
+/// Reads the contents, TTLs and type of those `keys` that exist.
+pub fn contents<'k>(client: &mut Client, keys: &'k BTreeSet<String>) -> impl Iterator<Item = (&'k String, Value)> {
+    let types = pipeline(client, &Vec::from_iter(keys.iter().map(|key| vec!["TYPE", key])));
+    let keys = Vec::from_iter(keys.iter().zip(types).filter(|(_, kind)| kind.text() != "none"));
+    let reads = keys.iter().flat_map(|(key, kind)| [reader(key, kind).0, vec!["PEXPIRETIME", key], vec!["PTTL", key]]);
+    let mut replies = pipeline(client, &Vec::from_iter(reads)).into_iter();
+    keys.into_iter().map(move |(key, kind)| (key, complete(client, key, kind, replies.by_ref().take(3).collect())))
+}
+
+/// Returns the command that reads a key, and the function that normalizes its reply.
+fn reader<'k>(key: &'k str, kind: &Value) -> (Vec<&'k str>, fn(&mut Value)) {
+    match kind.text() {
         "string" => (vec!["GET", key], |_| {}),
         "list" => (vec!["LRANGE", key, "0", "-1"], |_| {}),
         "set" => (vec!["SMEMBERS", key], |members| members.sort(1)),
@@ -161,9 +168,18 @@ fn contents(client: &mut Client, key: &str, kind: Value) -> Value {
         "zset" => (vec!["ZRANGE", key, "0", "-1", "WITHSCORES"], normalize::doubles),
         "stream" => (vec!["XINFO", "STREAM", key, "FULL", "COUNT", "0"], normalize::xinfo),
         _ => panic!("TYPE {key}: {kind:?}"),
-    };
-    let mut parts = pipeline(client, &[read, vec!["PEXPIRETIME", key]]);
-    normalize(&mut parts[0]);
+    }
+}
+
+/// Normalizes the replies about a key, and adds its field TTLs.
+fn complete(client: &mut Client, key: &str, kind: Value, mut parts: Vec<Value>) -> Value {
+    reader(key, &kind).1(&mut parts[0]);
+    let ttl: i64 = parts.remove(2).text().parse().expect("a TTL");
+    if parts[1].is_error() {
+        // Redis 6.2 lacks PEXPIRETIME.
+        let now = UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64;
+        parts[1] = Value::Scalar(':', if ttl < 0 { ttl } else { now + ttl }.to_string());
+    }
     if kind.text() == "hash" {
         let fields: Vec<&str> = parts[0].pairs().map(|(field, _)| field).collect();
         let ttls = ask(client, &[&["HPEXPIRETIME", key, "FIELDS", &fields.len().to_string()], &fields[..]].concat());
