@@ -30,7 +30,7 @@ fn redis_and_valkey_replicas_know_the_lag_of_a_group() {
         let replicas = [Node::redis(&[]), Node::newer("redis-server", &[]), Node::newer("valkey-server", &[])];
         replicas.iter().for_each(|replica| replica.follow(&node));
         let mut client = node.connect();
-        client.run_all("XGROUP CREATE s g 0 MKSTREAM ENTRIESREAD 0");
+        client.run_all("XGROUP CREATE s g 0 MKSTREAM ENTRIESREAD 0; XGROUP CREATE t g 0 MKSTREAM ENTRIESREAD 9");
         (0..1000).for_each(|_| client.run_all("XADD s * f v"));
         for lag in [400, 0] {
             client.run_all("XREADGROUP GROUP g c COUNT 600 STREAMS s >");
@@ -38,6 +38,7 @@ fn redis_and_valkey_replicas_know_the_lag_of_a_group() {
                 replica.catch_up(&node);
                 let groups = replica.connect().run("XINFO GROUPS s");
                 assert!(groups.contains(&format!("lag\r\n:{lag}\r\n")), "{groups:?}");
+                assert!(replica.connect().run("XINFO GROUPS t").contains("entries-read\r\n:0\r\n"));
             }
         }
     }

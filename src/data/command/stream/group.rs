@@ -1,6 +1,6 @@
 //! XGROUP: groups and their consumers.
 
-use super::{Done, args, edit};
+use super::{Done, args, edit, replicate_group};
 use crate::base::bytes::to_lower;
 use crate::base::notify::Class;
 use crate::base::number::parse_i64;
@@ -54,15 +54,14 @@ pub fn create(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let id = if args[4] == b"$" { None } else { Some(args::id(args[4], 0)?) };
     let created = edit_or_create(exec, &key, |stream: &mut Stream| {
         if stream.groups.contains_key(args[3]) {
-            return (false, false);
+            return (None, false);
         }
-        let group = Group::new(id.unwrap_or(stream.last_id), read.map(|read| read.min(stream.entries_added)));
-        stream.groups.insert(args[3].to_vec(), group);
-        (true, true)
+        let (id, read) = (id.unwrap_or(stream.last_id), read.map(|read| read.min(stream.entries_added)));
+        stream.groups.insert(args[3].to_vec(), Group::new(id, read));
+        (Some((id, read)), true)
     })?;
-    if !created {
-        return Err(Error::new("BUSYGROUP Consumer Group name already exists"));
-    }
+    let position = created.ok_or_else(|| Error::new("BUSYGROUP Consumer Group name already exists"))?;
+    replicate_limited(exec, args, read, position);
     exec.reply.ok();
     exec.changed(1);
     exec.notify(Class::STREAM, "xgroup-create", &key);
@@ -82,16 +81,24 @@ pub fn set_id(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             Ok(id) => {
                 group.last_id = id.unwrap_or(last);
                 group.entries_read = read.map(|read| read.min(stream.entries_added));
-                (Ok(()), true)
+                (Ok((group.last_id, group.entries_read)), true)
             }
             Err(error) => (Err(error), false),
         }
     })?;
-    set.ok_or_else(|| Error::new(NO_KEY))??;
+    replicate_limited(exec, args, read, set.ok_or_else(|| Error::new(NO_KEY))??);
     exec.reply.ok();
     exec.changed(1);
     exec.notify(Class::STREAM, "xgroup-setid", &key);
     Ok(())
+}
+
+/// Replicates the resulting read counter if the requested one was too high. Redis 7.0 and Valkey would not limit it.
+fn replicate_limited(exec: &mut Exec<'_>, args: &[&[u8]], requested: Option<u64>, (id, read): (Id, Option<u64>)) {
+    if read != requested {
+        exec.replicate_as(args);
+        replicate_group(exec, args[2], args[3], id, read);
+    }
 }
 
 /// `XGROUP DESTROY key group`
