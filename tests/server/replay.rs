@@ -113,3 +113,13 @@ fn a_verbatim_script_sees_the_same_random_numbers_and_order() {
         assert_eq!(replica.connect().run("LRANGE out 0 -1"), client.run("LRANGE out 0 -1"));
     }
 }
+
+#[test]
+fn a_trim_of_acknowledged_entries_keeps_the_greatest_deleted_id() {
+    let primary = Node::newer("redis-server", &[]);
+    let lines = "XADD s 1 f v; XADD s 2 f v; XGROUP CREATE s g 0; XREADGROUP GROUP g c STREAMS s >; XACK s g 2; XTRIM s MAXLEN 0 ACKED";
+    for node in promoted_after(&primary, || primary.connect().run_all(lines)).iter().chain([&primary]) {
+        assert_eq!(node.connect().run("XRANGE s - +").strings(), ["1-0", "f", "v"]);
+        assert!(node.connect().run("XINFO STREAM s").contains("max-deleted-entry-id\r\n$3\r\n0-0"));
+    }
+}

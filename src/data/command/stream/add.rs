@@ -38,6 +38,7 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         return Ok(());
     }
     let mut trimmed = Deleted::default();
+    let apply_trim = if exec.is_applying() { Deleted::by_replayed_trim } else { Deleted::by_trim };
     let added = edit_or_create(exec, &key, |stream: &mut Stream| {
         let id = match next_id(stream, new, now) {
             Ok(id) => id,
@@ -48,7 +49,7 @@ pub fn xadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             state.expire(now, MAX_EXPIRED_PER_ADD);
         }
         if let Some(trim) = options.trim {
-            trimmed = Deleted::by_trim(stream, trim, options.references);
+            trimmed = apply_trim(stream, trim, options.references);
         }
         (Ok((id, stream.len())), true)
     })?;

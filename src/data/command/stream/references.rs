@@ -19,6 +19,8 @@ pub struct Deleted {
     entries: Vec<Id>,
     /// The removed pending entries, by group name.
     pending: Vec<(Vec<u8>, Vec<Id>)>,
+    /// Whether the trim skipped unacknowledged entries, and is logged with ACKED.
+    is_acked: bool,
 }
 
 impl Deleted {
@@ -31,7 +33,15 @@ impl Deleted {
             Some(References::Delete) => stream.trim_with_references(trim.keep, trim.about, trim.limit),
             _ => (stream.trim(trim.keep, trim.about, trim.limit), Vec::new()),
         };
-        Deleted { trimmed, entries: Vec::new(), pending }
+        Deleted { trimmed, pending, ..Deleted::default() }
+    }
+
+    /// Like `by_trim`, for a replayed command. In Redis, a trim with ACKED does not advance `max_deleted_id`, so it cannot be
+    /// logged as XDEL.
+    pub(super) fn by_replayed_trim(stream: &mut Stream, trim: Trim, references: Option<References>) -> Deleted {
+        let (max_deleted_id, deleted) = (stream.max_deleted_id, Deleted::by_trim(stream, trim, references));
+        stream.max_deleted_id = max_deleted_id;
+        Deleted { trimmed: deleted.entries(), is_acked: !deleted.entries.is_empty(), entries: Vec::new(), ..deleted }
     }
 
     /// Returns how many entries were deleted.
@@ -71,7 +81,9 @@ impl Deleted {
     pub fn replicate(&self, exec: &mut Exec<'_>, key: &Key<'_>, length: u64) {
         let texts = |ids: &[Id]| ids.iter().map(Id::to_string).collect::<Vec<String>>();
         if self.trimmed > 0 {
-            exec.replicate_as(&[b"XTRIM", key.bytes, b"MAXLEN", b"=", length.to_string().as_bytes()]);
+            let length = length.to_string();
+            let command = [b"XTRIM", key.bytes, b"MAXLEN", b"=", length.as_bytes(), b"ACKED"];
+            exec.replicate_as(if self.is_acked { &command } else { &command[..5] });
         }
         if !self.entries.is_empty() {
             let ids = texts(&self.entries);

@@ -15,8 +15,9 @@ pub fn xtrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let options = args::options_for(exec, args, false)?;
     let Some(trim) = options.trim else { return Err(Error::Syntax) };
     let key = exec.key(args[1]);
+    let apply_trim = if exec.is_applying() { Deleted::by_replayed_trim } else { Deleted::by_trim };
     let trimmed = super::edit(exec, &key, |stream, _| {
-        let deleted = Deleted::by_trim(stream, trim, options.references);
+        let deleted = apply_trim(stream, trim, options.references);
         let is_changed = deleted.entries() > 0;
         ((deleted, stream.len()), is_changed)
     })?;
