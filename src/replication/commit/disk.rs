@@ -1,11 +1,12 @@
 //! Turns the log into appends to the AOF: adds SELECT commands and annotations, and numbers the appends.
 //!
 //! An *append* is a chunk of commands queued for the AOF's writer. An *annotation* is a comment line in the AOF, which records a
-//! timestamp or a replication offset.
+//! timestamp, a replication offset or the slots that are being imported.
 
 use super::Sink;
 use crate::base::ids::Db;
-use crate::contract::log::{OFFSET_ANNOTATION, select};
+use crate::contract::log::{IMPORTS_ANNOTATION, OFFSET_ANNOTATION, UNTIMED_ANNOTATION, select};
+use crate::slot::set::SlotSet;
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -25,12 +26,14 @@ pub struct DiskFeed {
     selected: Option<Db>,
     /// The source of the Unix time in seconds, or `None` if AOF timestamps are disabled.
     clock: Option<fn() -> u64>,
-    /// The last timestamp written to the current file.
+    /// The last timestamp written to the current file, or 0 if none applies.
     timestamp: u64,
     /// Whether the AOF records replication offsets.
     has_offsets: bool,
     /// The last replication offset recorded in the current file.
     offset: Option<u64>,
+    /// The slots that are being imported, if any.
+    imports: Option<SlotSet>,
     /// The data buffered for the next append.
     chunks: Vec<Bytes>,
     /// The numbers of the last queued append and the last written append.
@@ -80,6 +83,34 @@ impl DiskFeed {
         self.written = self.written.max(number);
     }
 
+    /// Records which slots are being imported, so that a restore can ignore their incomplete data. Returns the writer, which the
+    /// caller must drive.
+    pub(crate) fn record_imports(&mut self, slots: Option<SlotSet>) -> Option<Arc<dyn DiskSink>> {
+        self.imports = slots;
+        let sink = self.sink.clone()?;
+        self.add_timestamp();
+        let ranges = self.imports.iter().flat_map(SlotSet::ranges);
+        let lines = ranges.map(|(first, last)| format!("{IMPORTS_ANNOTATION}{}-{}\r\n", first.number(), last.number()));
+        self.chunks.push(format!("{IMPORTS_ANNOTATION}\r\n{}", String::from_iter(lines)).into());
+        self.flush(None);
+        Some(sink)
+    }
+
+    /// Returns the slots that were last recorded as being imported.
+    pub(crate) fn imports(&self) -> Option<SlotSet> {
+        self.imports.clone()
+    }
+
+    fn add_timestamp(&mut self) {
+        let (timestamp, line) = match self.clock.map(|clock| clock()) {
+            Some(now) if now > self.timestamp => (now, format!("#TS:{now}\r\n")),
+            None if self.timestamp > 0 => (0, format!("{UNTIMED_ANNOTATION}\r\n")),
+            _ => return,
+        };
+        self.timestamp = timestamp;
+        self.chunks.push(line.into());
+    }
+
     pub(super) fn set_offsets(&mut self, has_offsets: bool) {
         self.has_offsets = has_offsets;
     }
@@ -88,10 +119,7 @@ impl DiskFeed {
         if self.sink.is_none() {
             return;
         }
-        if let Some(now) = self.clock.map(|clock| clock()).filter(|now| *now > self.timestamp) {
-            self.timestamp = now;
-            self.chunks.push(format!("#TS:{now}\r\n").into());
-        }
+        self.add_timestamp();
         if self.selected.replace(db) != Some(db) {
             self.chunks.push(select(db).into());
         }

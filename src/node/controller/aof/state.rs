@@ -13,7 +13,8 @@ use crate::node::aof::writer::{Event, LogWriter, Task};
 use crate::node::config::{Config, key};
 use crate::node::controller::rdb::header::empty_snapshot;
 use crate::node::controller::{FanOut, Then, seconds};
-use crate::replication::commit::SharedLog;
+use crate::replication::commit::{Effort, SharedLog};
+use crate::slot::set::SlotSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -128,6 +129,12 @@ impl AofState {
     /// Asks the writer to fsync the file at `path` before it appends any further commands.
     pub fn sync_file_first(&self, path: PathBuf) {
         self.writer.give(Task::Keep(path));
+    }
+
+    /// Records in the AOF which slots are being imported.
+    pub fn record_imports(&self, slots: Option<SlotSet>) {
+        let writer = lock(&self.log).disk().record_imports(slots);
+        writer.iter().for_each(|writer| writer.drive(Effort::Send));
     }
 
     /// Requests an fsync of all writes that the commit log has passed to the writer. The writer answers with [`Event::Synced`].

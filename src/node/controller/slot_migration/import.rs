@@ -272,8 +272,11 @@ impl Imports {
     }
 
     pub fn write_file(&self, config: &Config, aof: &AofState) -> io::Result<()> {
-        let path = imports_file(config);
-        let Some(slots) = self.slots(|_| true) else {
+        let (path, slots) = (imports_file(config), self.slots(|_| true));
+        if config.flag(key!("cluster-enabled")) {
+            aof.record_imports(slots.clone());
+        }
+        let Some(slots) = slots else {
             return fs::remove_file(path)
                 .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) });
         };

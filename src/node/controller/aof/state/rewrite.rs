@@ -94,6 +94,10 @@ impl AofState {
         // The commit log is paused at the snapshot's cut, so nothing is appended between these two calls.
         self.begin_file(incr != Incr::None);
         self.writer.give(Task::Cut(number, incr, names));
+        let imports = lock(&self.log).disk().imports();
+        if imports.is_some() {
+            self.record_imports(imports);
+        }
     }
 
     pub fn base_written(&mut self, save: Save, result: Result<(), String>) {
