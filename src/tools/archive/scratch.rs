@@ -1,10 +1,10 @@
-//! A private directory in which a temporary node can run. On drop, SIGINT or SIGTERM, the node is killed and the directory is
-//! removed.
+//! A private directory in which a temporary node can run. On drop, SIGHUP, SIGINT or SIGTERM, the node is killed and the
+//! directory is removed.
 
 use super::no_scratch_space;
 use crate::base::lock::lock;
 use crate::tools::Result;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -34,7 +34,8 @@ impl Drop for Node {
 
 impl Scratch {
     pub fn new() -> Result<Scratch> {
-        let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM]).map_err(no_scratch_space)?;
+        let signals = [SIGINT, SIGTERM].into_iter().chain(is_hangup_fatal().then_some(SIGHUP));
+        let mut signals = signal_hook::iterator::Signals::new(signals).map_err(no_scratch_space)?;
         let directory =
             tempfile::Builder::new().prefix("coreslot-").permissions(PermissionsExt::from_mode(0o700)).tempdir();
         let directory = directory.map_err(no_scratch_space)?;
@@ -76,4 +77,11 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         *lock(&self.resources) = Resources::default();
     }
+}
+
+/// Returns whether SIGHUP would end this process. Under nohup it does not.
+fn is_hangup_fatal() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    ignored.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) == 0)
 }
