@@ -21,6 +21,8 @@ pub struct Part {
     pub name: String,
     /// The address of the node that it came from.
     pub node: String,
+    /// That node's ID. Older backups lack it.
+    pub node_id: Option<String>,
     pub slots: SlotSet,
     pub keys: u64,
     pub size: u64,
@@ -43,6 +45,7 @@ impl Part {
         Some(Part {
             name: part["name"].as_str().filter(|name| !name.contains('/'))?.into(),
             node: part["node"].as_str()?.into(),
+            node_id: part["node_id"].as_str().map(Into::into),
             slots: part["slots"].as_str()?.parse().ok()?,
             keys: part["keys"].as_u64()?,
             size: part["size"].as_u64()?,
@@ -98,9 +101,9 @@ pub fn read(folder: &Path) -> Result<Vec<Part>> {
 
 /// Replaces the manifest durably. Without `parts`, it marks the backup as unfinished.
 pub fn write(directory: &Path, started: &str, parts: Option<&[Part]>) -> io::Result<()> {
-    let describe = |Part { name, node, slots, keys, size, checksum }: &Part| {
+    let describe = |Part { name, node, node_id, slots, keys, size, checksum }: &Part| {
         let (slots, crc64) = (slots.to_string(), format!("{checksum:016x}"));
-        json!({ "name": name, "node": node, "slots": slots, "keys": keys, "size": size, "crc64": crc64 })
+        json!({ "name": name, "node": node, "node_id": node_id, "slots": slots, "keys": keys, "size": size, "crc64": crc64 })
     };
     let files = parts.map(|parts| Vec::from_iter(parts.iter().map(describe)));
     let text = format!("{:#}\n", json!({ "format": FORMAT, "version": VERSION, "started": started, "files": files }));

@@ -2,6 +2,7 @@
 
 pub mod cut;
 pub mod file;
+pub mod location;
 pub mod manifest;
 pub mod replay;
 mod scratch;

@@ -13,12 +13,12 @@ use crate::node::folder;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use crate::tools::archive::manifest::{self, Part};
-use crate::tools::archive::{at, sources};
+use crate::tools::archive::{at, location, sources};
 use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print, size, time, unix_ms};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -30,13 +30,19 @@ pub fn command() -> Command {
     Command::new("backup")
         .about("Save every slot to RDB files with a manifest, while clients keep working")
         .arg(any_node())
-        .arg(Arg::new("FOLDER").required(true).value_parser(value_parser!(PathBuf)).help("A new or empty directory"))
+        .arg(
+            Arg::new("FOLDER")
+                .required(true)
+                .value_parser(value_parser!(PathBuf))
+                .help("A new or empty local directory"),
+        )
         .arg(super::seconds("wait", "60", "How long to wait for a failover or an open slot"))
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
-    let (folder, entry) = (value::<PathBuf>(options, "FOLDER"), access.member(&value::<String>(options, "cluster"))?);
-    let timeout = value(options, "wait");
+    let (folder, timeout) = (value::<PathBuf>(options, "FOLDER"), value(options, "wait"));
+    location::require_local(&folder)?;
+    let entry = access.member(&value::<String>(options, "cluster"))?;
     leftovers(&folder)?;
     let mut router = retry(timeout, || Router::new(&entry))?;
     if options.get_flag("dry-run") {
@@ -58,6 +64,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             parts.push(part);
         }
         if missing.is_empty() {
+            in_parallel(&parts, |part| part.open(&folder).map(drop).map_err(at(&folder.join(&part.name))))?;
             manifest::write(&folder, &started, Some(&parts)).map_err(at(&folder))?;
             let (keys, bytes) = parts.iter().fold((0, 0), |(keys, bytes), part| (keys + part.keys, bytes + part.size));
             print(format!("the backup is complete: {keys} keys, {}, in {}", size(bytes), folder.display()));
@@ -97,7 +104,9 @@ fn leftovers(folder: &Path) -> Result<Vec<PathBuf>> {
 /// Deletes the files of an interrupted backup, and writes a manifest that marks the new backup as unfinished. Returns the handle
 /// that holds the directory's lock.
 fn prepare(directory: &Path, started: &str) -> Result<File> {
-    let lock = fs::create_dir_all(directory).and_then(|()| File::open(directory)).map_err(at(directory))?;
+    directory.parent().map_or(Ok(()), fs::create_dir_all).map_err(at(directory))?;
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    let lock = created.and_then(|()| File::open(directory)).map_err(at(directory))?;
     // Ignore other locking errors, because some network file systems cannot lock a directory.
     if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
         return Err(at(directory)("another backup is writing there"));
@@ -189,5 +198,13 @@ fn save(mut owner: Owner, folder: &Path, name: &str) -> Result<Option<Part>> {
         (partition.keys().map_err(unreadable)?, file.metadata().map_err(at(&path))?.len(), [0; 8]);
     file.read_exact_at(&mut checksum, size - 8).and_then(|()| file.sync_all()).map_err(at(&path))?;
     let checksum = u64::from_le_bytes(checksum);
-    Ok(Some(Part { name: name.into(), node: node.to_string(), slots: owner.slots, keys, size, checksum }))
+    Ok(Some(Part {
+        name: name.into(),
+        node: node.to_string(),
+        node_id: Some(node.id.clone()),
+        slots: owner.slots,
+        keys,
+        size,
+        checksum,
+    }))
 }
