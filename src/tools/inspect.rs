@@ -1,8 +1,10 @@
 //! `coreslot check`: verifies data directories, backups and single files. It is read-only, and loads one key at a time.
 
 use super::archive::file::{DataFile, Entry};
-use super::archive::manifest;
+use super::archive::renames::Renames;
 use super::archive::sources::{aof_files, backup_folder, has_extension, list};
+use super::archive::units::{self, Unit};
+use super::archive::{location, manifest};
 use crate::base::{escape, text_file};
 use crate::cluster::nodes_conf::NodesConf;
 use crate::contract::topology::NodeFlags;
@@ -20,6 +22,9 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+/// The number of unrecognized files that a report names.
+const MAX_UNCHECKED: usize = 10;
+
 /// Runs the tool; the first argument is its name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let paths = Arg::new("PATH").num_args(1..).required(true).value_parser(value_parser!(PathBuf));
@@ -28,11 +33,18 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         .about("Verify files without changing them. Exits with 1 if any is damaged, unsupported or missing.")
         .after_help("For a running cluster, use coreslot cluster check HOST:PORT.")
         .arg(paths.help("A backup, a data directory, an AOF directory, or an RDB, AOF or nodes.conf file"))
+        .arg(Renames::argument())
         .get_matches_from(arguments);
-    let mut status = ExitCode::SUCCESS;
+    let (mut status, renames) = (ExitCode::SUCCESS, Renames::from_options(&options));
     for path in options.get_many::<PathBuf>("PATH").into_iter().flatten() {
+        if let Err(error) = location::require_local(path) {
+            eprintln!("coreslot check: {}", escape::line(&error));
+            status = ExitCode::FAILURE;
+            continue;
+        }
         let mut inspection = Inspection::start(path);
-        inspection.add_path(path);
+        inspection.add_path(path, &renames);
+        inspection.is_whole &= inspection.lines.len() > 1;
         if !inspection.is_whole {
             status = ExitCode::FAILURE;
         }
@@ -49,6 +61,8 @@ pub struct Inspection {
     /// Whether all files are valid, so that a node could start and load them.
     pub is_whole: bool,
     is_damaged: bool,
+    /// The files and directories in which no data was recognized.
+    unchecked: Vec<String>,
 }
 
 impl Display for Inspection {
@@ -65,35 +79,43 @@ pub fn inspect(config: &Config, names: Names) -> Inspection {
     let mut inspection = Inspection::start(config.dir());
     let text = |key| String::from_utf8_lossy(config.text(key)).into_owned();
     inspection.add(config.dir(), &text(key!("dbfilename")), snapshot);
-    inspection.add_log(names);
+    inspection.add_log(names, &Renames::new(config.renames()));
     inspection.add(config.dir(), &text(key!("cluster-config-file")), nodes);
     inspection.finish()
 }
 
 impl Inspection {
     fn start(path: &Path) -> Inspection {
-        Inspection { lines: vec![path.display().to_string()], is_whole: true, is_damaged: false }
+        Inspection { lines: vec![path.display().to_string()], is_whole: true, ..Inspection::default() }
     }
 
     fn finish(mut self) -> Inspection {
         let verdict = match self.is_whole {
-            _ if self.lines.len() == 1 => "  no data files: a node would start empty",
+            true if self.lines.len() == 1 => "  no data files: a node would start empty",
+            false if self.lines.len() == 1 => {
+                "Found no data files, so a node would start empty. Check the path, and unpack any archive first."
+            }
             true => "All files are valid.",
             false if self.is_damaged => "Some files are damaged: see above.",
             false => "Some files are not supported: see above.",
         };
+        if !self.unchecked.is_empty() {
+            let (named, rest) = self.unchecked.split_at(self.unchecked.len().min(MAX_UNCHECKED));
+            let rest = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+            self.lines.push(format!("  not checked: {}{rest}", named.join(", ")));
+        }
         self.lines.push(verdict.into());
         self
     }
 
-    fn add_path(&mut self, path: &Path) {
+    fn add_path(&mut self, path: &Path, renames: &Renames) {
         let parent = path.parent().unwrap_or(path);
         match backup_folder(path) {
             Some(folder) => self.add_backup(folder),
-            None if path.is_dir() => self.add_directory(path, path),
-            None if has_extension(path, "manifest") => self.add_aof(parent, path),
+            None if path.is_dir() => self.add_directory(path, path, renames),
+            None if has_extension(path, "manifest") => self.add_aof(parent, path, renames),
             None if has_extension(path, "conf") => self.report(parent, path, nodes(path)),
-            None => self.report(parent, path, any_file(path)),
+            None => self.report(parent, path, any_file(path, renames)),
         }
     }
 
@@ -115,7 +137,7 @@ impl Inspection {
     }
 
     /// Checks all data files in `directory` and its subdirectories, at most three levels below `root`.
-    fn add_directory(&mut self, root: &Path, directory: &Path) {
+    fn add_directory(&mut self, root: &Path, directory: &Path, renames: &Renames) {
         let paths = match list(directory) {
             Ok(paths) => paths,
             Err(_) if directory.ends_with("lost+found") => return,
@@ -123,27 +145,31 @@ impl Inspection {
         };
         let has_manifest = paths.iter().any(|path| has_extension(path, "manifest"));
         for path in &paths {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let (name, before) = (path.file_name().unwrap_or_default().to_string_lossy(), self.lines.len());
             if has_extension(path, "manifest") {
-                self.add_aof(root, path);
+                self.add_aof(root, path, renames);
             } else if [".incr.aof", ".base.aof", ".base.rdb"].iter().any(|end| name.ends_with(end)) {
-                if !has_manifest {
-                    self.report(root, path, Err("the manifest of its AOF is missing".into()));
+                if has_manifest {
+                    continue;
                 }
+                self.report(root, path, Err("the manifest of its AOF is missing".into()));
             } else if has_extension(path, "rdb") || has_extension(path, "aof") {
-                self.report(root, path, any_file(path));
+                self.report(root, path, any_file(path, renames));
             } else if name.starts_with("nodes") && has_extension(path, "conf") {
                 self.report(root, path, nodes(path));
             } else if path.is_dir() && backup_folder(path).is_some() {
                 self.lines.push(path.display().to_string());
                 self.add_backup(path);
             } else if path.is_dir() && directory.ancestors().take(3).any(|above| above == root) {
-                self.add_directory(root, path);
+                self.add_directory(root, path, renames);
+            }
+            if self.lines.len() == before {
+                self.unchecked.push(path.strip_prefix(root).unwrap_or(path).display().to_string());
             }
         }
     }
 
-    fn add_aof(&mut self, root: &Path, manifest: &Path) {
+    fn add_aof(&mut self, root: &Path, manifest: &Path, renames: &Renames) {
         let files = aof_files(manifest).unwrap_or_else(|error| {
             self.report(root, manifest, Err(error));
             Vec::new()
@@ -152,7 +178,7 @@ impl Inspection {
             let is_base = path.to_string_lossy().ends_with(".base.aof");
             let is_last =
                 files[index + 1..].iter().all(|later| !is_base && later.metadata().is_ok_and(|found| found.len() == 0));
-            let finding = if has_extension(path, "rdb") { snapshot(path) } else { log_file(path, is_last) };
+            let finding = if has_extension(path, "rdb") { snapshot(path) } else { log_file(path, is_last, renames) };
             self.report(root, path, finding);
         }
     }
@@ -178,20 +204,20 @@ impl Inspection {
     }
 
     /// Checks the files of the AOF.
-    fn add_log(&mut self, names: Names) {
+    fn add_log(&mut self, names: Names, renames: &Renames) {
         let directory = match Directory::open(names.clone()) {
             Ok(directory) => directory,
             Err(error) => return self.add_line(&names.folder, 0, Err(error)),
         };
 
         // Redis before 7.0 used a single file, which a node adopts on its first startup.
-        self.add(&names.dir, &names.file, |path| log_file(path, true));
+        self.add(&names.dir, &names.file, |path| log_file(path, true, renames));
         let parts = directory.parts();
         for (index, part) in parts.iter().enumerate() {
             let is_last = directory.is_last(index);
             let path = names.path(part);
             let size = fs::metadata(&path).map_or(0, |found| found.len());
-            self.add_line(&format!("{}/{part}", names.folder), size, log_file(&path, is_last));
+            self.add_line(&format!("{}/{part}", names.folder), size, log_file(&path, is_last, renames));
         }
     }
 }
@@ -257,8 +283,12 @@ fn snapshot(path: &Path) -> Finding {
     read_snapshot(&file).and_then(|(contents, end)| file.check_end(end).map(|()| contents.to_string()))
 }
 
-fn any_file(path: &Path) -> Finding {
-    if !has_extension(path, "rdb") && DataFile::open(path)?.is_aof() { log_file(path, true) } else { snapshot(path) }
+fn any_file(path: &Path, renames: &Renames) -> Finding {
+    if !has_extension(path, "rdb") && DataFile::open(path)?.is_aof() {
+        log_file(path, true, renames)
+    } else {
+        snapshot(path)
+    }
 }
 
 /// Returns a snapshot's summary and its end offset.
@@ -272,15 +302,15 @@ fn read_snapshot(file: &DataFile) -> Result<(Contents, u64), String> {
 }
 
 /// Checks one file of an AOF, which may start with a snapshot. An incomplete final command is accepted only if `is_last`.
-fn log_file(path: &Path, is_last: bool) -> Finding {
+fn log_file(path: &Path, is_last: bool, renames: &Renames) -> Finding {
     let (file, mut units) = (DataFile::open(path)?, 0);
     let (preamble, start) = match file.starts_with_snapshot().then(|| read_snapshot(&file)).transpose()? {
         Some((contents, end)) if end == file.size() => return Ok(contents.to_string()),
         Some((contents, end)) => (format!("{contents}, then "), end),
         None => (String::new(), 0),
     };
-    let tail = file.units(start, is_last, |_| {
-        units += 1;
+    let tail = units::read(&file, start, is_last, renames, |unit, _| {
+        units += u64::from(matches!(unit, Unit::Commands(_)));
         Ok(ControlFlow::Continue(()))
     })?;
     let note = format!("; an incomplete tail of {tail} bytes is removed at startup (aof-load-truncated)");

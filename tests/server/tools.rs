@@ -129,9 +129,17 @@ fn check_reads_redis_directory() {
     client.run("SAVE");
     let (valid, text) = check(node.folder());
     assert!(valid && text.contains(": 1 keys, db3: 1, 0 with a TTL\n"), "{text}");
+}
+
+#[test]
+fn check_fails_without_data_files() {
     let empty = tempfile::tempdir().expect("a folder");
     let (valid, text) = check(empty.path());
-    assert!(valid && text.contains("would start empty"), "{text}");
+    assert!(!valid && text.contains("would start empty"), "{text}");
+    assert!(run(&["--check-data", "--dir", empty.path().to_str().unwrap()]).0, "a new node may start empty");
+    fs::write(empty.path().join("night.tar.gz"), [0x1f, 0x8b]).unwrap();
+    let (valid, text) = check(empty.path());
+    assert!(!valid && text.contains("not checked: night.tar.gz"), "{text}");
     assert!(!check(Path::new("/no/such/folder")).0);
 }
 

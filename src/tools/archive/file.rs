@@ -1,25 +1,20 @@
-//! Reads an RDB or AOF file, one key or command at a time.
+//! Opens an RDB or AOF file, and reads its snapshot one key at a time.
 
 use crate::base::checksum::Checksum;
 use crate::contract::settings::EncodingLimits;
 use crate::data::key::KeyHasher;
-use crate::data::plane::registry::Registry;
 use crate::data::rdb::read::{Item, Leniency, Reader, Record};
 use crate::data::rdb::value::Built;
 use crate::data::types::value::Value;
-use crate::node::aof::scan::{Fault, Scan};
 use crate::tools::Result;
 use crate::tools::progress::{Progress, size};
 use std::fs::File;
-use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, Read, Seek, SeekFrom};
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::LazyLock;
 
 const BLOCK: usize = 256 << 10;
-
-static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::new);
 
 /// A key with its value.
 #[derive(Clone, Copy)]
@@ -33,6 +28,14 @@ pub struct Key<'a> {
 }
 
 impl Key<'_> {
+    /// Returns whether the key, or every field of a hash, has expired at `now` (Unix milliseconds).
+    pub fn is_expired(&self, now: u64) -> bool {
+        let is_past = |expiry: Option<u64>| expiry.is_some_and(|expiry| expiry <= now);
+        is_past(self.expiry)
+            || matches!(self.value, Value::Hash(hash)
+                if hash.expiring().is_some_and(|ttls| hash.iter().all(|(field, _)| is_past(ttls.deadline_of(field)))))
+    }
+
     /// Estimates the key's memory usage on a node, including its table entry and allocator rounding.
     pub fn memory(&self) -> u64 {
         let value = match self.value {
@@ -48,15 +51,6 @@ pub enum Entry<'a> {
     Key(Key<'a>),
     /// Any other item, such as an auxiliary field or a function library.
     Other(Item),
-}
-
-/// A command or a transaction of an AOF.
-pub struct Unit<'a> {
-    pub bytes: &'a [u8],
-    /// Its byte offset in the file.
-    pub start: u64,
-    /// Its timestamp in Unix seconds, if the file has timestamps.
-    pub time: Option<u64>,
 }
 
 /// An open file. Repeated reads return the same data, even if a node appends to the file or replaces it.
@@ -160,10 +154,7 @@ impl DataFile {
     }
 
     fn read(&self, activity: &str, is_trusted: bool, mut visit: impl FnMut(Entry<'_>) -> Result) -> Result<u64> {
-        let compressed = [&b"\x1f\x8b"[..], b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"];
-        if compressed.iter().any(|magic| self.starts_with(magic)) {
-            return Err("it is compressed: unpack it first".into());
-        }
+        self.reject_compressed()?;
         let leniency = Leniency { skips: true, any_version: false };
         let mut reader = Reader::new(EncodingLimits::default(), KeyHasher::new(0), true).lenient(leniency);
         self.blocks(activity, |block| {
@@ -191,37 +182,18 @@ impl DataFile {
         if reader.is_ended() { Ok(reader.position()) } else { Err(format!("truncated at byte {}", reader.position())) }
     }
 
-    /// Calls `visit` with each command or transaction from offset `start`. Returns the size of an incomplete one at the end of
-    /// the file, or 0. An incomplete one is an error unless this is the AOF's last file (`is_last`).
-    pub fn units(
-        &self,
-        start: u64,
-        is_last: bool,
-        mut visit: impl FnMut(Unit<'_>) -> Result<ControlFlow<()>>,
-    ) -> Result<u64> {
+    /// Returns a reader of the bytes from offset `start`.
+    pub fn reader(&self, start: u64) -> Result<impl BufRead> {
+        self.reject_compressed()?;
         (&self.file).seek(SeekFrom::Start(start)).map_err(|error| error.to_string())?;
-        let mut scan = Scan::new(BufReader::with_capacity(BLOCK, (&self.file).take(self.size - start)), start);
-        let (mut bytes, mut progress) = (Vec::new(), Progress::start());
-        loop {
-            let start = scan.valid();
-            bytes.clear();
-            match scan.next(&mut bytes, |args| REGISTRY.find_logged(args).is_some()) {
-                Ok(true) if visit(Unit { bytes: &bytes, start, time: scan.timestamp() })?.is_continue() => {}
-                Ok(_) => return Ok(0),
-                Err(Fault::Short | Fault::Unfinished) if is_last => return Ok(self.size - start),
-                Err(Fault::Short | Fault::Unfinished) => {
-                    return Err(format!("truncated inside a command, after byte {start}"));
-                }
-                Err(Fault::Unknown(name, why)) => {
-                    let name = String::from_utf8_lossy(&name);
-                    return Err(format!("unknown command '{}' after byte {start}{why}", name.escape_debug()));
-                }
-                Err(Fault::Format) => return Err(format!("invalid data after byte {start}")),
-                Err(Fault::Unreadable(error)) => return Err(error.to_string()),
-            }
-            if start >> 20 != scan.valid() >> 20 {
-                progress.report(&format!("reading {}: {} of {}", self.name, size(start), size(self.size)));
-            }
+        Ok(BufReader::with_capacity(BLOCK, (&self.file).take(self.size - start)))
+    }
+
+    fn reject_compressed(&self) -> Result {
+        let compressed = [&b"\x1f\x8b"[..], b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh", b"PK\x03\x04"];
+        if compressed.iter().any(|magic| self.starts_with(magic)) {
+            return Err("it is compressed: unpack it first".into());
         }
+        Ok(())
     }
 }

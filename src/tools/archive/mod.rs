@@ -1,12 +1,16 @@
 //! Offline access to backups, RDB files and AOFs.
 
+mod clock;
 pub mod cut;
 pub mod file;
+pub mod flushes;
 pub mod location;
 pub mod manifest;
+pub mod renames;
 pub mod replay;
 mod scratch;
 pub mod sources;
+pub mod units;
 
 use std::fmt::Display;
 use std::path::Path;

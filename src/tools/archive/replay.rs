@@ -5,8 +5,11 @@
 
 use super::cut::Aof;
 use super::file::DataFile;
+use super::flushes::Cut;
 use super::no_scratch_space;
+use super::renames::Renames;
 use super::scratch::Scratch;
+use super::units::{self, Unit};
 use crate::base::limits::SLOTS;
 use crate::data::rdb::partition::Partition;
 use crate::node::simple_client::{Reply, SimpleClient, write_command};
@@ -27,27 +30,41 @@ const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const NODE_OPTIONS: &str = "--port 0 --unixsocket socket --appendonly yes --appendfsync no --auto-aof-rewrite-percentage 0 \
     --data-cores 1 --pin-cores no --io-backend epoll --loglevel warning --logfile log --proto-max-bulk-len 4gb --save";
 
-/// Converts AOFs to snapshots in unlinked temporary files. The parts are sized so that the temporary node needs about `memory`
-/// bytes of memory.
-pub fn replay(aofs: Vec<Aof>, memory: u64) -> Result<Vec<DataFile>> {
-    let (scratch, mut snapshots, mut progress) = (Scratch::new()?, Vec::new(), Progress::start());
-    for mut aof in aofs {
-        let part_of = assign_parts(&mut aof, memory);
+/// Converts AOFs to snapshots in unlinked temporary files.
+pub struct Replayer<'a> {
+    scratch: Scratch,
+    memory: u64,
+    renames: &'a Renames,
+    progress: Progress,
+}
+
+impl<'a> Replayer<'a> {
+    /// The parts are sized so that the temporary node needs about `memory` bytes of memory.
+    pub fn new(memory: u64, renames: &'a Renames) -> Result<Replayer<'a>> {
+        Ok(Replayer { scratch: Scratch::new()?, memory, renames, progress: Progress::start() })
+    }
+
+    /// Returns snapshots with the keys at `cut`, and the function libraries at the end of the AOF.
+    pub fn replay(&mut self, aof: &mut Aof, cut: &Cut) -> Result<Vec<DataFile>> {
+        let (scratch, part_of) = (&self.scratch, assign_parts(aof, self.memory));
         let (count, source) = (part_of.iter().max().map_or(1, |last| last + 1), aof.files[0].name());
+        let part_of = Slot::all().zip(part_of).map(|(slot, part)| (!cut.importing.has(slot)).then_some(part)).collect();
         let create = |part: usize| File::create(scratch.path().join(part.to_string())).map(BufWriter::new);
         let files = (0..count).map(create).collect::<std::io::Result<_>>().map_err(no_scratch_space)?;
-        Parts { files, part_of }.write(&aof)?;
-        for part in 0..count {
+        Parts { files, part_of }.write(aof, cut, self.renames)?;
+        let databases = aof.databases.last().map_or(1, |last| last.saturating_add(1));
+        let replay_part = |part: usize| {
             let name = format!("the AOF of {source}, part {} of {count}", part + 1);
-            let file = run_node(&scratch, part, aof.databases, || progress.report(&format!("replaying {name}")));
+            let file = run_node(scratch, part, databases, || self.progress.report(&format!("replaying {name}")));
             let file = file.map_err(|error| {
                 let log = fs::read_to_string(scratch.path().join("log")).unwrap_or_default();
-                format!("cannot replay {name}: {error}. {}", log.lines().last().unwrap_or_default())
+                let cause = log.lines().find(|line| line.contains("Cannot apply")).or(log.lines().last());
+                format!("cannot replay {name}: {error}. {}", cause.unwrap_or_default())
             })?;
-            snapshots.push(DataFile::new(name, file)?);
-        }
+            DataFile::new(name, file)
+        };
+        (0..count).map(replay_part).collect()
     }
-    Ok(snapshots)
 }
 
 /// Returns, for each slot, the index of the part in which it is replayed.
@@ -69,13 +86,14 @@ fn assign_parts(aof: &mut Aof, memory: u64) -> Vec<usize> {
 /// Splits an AOF into one single-file AOF per part.
 struct Parts {
     files: Vec<BufWriter<File>>,
-    part_of: Vec<usize>,
+    /// The part of each slot, or `None` if its keys are dropped.
+    part_of: Vec<Option<usize>>,
 }
 
 impl Parts {
-    fn write(mut self, aof: &Aof) -> Result {
+    fn write(mut self, aof: &Aof, cut: &Cut, renames: &Renames) -> Result {
         if aof.preamble > 0 {
-            let mut partition = Partition::new(self.files.len(), |slot| Some(self.part_of[slot.index()]));
+            let mut partition = Partition::new(self.files.len(), |slot| self.part_of[slot.index()]);
             aof.files[0].blocks("dividing", |block| {
                 for (file, bytes) in
                     self.files.iter_mut().zip(partition.push(block).map_err(|error| error.to_string())?)
@@ -87,9 +105,22 @@ impl Parts {
         }
         for (index, file) in aof.files.iter().enumerate() {
             self.append(None, b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n")?;
-            file.units(aof.start_of(index), true, |unit| {
-                commands::for_each(unit.bytes, |command| self.route(&command)).map(|_| ControlFlow::Continue(()))
+            units::read(file, aof.start_of(index), true, renames, |unit, start| {
+                if let Unit::Commands(bytes) = unit {
+                    commands::for_each(bytes, |command| {
+                        let is_replayed = (index, start) < cut.position || command.name().starts_with("function|");
+                        if is_replayed { self.route(&command) } else { Ok(()) }
+                    })?;
+                }
+                Ok(ControlFlow::Continue(()))
             })?;
+        }
+        // Other databases are dropped only now, because commands such as MOVE read them.
+        for db in aof.databases.iter().filter(|db| cut.databases.as_ref().is_some_and(|kept| !kept.contains(db))) {
+            let mut bytes = Vec::new();
+            write_command(&mut bytes, &["SELECT", &db.to_string()]);
+            write_command(&mut bytes, &["FLUSHDB"]);
+            self.append(None, &bytes)?;
         }
         self.files.iter_mut().try_for_each(Write::flush).map_err(no_scratch_space)
     }
@@ -109,8 +140,10 @@ impl Parts {
 
     /// Appends to the part that holds `key`, or to all parts if there is no key.
     fn append(&mut self, key: Option<&[u8]>, bytes: &[u8]) -> Result {
-        let part = key.map(|key| self.part_of[Slot::of_key(key).index()]);
-        let parts = part.map_or(0..self.files.len(), |part| part..part + 1);
+        let parts = match key.map(|key| self.part_of[Slot::of_key(key).index()]) {
+            Some(part) => part.map_or(0..0, |part| part..part + 1),
+            None => 0..self.files.len(),
+        };
         self.files[parts].iter_mut().try_for_each(|file| file.write_all(bytes)).map_err(no_scratch_space)
     }
 }

@@ -46,7 +46,8 @@ pub fn backup_folder(path: &Path) -> Option<&Path> {
 pub fn aof_files(path: &Path) -> Result<Vec<PathBuf>> {
     let text = text_file::read(path).map_err(|error| error.to_string())?;
     let manifest = Manifest::parse(&text).map_err(|error| error.to_string())?;
-    Ok(manifest.parts().map(|part| path.with_file_name(&part.name)).collect())
+    let files = Vec::from_iter(manifest.parts().map(|part| path.with_file_name(&part.name)));
+    if files.is_empty() { Err("it lists no files".into()) } else { Ok(files) }
 }
 
 /// Opens a backup, an RDB file, an AOF, or a directory with RDB files or one AOF.
@@ -81,7 +82,7 @@ fn open_file(path: &Path) -> Result<Source> {
     let open = |path: &Path| DataFile::open(path).map_err(at(path));
     if has_extension(path, "manifest") {
         let files = aof_files(path).map_err(at(path))?.iter().map(|path| open(path)).collect::<Result<Vec<_>>>()?;
-        return if files.is_empty() { Err(at(path)("it lists no files")) } else { Ok(Source::Aof(files)) };
+        return Ok(Source::Aof(files));
     }
     if path.to_string_lossy().ends_with(".incr.aof") {
         return Err(at(path)("this is only a part of an AOF: name the directory that also has its manifest"));

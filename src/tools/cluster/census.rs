@@ -1,5 +1,7 @@
 //! Verifies snapshots and checks that a cluster can hold their keys, before anything is written.
 
+pub mod formats;
+
 use super::capacity::{data_size, memory_shortfall};
 use super::router::{Batch, Router};
 use super::{Result, option, switch};
@@ -13,6 +15,7 @@ use crate::slot::set::SlotSet;
 use crate::tools::archive::file::{DataFile, Entry, Key};
 use crate::tools::progress::{in_parallel, print, size, unix_ms};
 use clap::{Arg, ArgMatches, value_parser};
+use formats::{Samples, longest_argument};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
@@ -26,12 +29,14 @@ pub struct Selection {
     pub skips_unsupported: bool,
 }
 
-/// A snapshot's function libraries and counts of omitted keys.
+/// A snapshot's function libraries, slots and counts of omitted keys.
 #[derive(Default)]
 pub struct Extras {
     libraries: BTreeSet<Vec<u8>>,
     /// The number of keys omitted for each of the [`REASONS`].
     omitted: [u64; 4],
+    /// The slots that have keys, selected or not.
+    populated: SlotSet,
 }
 
 const REASONS: [&str; 4] =
@@ -81,10 +86,11 @@ impl Selection {
             match entry {
                 Entry::Key(key) => {
                     let slot = Slot::of_key(key.name);
+                    extras.populated.insert(slot);
                     match self.select(key.db, key.name, slot) {
                         None => *unselected += 1,
                         Some(_) if importing.has(slot) => *incomplete += 1,
-                        Some(_) if key.expiry.is_some_and(|expiry| expiry <= now) => *expired += 1,
+                        Some(_) if key.is_expired(now) => *expired += 1,
                         Some(db) => visit(Key { db, ..key }, slot)?,
                     }
                 }
@@ -112,6 +118,11 @@ pub struct Census {
     databases: BTreeSet<u32>,
     /// Whether any slot has keys in more than one snapshot.
     overlaps: bool,
+    /// For each snapshot, the slots that have keys.
+    populated: Vec<SlotSet>,
+    samples: Samples,
+    /// The estimated size of the largest key.
+    largest: u64,
     extras: Extras,
 }
 
@@ -122,6 +133,9 @@ impl Census {
             bytes: vec![0; SLOTS],
             databases: BTreeSet::new(),
             overlaps: false,
+            populated: Vec::new(),
+            samples: Samples::default(),
+            largest: 0,
             extras: Extras::default(),
         }
     }
@@ -129,15 +143,19 @@ impl Census {
     /// Reads the snapshots, and prints a summary.
     pub fn take(files: &[DataFile], selection: &Selection) -> Result<Census> {
         let total = Mutex::new(Census::new());
-        in_parallel(files, |file| {
+        let populated = in_parallel(files, |file| {
             let (mut own, mut db) = (Census::new(), None);
             own.extras = selection.read(file, "verifying", |key, slot| {
-                (own.keys, own.bytes[slot.index()]) = (own.keys + 1, own.bytes[slot.index()] + key.memory());
+                let size = key.memory();
+                (own.keys, own.largest) = (own.keys + 1, own.largest.max(size));
+                own.bytes[slot.index()] += size;
+                own.samples.add(key, size);
                 own.databases.extend((db.replace(key.db) != Some(key.db)).then_some(key.db));
                 Ok(())
             })?;
+            let populated = own.extras.populated.clone();
             lock(&total).add(own);
-            Ok(())
+            Ok(populated)
         })?;
         let total = std::mem::replace(&mut *lock(&total), Census::new());
         let (bytes, libraries) = (size(total.bytes.iter().sum()), total.extras.libraries.len());
@@ -145,11 +163,12 @@ impl Census {
         for (count, reason) in total.extras.omitted.into_iter().zip(REASONS).filter(|(count, _)| *count > 0) {
             print(format!("skipping {count} keys that {reason}"));
         }
-        Ok(total)
+        Ok(Census { populated, ..total })
     }
 
     fn add(&mut self, mut other: Census) {
-        self.keys += other.keys;
+        (self.keys, self.largest) = (self.keys + other.keys, self.largest.max(other.largest));
+        self.samples.merge(other.samples);
         for (bytes, more) in self.bytes.iter_mut().zip(other.bytes) {
             self.overlaps |= *bytes > 0 && more > 0;
             *bytes += more;
@@ -165,6 +184,40 @@ impl Census {
 
     pub fn overlaps(&self) -> bool {
         self.overlaps
+    }
+
+    pub fn populated(&self) -> &[SlotSet] {
+        &self.populated
+    }
+
+    /// Returns why primaries would reject some of the keys. Fails if a value is too long to send.
+    pub fn rejections(&self, files: &[DataFile], selection: &Selection, target: &Router) -> Result<Vec<String>> {
+        let used = |slots: SlotSet| slots.iter().find(|slot| self.bytes[slot.index()] > 0);
+        let nodes = Vec::from_iter(target.shards().filter_map(|(node, slots)| Some((node, used(slots)?))));
+        let limits = in_parallel(&nodes, |(node, _)| {
+            Ok(node
+                .setting("proto-max-bulk-len")
+                .and_then(|limit| limit.parse::<u64>().ok())
+                .map(|it| (it, node.to_string())))
+        })?;
+        // A serialized value can be larger than its estimate, so measure all that come close.
+        if let Some((limit, node)) = limits.into_iter().flatten().min().filter(|(limit, _)| self.largest > limit / 4) {
+            let measure = |key: Key<'_>, _: Slot| match if key.memory() > limit / 4 {
+                longest_argument(key)? as u64
+            } else {
+                0
+            } {
+                length if length <= limit => Ok(()),
+                length => Err(format!(
+                    "key \"{}\" needs a proto-max-bulk-len of {length}, but {node} has {limit}: raise it",
+                    key.name.escape_ascii()
+                )),
+            };
+            in_parallel(files, |file| selection.read(file, "measuring", measure).map(drop))?;
+        }
+        let for_valkey = target.primaries()[0].info()?.is_valkey();
+        Ok(in_parallel(&nodes, |(node, slot)| self.samples.rejections(node, *slot, for_valkey, *slot == nodes[0].1))?
+            .concat())
     }
 
     pub fn libraries(&self) -> impl Iterator<Item = &Vec<u8>> {

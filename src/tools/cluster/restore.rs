@@ -1,20 +1,28 @@
 //! `coreslot cluster restore`: loads a backup, RDB files or AOFs into a running cluster.
 
+mod rewind;
+
 use super::capacity::Watch;
 use super::census::{Census, Selection};
-use super::member::Access;
+use super::member::{Access, keyed};
+use super::recover::confirm;
 use super::router::Router;
 use super::upload::upload;
 use super::{Result, any_node, force, option, refuse, switch, value};
+use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use crate::tools::archive::cut::{Aof, Stop};
+use crate::tools::archive::cut::Aof;
 use crate::tools::archive::file::DataFile;
-use crate::tools::archive::replay::replay;
+use crate::tools::archive::location::require_local;
+use crate::tools::archive::manifest::{self, Part};
+use crate::tools::archive::renames::Renames;
 use crate::tools::archive::sources::{self, Source};
-use crate::tools::progress::{print, time, unix_ms};
+use crate::tools::progress::{in_parallel, print, time, unix_ms};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use rewind::Rewind;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
 
 pub fn command() -> Command {
     Command::new("restore")
@@ -40,19 +48,27 @@ pub fn command() -> Command {
         )
         .arg(option("until", "TIME", "Replay AOFs up to and including this second").value_parser(parse_time))
         .arg(
-            option("before-flush", "N", "Replay AOFs up to their last FLUSHALL or FLUSHDB, or the Nth from the end")
+            option("before-flush", "N", "Undo the last FLUSHALL or FLUSHDB, or the last N. Also one N per AOF: 2,1,1")
                 .num_args(0..=1)
                 .require_equals(true)
-                .default_missing_value("1")
-                .value_parser(value_parser!(u16).range(1..)),
+                .default_missing_value("last")
+                .value_parser(parse_flushes),
         )
         .arg(
             option("replay-memory", "MIB", "Replay about this much of an AOF at a time")
                 .default_value("256")
                 .value_parser(value_parser!(u32).range(1..)),
         )
+        .arg(Renames::argument())
         .args(Selection::arguments())
+        .arg(switch("yes", "Do not ask for confirmation on a terminal"))
         .arg(force())
+}
+
+fn parse_flushes(text: &str) -> Result<Vec<usize>> {
+    let parse = |number: &str| number.parse::<u16>().ok().filter(|number| *number > 0).map(usize::from);
+    let numbers = if text == "last" { Some(Vec::new()) } else { text.split(',').map(parse).collect() };
+    numbers.ok_or_else(|| "expected a number from 1 to 65535, or a list such as 2,1,1".into())
 }
 
 fn parse_time(text: &str) -> Result<u64> {
@@ -66,6 +82,7 @@ fn parse_time(text: &str) -> Result<u64> {
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    paths(options).try_for_each(require_local)?;
     let mut target = Router::new(&access.member(&value::<String>(options, "cluster"))?)?;
     let patterns = options.get_many::<OsString>("match").into_iter().flatten();
     let selection = Selection {
@@ -73,24 +90,40 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         patterns: patterns.map(|pattern| pattern.as_encoded_bytes().to_vec()).collect(),
         ..Selection::from_options(options)
     };
-    let is_partial = selection.slots.is_some() || !selection.patterns.is_empty() || selection.db.is_some();
-    let (files, replaces) = (open(options)?, options.get_flag("replace"));
+    let is_partial = selection.slots.is_some()
+        || !selection.patterns.is_empty()
+        || selection.db.is_some()
+        || options.contains_id("before-flush");
+    let ((files, rewind), replaces) = (open(options, &target)?, options.get_flag("replace"));
     let mut census = Census::take(&files, &selection)?;
     if census.keys() == 0 && (is_partial || census.libraries().next().is_none()) {
         return Err("there are no keys to restore: check the source and the options".into());
     }
-    if census.overlaps() {
-        print("warning: several files have keys in the same slots. If a key repeats, the first file wins");
+    let ignored = selection.slots.as_ref().map(|slots| SlotSet::from_iter(Slot::all()).without(slots));
+    let doubts = rewind.check_slots(census.populated(), &ignored.unwrap_or_default());
+    if rewinds(options) {
+        refuse(options, doubts)?;
+    } else {
+        // The sources may be unrelated servers that are being merged.
+        doubts.iter().for_each(|doubt| print(format!("warning: {doubt}")));
+        if census.overlaps() {
+            print("warning: several files have keys in the same slots. If a key repeats, the first file wins");
+        }
     }
     if !census.problems(&target, false)?.is_empty() {
         census.discount_existing(&files, &selection, &mut target, replaces)?;
         refuse(options, census.problems(&target, false)?)?;
     }
+    refuse(options, census.rejections(&files, &selection, &target)?)?;
+    let is_suspect = describe_target(options, &target)?;
 
     if options.get_flag("dry-run") {
         let (shards, existing) = (target.primaries().len(), if replaces { "overwrite" } else { "keep" });
         print(format!("would restore {} keys to {shards} shards, and {existing} existing keys", census.keys()));
         return Ok(());
+    }
+    if is_suspect && !options.get_flag("yes") && std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
+        confirm()?;
     }
     let mut watch = Watch::start(target.primaries(), options.get_flag("force"))?;
     for node in target.primaries() {
@@ -99,7 +132,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             print(format!("warning: {node} keeps its own version of a function library"));
         }
     }
-    let (written, kept) = upload(&files, &census, &selection, &target, replaces, &mut watch)?;
+    let (written, kept) = upload(&files, &census, &selection, &target, replaces, &mut watch)
+        .inspect_err(|_| print("the restore is incomplete: some keys may have been written"))?;
     watch.finish()?;
     print(format!("restored {written} keys"));
     if kept > 0 {
@@ -109,30 +143,64 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
 }
 
 /// Opens the sources as snapshots. Snapshots converted from AOFs come first.
-fn open(options: &ArgMatches) -> Result<Vec<DataFile>> {
-    let before_flush = options.get_one::<u16>("before-flush").map(|number| usize::from(*number));
-    let stop = Stop { until: options.get_one("until").copied(), before_flush };
+fn open(options: &ArgMatches, target: &Router) -> Result<(Vec<DataFile>, Rewind)> {
+    let node = target.primaries()[0].clone();
+    let renames = Renames::from_options(options).or_ask(move |name| {
+        let reply = node.pipeline(&[keyed("COMMAND INFO", name, "")]).ok()?.pop()?;
+        Some(reply.list().first()?.list().first()?.bytes().to_vec())
+    });
+    let (until, db) = (options.get_one("until").copied(), options.get_one("db").copied());
     let (mut snapshots, mut aofs) = (Vec::new(), Vec::new());
-    for path in options.get_many::<PathBuf>("SOURCE").into_iter().flatten() {
+    for path in paths(options) {
         for source in sources::open(path)? {
             match source {
-                Source::Snapshot(file) if stop.until.is_some() || before_flush.is_some() => {
+                Source::Snapshot(file) if rewinds(options) => {
                     return Err(file.explain("--until and --before-flush need an AOF, but this is a snapshot"));
                 }
                 Source::Snapshot(file) => snapshots.push(file),
-                Source::Aof(files) => aofs.push(Aof::verify(files, stop)?),
+                Source::Aof(files) => aofs.push(Aof::verify(files, until, db, &renames)?),
             }
         }
     }
-    if before_flush.is_some() && !aofs.iter().any(|aof| aof.stops_at_flush) {
-        return Err("no FLUSHALL or FLUSHDB was found. If the AOF was rewritten since, try a replica's".into());
+    let mut rewind = Rewind::new(aofs);
+    let mut doubts = rewind.check_times(target);
+    if let Some(numbers) = options.get_one::<Vec<usize>>("before-flush") {
+        doubts.extend(rewind.undo_flushes(numbers)?);
     }
-    let unflushed = aofs.iter().filter(|aof| before_flush.is_some() && !aof.stops_at_flush);
-    let problem =
-        "its AOF has no flush. If it was rewritten since, use a replica's. If its shard was not flushed, omit it";
-    refuse(options, unflushed.map(|aof| aof.files[0].explain(problem)).collect())?;
-    if !aofs.is_empty() {
-        snapshots.splice(..0, replay(aofs, u64::from(value::<u32>(options, "replay-memory")) << 20)?);
+    refuse(options, doubts)?;
+    snapshots.splice(..0, rewind.replay(u64::from(value::<u32>(options, "replay-memory")) << 20, &renames)?);
+    Ok((snapshots, rewind))
+}
+
+fn paths(options: &ArgMatches) -> impl Iterator<Item = &Path> {
+    options.get_many::<PathBuf>("SOURCE").into_iter().flatten().map(PathBuf::as_path)
+}
+
+/// Returns whether an earlier state of the AOFs is requested.
+fn rewinds(options: &ArgMatches) -> bool {
+    options.contains_id("until") || options.contains_id("before-flush")
+}
+
+/// Prints the size of the target. Returns whether the keys may be going to the wrong database or cluster.
+fn describe_target(options: &ArgMatches, target: &Router) -> Result<bool> {
+    let keys: u64 = in_parallel(target.primaries(), |node| Ok(node.info()?.keys()))?.iter().sum();
+    print(format!("the target has {keys} keys in {} shards", target.primaries().len()));
+    if let Some(db @ 1..) = options.get_one::<u32>("db").copied().filter(|_| keys > 0 && rewinds(options)) {
+        print(format!(
+            "warning: --db writes the keys of database {db} into database 0. Omit it to restore them in place"
+        ));
+        return Ok(true);
     }
-    Ok(snapshots)
+    let rows = target.primaries()[0].rows()?;
+    let is_member =
+        |part: &Part| rows.iter().any(|row| part.node_id.as_ref().map_or(row.address == part.node, |id| row.id == *id));
+    for folder in paths(options).filter_map(sources::backup_folder).filter(|_| keys > 0) {
+        let parts = manifest::read(folder)?;
+        if !parts.iter().any(is_member) {
+            let (folder, origin) = (folder.display(), &parts[0].node);
+            print(format!("warning: {folder} is a backup of another cluster ({origin}), and the target is not empty"));
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

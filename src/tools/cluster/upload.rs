@@ -2,26 +2,22 @@
 
 use super::Result;
 use super::capacity::Watch;
+use super::census::formats::{Form, payload};
 use super::census::{Census, Selection};
 use super::router::{Batch, Router};
 use crate::base::lock::lock;
 use crate::data::rdb::commands::put_value;
-use crate::data::rdb::dump::{dump, dump_packed};
 use crate::data::rdb::write::Style;
-use crate::data::types::value::Value;
 use crate::node::simple_client::{Reply, write_command};
 use crate::resp::{self, Proto};
 use crate::slot::Slot;
 use crate::tools::archive::file::{DataFile, Key};
 use crate::tools::commands;
-use crate::tools::progress::in_parallel;
+use crate::tools::progress::{in_parallel, unix_ms};
 use std::sync::Mutex;
 
-/// A collection above this size is built with many small commands. A single RESTORE would block the node, and could exceed
-/// `proto-max-bulk-len`.
-const LARGE_VALUE: usize = 16 << 20;
-/// Replaces `LARGE_VALUE` for streams. It is higher because only RESTORE preserves consumer timestamps.
-const LARGE_STREAM: usize = 400 << 20;
+/// How far a node's clock may be ahead of this machine's, in milliseconds.
+const CLOCK_TOLERANCE: u64 = 300_000;
 /// The approximate size limit of one MSET.
 const GROUP_BYTES: usize = 16 << 10;
 
@@ -83,13 +79,8 @@ impl Writer<'_> {
         (self.db, self.keys) = (key.db, self.keys + 1);
         let mut digits = itoa::Buffer::new();
         let expiry = digits.format(key.expiry.unwrap_or(0)).as_bytes();
-        let mut restore = |payload: Vec<u8>| {
-            let args = [b"RESTORE", key.name, expiry, &payload, b"ABSTTL", b"REPLACE"];
-            self.batch.push_with(slot, |bytes| write_command(bytes, &args[..5 + usize::from(self.replaces)]));
-        };
-        match key.value {
-            Value::Bytes(bytes) if let Some(kind) = key.packed => restore(dump_packed(kind, bytes)),
-            Value::Bytes(value) if key.expiry.is_none() => {
+        match Form::of(key) {
+            Form::String(value) if key.expiry.is_none() => {
                 if self.group.slot != Some(slot) || self.group.arguments.len() + value.len() > GROUP_BYTES {
                     self.end_group();
                 }
@@ -98,14 +89,18 @@ impl Writer<'_> {
                 encoder.bulk(key.name);
                 encoder.bulk(value);
             }
-            Value::Bytes(value) => {
+            Form::String(value) => {
                 let args = [b"SET", key.name, value, b"PXAT", expiry, b"NX"];
                 self.batch.push_with(slot, |bytes| write_command(bytes, &args[..6 - usize::from(self.replaces)]));
             }
-            value if value.heap_bytes() > if let Value::Stream(_) = value { LARGE_STREAM } else { LARGE_VALUE } => {
-                self.add_in_steps(key, slot)?
+            Form::Dump => {
+                let args = [b"RESTORE", key.name, expiry, &payload(key, self.style), b"ABSTTL", b"REPLACE"];
+                self.batch.push_with(slot, |bytes| write_command(bytes, &args[..5 + usize::from(self.replaces)]));
             }
-            value => restore(dump(value, self.style)),
+            Form::Steps => {
+                self.flush()?;
+                self.add_in_steps(key, slot).map_err(|error| explain(self.db, key.name, &error))?
+            }
         }
         Ok(())
     }
@@ -153,7 +148,11 @@ impl Writer<'_> {
             })?;
         }
         for (index, reply) in self.router.execute(self.db, &singles)?.iter().enumerate() {
-            if exists(reply) { self.kept += 1 } else { self.router.check(&singles, index, reply)? }
+            if exists(reply) {
+                self.kept += 1
+            } else if let Err(error) = self.router.check(&singles, index, reply) {
+                commands::for_each(singles.command(index), |command| Err(explain(self.db, command.args[1], &error)))?;
+            }
         }
         self.batch.clear();
         (self.poll)()
@@ -162,7 +161,6 @@ impl Writer<'_> {
     /// Builds a large collection under a temporary key, and then renames it. The temporary key has a TTL, so that it expires if
     /// the run is interrupted.
     fn add_in_steps(&mut self, key: Key<'_>, slot: Slot) -> Result {
-        self.flush()?;
         let temporary = [format!("{{{}}}coreslot-restore:", slot.tag()).as_bytes(), key.name].concat();
         let (temporary, mut batch, mut steps) = (&temporary[..], Batch::default(), Vec::new());
         batch.push(key.name, &[b"EXISTS", key.name]);
@@ -171,10 +169,9 @@ impl Writer<'_> {
             return Ok(());
         }
         // These commands are not idempotent, so they are never retried.
-        let send = |batch: Batch| {
-            let replies = self.router.attempt(self.db, &batch);
-            replies.iter().enumerate().try_for_each(|(index, reply)| self.router.check(&batch, index, reply))?;
-            (self.poll)().map(|()| replies)
+        let check = |batch: &Batch, replies: Vec<Reply>| {
+            replies.iter().enumerate().try_for_each(|(index, reply)| self.router.check(batch, index, reply))?;
+            (self.poll)()
         };
         batch.push(temporary, &[b"UNLINK", temporary]);
         put_value(&mut steps, temporary, key.value);
@@ -182,7 +179,8 @@ impl Writer<'_> {
             batch.push(temporary, &step.args);
             if batch.is_full() || step.end == steps.len() {
                 batch.push(temporary, &[b"EXPIRE", temporary, b"3600"]);
-                send(std::mem::take(&mut batch))?;
+                check(&batch, self.router.attempt(self.db, &batch))?;
+                batch.clear();
             }
             Ok(())
         })?;
@@ -192,7 +190,19 @@ impl Writer<'_> {
         }
         batch.push(temporary, &[if self.replaces { &b"RENAME"[..] } else { b"RENAMENX" }, temporary, key.name]);
         batch.push(temporary, &[b"UNLINK", temporary]);
-        self.kept += u64::from(send(batch)?[1] == Reply::Number(0));
-        Ok(())
+        let mut replies = self.router.attempt(self.db, &batch);
+        match &replies[1] {
+            Reply::Number(0) => self.kept += 1,
+            // The key, or its last field, has expired since it was read.
+            Reply::Error(error) if error == "ERR no such key" && key.is_expired(unix_ms() + CLOCK_TOLERANCE) => {
+                (replies[1], self.keys) = (Reply::Number(0), self.keys - 1)
+            }
+            _ => {}
+        }
+        check(&batch, replies)
     }
+}
+
+fn explain(db: u32, key: &[u8], error: &str) -> String {
+    format!("key \"{}\" in database {db}: {error}", key.escape_ascii())
 }

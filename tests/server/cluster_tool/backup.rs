@@ -5,12 +5,13 @@ use crate::common::writer::{CounterWriter, Writer};
 use crate::common::{Node, eventually, program};
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/cluster_tool/backup-v1");
 
-fn check(path: impl AsRef<Path>) -> Result<String, String> {
+pub fn check(path: impl AsRef<Path>) -> Result<String, String> {
     outcome(Command::new(program()).arg("check").arg(path.as_ref()))
 }
 
@@ -70,7 +71,9 @@ fn a_backup_waits_for_an_open_slot_and_follows_a_failover() {
     std::thread::scope(|scope| {
         scope.spawn(|| prints(fleet.run(&backup), "complete: 300 keys"));
         eventually("the snapshot is requested", || client.run("INFO replication").contains("wait_bgsave"));
+        let second = fleet.run(&backup);
         assert_eq!(admin(&nodes[2]).run("CLUSTER FAILOVER"), "+OK\r\n");
+        fails(second, "another backup is writing there");
     });
     prints(check(&folder), "All files are valid");
 }
@@ -154,4 +157,85 @@ fn a_file_of_redis_restores_only_where_its_databases_and_keys_fit() {
     assert_eq!(contents(&nodes, "*"), contents(&redis, "*"));
     prints(restore("--db 2"), "restored 1 keys");
     assert_eq!(nodes[0].connect().run("INCR other").int(), 2);
+}
+
+#[test]
+fn a_large_hash_that_expires_does_not_stop_a_restore() {
+    let fleet = Fleet::new();
+    let nodes = fleet.cluster(1, 0, &["--rdbcompression no"]);
+    let mut client = admin(&nodes[0]);
+    fill(&nodes, 5);
+    let script = "for i = 1, 200 do redis.call('hset', 'large', i, ('x'):rep(1e5)) end
+        for i = 1, 200 do redis.call('hpexpire', 'large', 3000, 'fields', 1, i) end";
+    client.call(&["EVAL", script, "1", "large"]);
+    ["SAVE", "CLIENT PAUSE 3000 WRITE"].iter().for_each(|line| assert_eq!(client.run(line), "+OK\r\n"));
+    let restore = format!("restore {} {} --replace", at(&nodes[0]), nodes[0].folder().display());
+    // The fields expire during the first run, and before the second.
+    prints(fleet.run(&restore), "restored 30 keys");
+    prints(fleet.run(&restore), "skipping 1 keys that have expired");
+    eventually("only the other keys remain", || client.run("DBSIZE").int() == 30);
+}
+
+#[test]
+fn a_key_that_the_target_rejects_is_named_before_any_write() {
+    let (source, redis) = (Node::start(&[]), Node::redis_cluster(&["--proto-max-bulk-len", "1mb"]));
+    let (mut client, mut target) = (source.connect(), redis.connect());
+    let restore =
+        |options| super::tool(&format!("restore {} {}{options}", plain(&redis), source.folder().display()), &[]);
+    client.run("SET plain 1");
+    for (write, cause) in [
+        ("JSON.SET odd $ 1", "would reject key \"odd\""),
+        ("HSETEX odd EX 999 FIELDS 1 f v", "would reject key \"odd\""),
+        ("SETRANGE odd 2000000 x", "key \"odd\" needs a proto-max-bulk-len of 2000001"),
+    ] {
+        [write, "SAVE", "DEL odd"].iter().for_each(|line| _ = client.run(line));
+        fails(restore(""), cause);
+    }
+    ["SADD odd 1", "SAVE"].iter().for_each(|line| _ = client.run(line));
+    target.run("ACL SETUSER default -restore");
+    fails(restore(""), "would reject key \"odd\": NOPERM");
+    assert!(target.run("INFO persistence").contains("rdb_changes_since_last_save:0\r"));
+    fails(restore(" --force"), "key \"odd\" in database 0");
+}
+
+#[test]
+fn backups_are_local_and_private() {
+    let (fleet, folder) = (Fleet::new(), tempfile::tempdir().unwrap());
+    let nodes = fleet.cluster(1, 0, &[]);
+    let run = |tool: &str, path: &str| {
+        outcome(fleet.command(&format!("{tool} {} {path}", at(&nodes[0]))).current_dir(&folder))
+    };
+    for path in ["s3://bucket/night", "me@host:/backups", "remote:bucket", "s3:2027/night", "-"] {
+        [run("backup", path), run("restore", path), check(path)]
+            .into_iter()
+            .for_each(|it| fails(it, "not a local path"));
+    }
+    assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+    for path in ["2027-01-01T06:00:00", "node:6379/night", "./remote:bucket"] {
+        prints(run("backup", path), "the backup is complete");
+        for name in ["", "backup.json", "backup-0001.rdb"] {
+            assert_eq!(
+                folder.path().join(path).join(name).metadata().unwrap().permissions().mode() & 0o77,
+                0,
+                "{name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_backup_of_another_cluster_needs_confirmation_on_a_terminal() {
+    let (node, folder) = (Node::start_cluster(&["--repl-diskless-sync-delay", "0"]), tempfile::tempdir().unwrap());
+    let (mut client, own) = (node.connect(), folder.path().to_str().unwrap());
+    client.run("SET b 7");
+    super::tool(&format!("backup {} {own}", plain(&node)), &[]).unwrap();
+    let restore = |source: &str| format!("restore {} {source} --replace", plain(&node));
+    let declined = |source: &str| {
+        let line = format!("echo no | script -qec '{} cluster {}' /dev/null", program(), restore(source));
+        outcome(Command::new("sh").args(["-c", &line]))
+    };
+    fails(declined(SAMPLE), "a backup of another cluster");
+    assert_eq!(client.run("INCR b").int(), 8);
+    prints(declined(own), "restored 1 keys");
+    prints(super::tool(&restore(SAMPLE), &[]), "restored 2 keys");
 }
