@@ -1,6 +1,8 @@
 //! JSON documents and Bloom filters work with the same features as other types, such as persistence, replication and ACLs.
 //! Loading them from other servers' files is tested in `newer_formats`.
 
+mod replay;
+
 use crate::cluster_tool::{ARGS, tool};
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};

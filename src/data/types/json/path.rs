@@ -81,6 +81,9 @@ const OPERATORS: [(&str, Operator); 7] = [
     ("=~", Operator::Matches),
 ];
 
+/// The operators that Redis 8.10 added. They are recognized only to be rejected.
+const WORD_OPERATORS: [&str; 8] = ["in", "nin", "subsetof", "anyof", "noneof", "size", "sizeof", "empty"];
+
 /// The position of a syntax error, and what was expected there.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid JSON path at position {0}: expected {1}")]
@@ -284,11 +287,21 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Returns whether an operator and an operand follow that would also parse as steps: `@ in [1]` is not `@.in[1]`.
+    fn is_at_word_operator(&self) -> bool {
+        let rest = self.path[self.at..].trim_ascii_start();
+        let mut operands = WORD_OPERATORS.iter().filter_map(|word| rest.strip_prefix(word.as_bytes()));
+        operands.any(|operand| matches!(operand.trim_ascii_start(), [b'[' | b'$' | b'+', ..]))
+    }
+
     fn term(&mut self) -> Parsed<Term<'a>> {
         match self.peek() {
             Some(origin @ (b'@' | b'$')) => {
                 let mut steps = Steps::new();
                 self.at += 1;
+                if self.is_at_word_operator() {
+                    return self.expected("a comparison such as '=='; operators such as 'in' are not supported");
+                }
                 // Redis allows the first dot to be left out.
                 if self.peek().is_some_and(|byte| is_name_byte(byte) || byte == b'*') {
                     steps.push(self.selector()?);
