@@ -58,3 +58,13 @@ fn word_operators_are_not_read_as_names() {
     }
     delete(REDIS, r#"{"tags":["old"]}"#, r#"$.tags[?(@ in ["old"])]"#, None);
 }
+
+#[test]
+fn a_tilde_is_part_of_a_name_or_an_error() {
+    let script = r#"JSON.SET k $ {"o":{"a":1}}; JSON.GET k $.o~ -> -ERR; JSON.GET k $.o $.o~ -> -ERR; JSON.TYPE k $.o~ -> -ERR;
+        JSON.DEL k $.o~ -> -ERR; JSON.SET k $[?(@~=='a')] 1 XX -> -ERR; JSON.GET k $.other~ -> $2 []; JSON.GET k $['o~'] -> $2 [];
+        JSON.SET k $.o~ 2; JSON.GET k $.o~ -> $3 [2]; JSON.DEL k $.o~ -> :1"#;
+    run(&mut Node::start(&[]).connect(), script);
+    delete(REDIS, r#"[{"o":{"a":1}},2]"#, "$[?(@.o~ == 'a')]", None);
+    delete(REDIS, r#"[{"o~":"a"},2]"#, "$[?(@.o~ == 'a')]", Some("[2]"));
+}

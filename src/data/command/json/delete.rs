@@ -15,7 +15,7 @@ pub fn del(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         if path::is_root(path_at(args, 2)) {
             return Ok(((1, true), true));
         }
-        let mut addresses = rules.select(json, &rules.steps(path_at(args, 2))?)?;
+        let mut addresses = rules.select(json, &rules.steps(json, path_at(args, 2))?)?;
         // In Valkey, a filter expression can match the root, but that match is not deleted.
         addresses.retain(|address| !address.is_empty());
         let count = remove_all(json, addresses.into_vec(), rules);

@@ -83,7 +83,7 @@ fn put_array(values: &[Node<'_>], put: &mut impl FnMut(&[u8])) {
 
 /// Replies with the minified result of one path. An error leaves the reply unchanged.
 fn write_path(reply: &mut Reply<'_>, root: Node<'_>, path: &[u8]) -> Done {
-    let values = Selector::new(root).values(&path::steps(path)?)?;
+    let values = Selector::new(root).values(&path::steps_in(root, path)?)?;
     if is_legacy(path) {
         return values.first().map(|value| write_text(reply, *value)).ok_or_else(|| Error::new(NO_PATH));
     }
@@ -101,8 +101,8 @@ fn text_of_paths(root: Node<'_>, paths: &[&[u8]]) -> Done<Vec<u8>> {
     let (is_object, is_legacy) = (paths.len() > 1, paths.iter().all(|path| is_legacy(path)));
     let (mut selector, mut seen, mut results) = (Selector::new(root), BTreeSet::new(), Vec::new());
     for path in paths.iter().filter(|path| seen.insert(**path)) {
-        let mut values = match path::steps(path) {
-            Err(_) if is_object => continue,
+        let mut values = match path::steps_in(root, path) {
+            Err(_) if is_object && path::steps(path).is_err() => continue,
             steps => selector.values(&steps?)?,
         };
         values.truncate(if is_legacy { 1 } else { usize::MAX });
@@ -142,9 +142,11 @@ fn write_with_layout(reply: &mut Reply<'_>, text: &[u8], layout: &Layout<'_>) ->
 /// Replies with an array of matches for each path.
 fn write_expanded(reply: &mut Reply<'_>, root: Node<'_>, paths: &[&[u8]], format: Format) -> Done {
     let mut selector = Selector::new(root);
-    let results =
-        paths.iter().map(|path| path::steps(path).map_or(Ok(Default::default()), |steps| selector.values(&steps)));
-    let results = results.collect::<Result<Vec<_>, _>>()?;
+    let results = paths.iter().map(|path| match path::steps_in(root, path) {
+        Err(_) if path::steps(path).is_err() => Ok(Default::default()),
+        steps => Ok(selector.values(&steps?)?),
+    });
+    let results = results.collect::<Done<Vec<_>>>()?;
     check_reply_size(results.iter().map(|values| array_size(values)).sum())?;
     reply.array(paths.len());
     for values in results {

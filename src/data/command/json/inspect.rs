@@ -39,7 +39,7 @@ fn inspect(
 ) -> Done {
     let path = path_at(args, 2);
     let exists = read(exec, args[1], |reply, json| {
-        let values = Selector::new(json.root()).values(&path::steps(path)?)?;
+        let values = Selector::new(json.root()).values(&path::steps_in(json.root(), path)?)?;
         if is_legacy(path) {
             let Some(first) = values.first() else { return fail(reply, errors.no_match) };
             return write(reply, *first).map_or_else(|| fail(reply, errors.wrong_type), Ok);

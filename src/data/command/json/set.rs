@@ -89,8 +89,10 @@ fn set_one(exec: &mut Exec<'_>, args: &[&[u8]], command: &'static str, mode: Mod
         (false, _, Mode::Replace) | (true, true, Mode::Create) => false,
         (false, false, _) => return Err(Error::new(NOT_AT_ROOT)),
         (true, false, _) | (true, true, Mode::Merge) => {
-            let steps = rules.steps(args[2])?;
-            let change = |json: &mut Json| assign(json, &steps, &value, mode, rules).map(|is_set| (is_set, is_set));
+            let change = |json: &mut Json| {
+                let steps = rules.steps_to_assign(json, args[2])?;
+                assign(json, &steps, &value, mode, rules).map(|is_set| (is_set, is_set))
+            };
             edit(exec, &key, args[2], command, change)? == Some(true)
         }
         (_, true, _) => {
@@ -180,7 +182,8 @@ pub fn mset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             copies.insert(name, (Json::new(value.node()), original.is_none(), expiry_after_replacement(rules)));
             continue;
         }
-        let (original, steps) = (original.ok_or_else(|| Error::new(NOT_AT_ROOT))?, rules.steps(path)?);
+        let original = original.ok_or_else(|| Error::new(NOT_AT_ROOT))?;
+        let steps = rules.steps_to_assign(original, path)?;
         let (value, (copy, ..)) =
             (parse_value(text, None)?, copies.entry(name).or_insert_with(|| (original.clone(), false, Deadline::Keep)));
         if rules.is_valkey() {

@@ -5,7 +5,7 @@ use crate::base::notify::Class;
 use crate::data::exec::Exec;
 use crate::data::key::Key;
 use crate::data::types::json::parse::Parsed;
-use crate::data::types::json::path::{self, Step, Steps, is_legacy};
+use crate::data::types::json::path::{self, Context, Step, Steps, is_legacy};
 use crate::data::types::json::select::{Address, Dialect, Selector, TooExpensive};
 use crate::data::types::json::{Json, MAX_DEPTH, MAX_SIZE, Node};
 use crate::resp::{Error, Reply};
@@ -38,13 +38,27 @@ impl Rules {
         self.dialect == Dialect::Valkey
     }
 
-    /// Parses the path of a write.
+    /// Parses the path of a write to existing values of `json`.
     #[inline]
-    pub fn steps(self, path: &[u8]) -> Done<Steps<'_>> {
+    pub fn steps<'p>(self, json: &Json, path: &'p [u8]) -> Done<Steps<'p>> {
+        self.parse(Some(json.root()), path)
+    }
+
+    /// Parses the path of a write that can add a member, whose name may end in `~`. Redis adds none through a filter.
+    #[inline]
+    pub fn steps_to_assign<'p>(self, json: &Json, path: &'p [u8]) -> Done<Steps<'p>> {
+        let steps = self.parse(None, path)?;
+        if steps.iter().any(|step| matches!(step, Step::Filter(_))) { self.steps(json, path) } else { Ok(steps) }
+    }
+
+    #[inline]
+    fn parse<'p>(self, document: Option<Node<'_>>, path: &'p [u8]) -> Done<Steps<'p>> {
         if self.is_valkey() && path.starts_with(b"$") && is_legacy(path) {
             return Err(Error::new("ERR this path has another meaning in Valkey; write a dot after '$'"));
         }
-        Ok(path::steps(path)?)
+        // Valkey has no `~` operator.
+        let document = document.filter(|_| !self.is_valkey());
+        Ok(Context { document }.steps(path)?)
     }
 
     /// Returns the addresses of the matches.
@@ -201,7 +215,7 @@ impl<'a> Update<'a> {
     pub fn run<T>(self, exec: &mut Exec<'_>, change: Change<'_, T>) -> Done<Results<T>> {
         let rules = Rules::of(exec);
         let results = edit(exec, &exec.key(self.key), self.path, self.event, |json| {
-            let addresses = rules.select(json, &rules.steps(self.path)?)?;
+            let addresses = rules.select(json, &rules.steps(json, self.path)?)?;
             rules.check_growth(json, self.growth, addresses.len())?;
             let (all, last) = if let [only] = &addresses[..] {
                 let result = change(json, only)?;

@@ -1,9 +1,11 @@
 //! Parses JSONPath and legacy paths, as Redis 8.8 does. It also accepts non-ASCII names after a dot, as Valkey does.
 
+use super::Node;
 use super::parse::parse;
 use super::scalar::put_string;
 use smallvec::SmallVec;
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 /// The maximum nesting depth of parentheses and filters.
 pub const MAX_NESTING: usize = 128;
@@ -106,17 +108,69 @@ pub fn is_root(path: &[u8]) -> bool {
 /// Parses a path.
 #[inline]
 pub fn steps(path: &[u8]) -> Parsed<Steps<'_>> {
-    let mut steps = Steps::new();
-    if !is_root(path) {
-        Parser { path, at: 0, nesting: 0 }.path(&mut steps)?;
+    Context::default().steps(path)
+}
+
+/// Parses a client's path into `document`.
+#[inline]
+pub(crate) fn steps_in<'a>(document: Node<'_>, path: &'a [u8]) -> Parsed<Steps<'a>> {
+    Context { document: Some(document) }.steps(path)
+}
+
+/// What the meaning of a path depends on, besides its text.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Context<'d> {
+    /// Decides whether a trailing `~` is part of a name. Without a document, it always is.
+    pub document: Option<Node<'d>>,
+}
+
+impl Context<'_> {
+    /// Parses a path.
+    #[inline]
+    pub fn steps(self, path: &[u8]) -> Parsed<Steps<'_>> {
+        let mut steps = Steps::new();
+        if !is_root(path) {
+            let mut parser = Parser { path, at: 0, nesting: 0, tildes: Vec::new() };
+            parser.path(&mut steps)?;
+            if let Some(document) = self.document.filter(|_| !parser.tildes.is_empty()) {
+                reject_keys_operator(&parser.tildes, document)?;
+            }
+        }
+        Ok(steps)
     }
-    Ok(steps)
+}
+
+/// In Redis 8.8, `a~` is a name. In 8.10, it lists the keys of `a`. Fails if only the second meaning can match in `document`.
+#[cold]
+fn reject_keys_operator(tildes: &[(&[u8], usize)], document: Node<'_>) -> Parsed<()> {
+    let names = tildes.iter().flat_map(|(name, _)| [*name, &name[..name.len() - 1]]);
+    // The operand of `@~` has no name, and always exists.
+    let mut exists = BTreeMap::from_iter(names.map(|name| (name, name.is_empty())));
+    mark_members(document, &mut exists);
+    match tildes.iter().find(|(name, _)| !exists[name] && exists[&name[..name.len() - 1]]) {
+        Some((_, at)) => Err(SyntaxError(*at, "a quoted name; the '~' operator is not supported, so use JSON.OBJKEYS")),
+        None => Ok(()),
+    }
+}
+
+/// Marks the names that an object in `node` has, at any depth.
+fn mark_members(node: Node<'_>, names: &mut BTreeMap<&[u8], bool>) {
+    for member in node.members() {
+        if node.is_object()
+            && let Some(exists) = names.get_mut(member.name())
+        {
+            *exists = true;
+        }
+        mark_members(member.value, names);
+    }
 }
 
 struct Parser<'a> {
     path: &'a [u8],
     at: usize,
     nesting: usize,
+    /// The unquoted names that end a path or an operand with `~`, and their positions.
+    tildes: Vec<(&'a [u8], usize)>,
 }
 
 fn is_name_byte(byte: u8) -> bool {
@@ -179,7 +233,14 @@ impl<'a> Parser<'a> {
     #[inline]
     fn selector(&mut self) -> Parsed<Step<'a>> {
         if self.peek().is_some_and(is_name_byte) {
-            Ok(Step::Name(self.take_while(is_name_byte).into()))
+            let (start, name) = (self.at, self.take_while(is_name_byte));
+            if name.ends_with(b"~")
+                && !self.path[..self.at].ends_with(b".~")
+                && !matches!(self.peek(), Some(b'.' | b'['))
+            {
+                self.tildes.push((name, start));
+            }
+            Ok(Step::Name(name.into()))
         } else if self.eat("*") {
             Ok(Step::All)
         } else if self.eat("[") {
