@@ -68,3 +68,8 @@ fn a_tilde_is_part_of_a_name_or_an_error() {
     delete(REDIS, r#"[{"o":{"a":1}},2]"#, "$[?(@.o~ == 'a')]", None);
     delete(REDIS, r#"[{"o~":"a"},2]"#, "$[?(@.o~ == 'a')]", Some("[2]"));
 }
+
+#[test]
+fn a_replicated_path_may_exceed_the_length_limit() {
+    delete(REDIS, "[1,2]", &format!("$[{}0]", " ".repeat(16 << 20)), Some("[2]"));
+}

@@ -5,7 +5,7 @@ use crate::base::notify::Class;
 use crate::data::exec::Exec;
 use crate::data::key::Key;
 use crate::data::types::json::parse::Parsed;
-use crate::data::types::json::path::{self, Context, Step, Steps, is_legacy};
+use crate::data::types::json::path::{Context, Step, Steps, is_legacy};
 use crate::data::types::json::select::{Address, Dialect, Selector, TooExpensive};
 use crate::data::types::json::{Json, MAX_DEPTH, MAX_SIZE, Node};
 use crate::resp::{Error, Reply};
@@ -58,7 +58,7 @@ impl Rules {
         }
         // Valkey has no `~` operator.
         let document = document.filter(|_| !self.is_valkey());
-        Ok(Context { document }.steps(path)?)
+        Ok(Context { document, is_replayed: self.is_applying }.steps(path)?)
     }
 
     /// Returns the addresses of the matches.
@@ -136,7 +136,7 @@ pub fn report(exec: &mut Exec<'_>, key: &Key<'_>, path: &[u8], event: &'static s
 /// could produce a different document. Some commands are safe to replay and are logged unchanged.
 #[cold]
 fn log_result(exec: &mut Exec<'_>, key: &Key<'_>, path: &[u8], event: &str) {
-    let steps = path::steps(path).expect("the path was already parsed by the write");
+    let steps = Rules::of(exec).parse(None, path).expect("the path was already parsed by the write");
     let is_static = steps.iter().all(|step| matches!(step, Step::Name(_) | Step::Index(0..)));
     let store = exec.stores.of(key.slot);
     let handle = store.peek(exec.db, key, exec.now).expect("the key was just written");
@@ -149,7 +149,7 @@ fn log_result(exec: &mut Exec<'_>, key: &Key<'_>, path: &[u8], event: &str) {
         _ if is_static && event != "json.del" => (path, &steps[..]),
         _ => (&b"$"[..], &[][..]),
     };
-    let value = Selector::new(root).values(steps).expect("a static path is cheap")[0].to_text();
+    let value = Selector::unlimited(root, Dialect::Valkey).values(steps).expect("a static path is cheap")[0].to_text();
     let persists = steps.is_empty() && store.deadline(handle).is_none();
     exec.replicate_as(&[b"JSON.SET", key.bytes, path, &value]);
     if persists {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// The maximum nesting depth of parentheses and filters.
 pub const MAX_NESTING: usize = 128;
-/// The maximum length of a path, in bytes.
+/// The maximum length of a client's path, in bytes.
 pub const MAX_LENGTH: usize = 16 << 20;
 
 /// A member's name in canonical text, without quotes.
@@ -114,7 +114,7 @@ pub fn steps(path: &[u8]) -> Parsed<Steps<'_>> {
 /// Parses a client's path into `document`.
 #[inline]
 pub(crate) fn steps_in<'a>(document: Node<'_>, path: &'a [u8]) -> Parsed<Steps<'a>> {
-    Context { document: Some(document) }.steps(path)
+    Context { document: Some(document), ..Context::default() }.steps(path)
 }
 
 /// What the meaning of a path depends on, besides its text.
@@ -122,6 +122,8 @@ pub(crate) fn steps_in<'a>(document: Node<'_>, path: &'a [u8]) -> Parsed<Steps<'
 pub(crate) struct Context<'d> {
     /// Decides whether a trailing `~` is part of a name. Without a document, it always is.
     pub document: Option<Node<'d>>,
+    /// Whether the path comes from a primary or the AOF, so that `MAX_LENGTH` does not apply.
+    pub is_replayed: bool,
 }
 
 impl Context<'_> {
@@ -129,6 +131,9 @@ impl Context<'_> {
     #[inline]
     pub fn steps(self, path: &[u8]) -> Parsed<Steps<'_>> {
         let mut steps = Steps::new();
+        if path.len() > MAX_LENGTH && !self.is_replayed || !path.is_ascii() && str::from_utf8(path).is_err() {
+            return Err(SyntaxError(0, "at most 16 MiB of UTF-8"));
+        }
         if !is_root(path) {
             let mut parser = Parser { path, at: 0, nesting: 0, tildes: Vec::new() };
             parser.path(&mut steps)?;
@@ -206,9 +211,6 @@ impl<'a> Parser<'a> {
     }
 
     fn path(&mut self, steps: &mut Steps<'a>) -> Parsed<()> {
-        if self.path.len() > MAX_LENGTH || !self.path.is_ascii() && str::from_utf8(self.path).is_err() {
-            return self.expected("at most 16 MiB of UTF-8");
-        }
         if !is_legacy(self.path) {
             self.at = 1;
         } else if self.path.first() != Some(&b'.') {
