@@ -9,6 +9,8 @@ use std::net::TcpListener;
 
 /// Redis's reply to the REPLCONF by which a replica identifies its primary.
 const REDIS: &str = "-ERR Unrecognized REPLCONF option: version";
+/// Valkey's reply. The results that are expected of Valkey follow from the source code of valkey-json.
+const VALKEY: &str = "+OK";
 
 /// Sends `writes` to replicas with 1 and 3 data cores. Checks whether they report divergence, and runs `script` on them.
 fn replicate(identity: &str, writes: &[&[&str]], diverges: bool, script: &str) {
@@ -72,4 +74,11 @@ fn a_tilde_is_part_of_a_name_or_an_error() {
 #[test]
 fn a_replicated_path_may_exceed_the_length_limit() {
     delete(REDIS, "[1,2]", &format!("$[{}0]", " ".repeat(16 << 20)), Some("[2]"));
+}
+
+#[test]
+fn valkey_merges_a_wildcard_with_the_next_filter() {
+    for (path, expected) in [("$[*][?(@>1)]", "[[3]]"), ("$.*.[?(@>1)]", "[[3]]"), ("$[*].[?(@>1)]", "[[]]")] {
+        delete(VALKEY, "[2,[3]]", path, Some(expected));
+    }
 }

@@ -58,7 +58,7 @@ impl Rules {
         }
         // Valkey has no `~` operator.
         let document = document.filter(|_| !self.is_valkey());
-        Ok(Context { document, is_replayed: self.is_applying }.steps(path)?)
+        Ok(Context { document, is_replayed: self.is_applying, is_valkey: self.is_valkey() }.steps(path)?)
     }
 
     /// Returns the addresses of the matches.

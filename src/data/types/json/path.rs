@@ -124,6 +124,8 @@ pub(crate) struct Context<'d> {
     pub document: Option<Node<'d>>,
     /// Whether the path comes from a primary or the AOF, so that `MAX_LENGTH` does not apply.
     pub is_replayed: bool,
+    /// Whether the path comes from Valkey.
+    pub is_valkey: bool,
 }
 
 impl Context<'_> {
@@ -135,7 +137,7 @@ impl Context<'_> {
             return Err(SyntaxError(0, "at most 16 MiB of UTF-8"));
         }
         if !is_root(path) {
-            let mut parser = Parser { path, at: 0, nesting: 0, tildes: Vec::new() };
+            let mut parser = Parser { path, at: 0, nesting: 0, is_valkey: self.is_valkey, tildes: Vec::new() };
             parser.path(&mut steps)?;
             if let Some(document) = self.document.filter(|_| !parser.tildes.is_empty()) {
                 reject_keys_operator(&parser.tildes, document)?;
@@ -174,6 +176,7 @@ struct Parser<'a> {
     path: &'a [u8],
     at: usize,
     nesting: usize,
+    is_valkey: bool,
     /// The unquoted names that end a path or an operand with `~`, and their positions.
     tildes: Vec<(&'a [u8], usize)>,
 }
@@ -222,6 +225,9 @@ impl<'a> Parser<'a> {
 
     fn steps(&mut self, steps: &mut Steps<'a>) -> Parsed<()> {
         while let Some(b'.' | b'[') = self.peek() {
+            if self.is_valkey && matches!(steps.last(), Some(Step::All)) && self.is_at_wildcard_filter() {
+                steps.pop();
+            }
             if self.eat("..") {
                 steps.push(Step::Descendants);
             } else {
@@ -230,6 +236,12 @@ impl<'a> Parser<'a> {
             steps.push(self.selector()?);
         }
         Ok(())
+    }
+
+    /// Returns whether a filter follows that Valkey merges with the preceding wildcard: it reads `[*][?(...)]` as `[?(...)]`.
+    fn is_at_wildcard_filter(&self) -> bool {
+        let (before, rest) = self.path.split_at(self.at);
+        rest.starts_with(b"[?") || before.ends_with(b"*") && rest.starts_with(b".[?")
     }
 
     #[inline]
