@@ -82,3 +82,8 @@ fn valkey_merges_a_wildcard_with_the_next_filter() {
         delete(VALKEY, "[2,[3]]", path, Some(expected));
     }
 }
+
+#[test]
+fn valkey_descends_only_into_containers() {
+    delete(VALKEY, r#"{"a":5,"b":[5]}"#, "$..[?(@>1)]", Some(r#"{"a":5,"b":[]}"#));
+}

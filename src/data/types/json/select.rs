@@ -175,6 +175,8 @@ impl<'d> Selector<'d> {
                 }
             }
             Step::Union(steps) => steps.iter().try_for_each(|step| self.step(node, step, rest, visit))?,
+            // Valkey does not visit scalars, which a filter could otherwise match.
+            Step::Descendants if self.dialect == Dialect::Valkey && !node.is_container() => {}
             Step::Descendants => {
                 self.walk(node, rest, visit)?;
                 for (index, member) in node.members().enumerate() {
