@@ -87,3 +87,10 @@ fn valkey_merges_a_wildcard_with_the_next_filter() {
 fn valkey_descends_only_into_containers() {
     delete(VALKEY, r#"{"a":5,"b":[5]}"#, "$..[?(@>1)]", Some(r#"{"a":5,"b":[]}"#));
 }
+
+#[test]
+fn conditions_of_valkey_apply_to_fewer_types() {
+    delete(VALKEY, r#"[{"a":1},{"a":[1]}]"#, "$[?(@.a[?(@==1)])]", Some(r#"[{"a":1}]"#));
+    delete(VALKEY, r#"{"o":{"a":[1]}}"#, "$.o[?(1==@.a[0])]", Some(r#"{"o":{"a":[1]}}"#));
+    delete(VALKEY, "[null,1]", "$[?(@<=null)]", Some("[null,1]"));
+}

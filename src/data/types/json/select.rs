@@ -163,7 +163,7 @@ impl<'d> Selector<'d> {
             }
             // If the value is not an array, Valkey applies the filter to the value itself instead of to its members.
             Step::Filter(filter) if self.dialect == Dialect::Valkey && !node.is_array() => {
-                if self.test(node, filter)? {
+                if self.test_non_array(node, filter)? {
                     self.walk(node, rest, visit)?;
                 }
             }
@@ -186,6 +186,23 @@ impl<'d> Selector<'d> {
         }
         self.recursion -= 1;
         Ok(())
+    }
+
+    /// Tests a value that is not an array, as Valkey does. An operand that looks into a member, such as `@.a[0]`, never matches.
+    fn test_non_array(&mut self, node: Node<'d>, filter: &Filter<'_>) -> Budgeted<bool> {
+        let is_nested = |term: &Term<'_>| matches!(term, Term::Relative(steps) if steps.len() > 1);
+        match filter {
+            Filter::Any(filters) => {
+                filters.iter().try_fold(false, |holds, it| Ok(holds || self.test_non_array(node, it)?))
+            }
+            Filter::All(filters) => {
+                filters.iter().try_fold(true, |holds, it| Ok(holds && self.test_non_array(node, it)?))
+            }
+            Filter::Exists(term) | Filter::Compare(term, ..) | Filter::Compare(.., term) if is_nested(term) => {
+                Ok(false)
+            }
+            _ => self.test(node, filter),
+        }
     }
 
     fn test(&mut self, node: Node<'d>, filter: &Filter<'_>) -> Budgeted<bool> {
@@ -214,6 +231,14 @@ impl<'d> Selector<'d> {
     {
         let values = match term {
             Term::Literal(text) => return Ok(SmallVec::from_slice(&[Node::Text(text)])),
+            // In Valkey, a nested filter applies only to an array.
+            Term::Relative(steps)
+                if self.dialect == Dialect::Valkey
+                    && let [Step::Name(name), Step::Filter(_)] = &steps[..]
+                    && node.find(name).is_some_and(|(_, member)| !member.is_array()) =>
+            {
+                SmallVec::new()
+            }
             Term::Relative(steps) => self.values_from(node, steps)?,
             Term::Absolute(steps) => self.values_from(self.root, steps)?,
         };
@@ -234,6 +259,8 @@ impl<'d> Selector<'d> {
             Operator::Matches => return Ok(false),
             Operator::Equal if left.is_container() => return Ok(left.equals(right)),
             Operator::Equal => Ordering::is_eq,
+            // In Valkey, null is equal to itself, but has no order.
+            _ if self.dialect == Dialect::Valkey && left.first_byte() == b'n' => return Ok(false),
             Operator::NotEqual => Ordering::is_ne,
             Operator::LessOrEqual => Ordering::is_le,
             Operator::GreaterOrEqual => Ordering::is_ge,
