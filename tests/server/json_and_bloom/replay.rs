@@ -94,3 +94,12 @@ fn conditions_of_valkey_apply_to_fewer_types() {
     delete(VALKEY, r#"{"o":{"a":[1]}}"#, "$.o[?(1==@.a[0])]", Some(r#"{"o":{"a":[1]}}"#));
     delete(VALKEY, "[null,1]", "$[?(@<=null)]", Some("[null,1]"));
 }
+
+#[test]
+fn a_replicated_filter_may_exceed_the_parameter_limits() {
+    let writes: [&[&str]; 2] =
+        [&["BF.RESERVE", "{k}a", "0.2", "1100000000"], &["BF.INSERT", "{k}b", "EXPANSION", "40000", "ITEMS", "x"]];
+    let script = "BF.INFO {k}a CAPACITY -> *1 :1100000000; BF.INFO {k}b EXPANSION -> *1 :40000;
+        BF.RESERVE c 0.2 1100000000 -> -ERR capacity; BF.INSERT c EXPANSION 40000 ITEMS x -> -Bad expansion";
+    replicate(REDIS, &writes, false, script);
+}

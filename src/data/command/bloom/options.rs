@@ -32,7 +32,7 @@ impl Options {
         let error = valid_error(error).ok_or(Error::new("ERR error rate must be in the range (0.000000, 1.000000)"))?;
         let capacity = parse_i64(args[3]).ok_or(Error::new("ERR bad capacity"))?;
         let capacity =
-            valid_capacity(capacity).ok_or(Error::new("ERR capacity must be in the range [1, 1073741824]"))?;
+            valid_capacity(exec, capacity).ok_or(Error::new("ERR capacity must be in the range [1, 1073741824]"))?;
         let find = |keyword: &[u8]| args.iter().position(|arg| arg.eq_ignore_ascii_case(keyword));
         let is_non_scaling = find(b"NONSCALING").is_some() || forbids_scaling(exec);
         let mut expansion = None;
@@ -43,14 +43,14 @@ impl Options {
                 return Err(Error::new("Nonscaling filters cannot expand"));
             }
             expansion =
-                Some(valid_expansion(factor).ok_or(Error::new("ERR expansion must be in the range [0, 32768]"))?);
+                Some(valid_expansion(exec, factor).ok_or(Error::new("ERR expansion must be in the range [0, 32768]"))?);
         }
         Ok(Options { capacity: Some(capacity), error: Some(error), expansion, is_non_scaling, must_exist: false })
     }
 
     /// Parses the arguments of BF.INSERT. Returns the options and the index of the first item in `args`. Like Redis, checks only
     /// the letters that are needed to distinguish the keywords.
-    pub fn of_insert(args: &[&[u8]]) -> Result<(Options, usize), Error> {
+    pub fn of_insert(exec: &Exec<'_>, args: &[&[u8]]) -> Result<(Options, usize), Error> {
         let (mut options, mut rest) = (Options::default(), args[2..].iter());
         let mut next = || rest.next().copied().ok_or_else(|| Error::Arity("bf.insert".into()));
         loop {
@@ -58,16 +58,16 @@ impl Options {
             match [0usize, 1, 2].map(|at| keyword.get(at).map_or(0, u8::to_ascii_uppercase)) {
                 [b'I', ..] => break,
                 [b'C', ..] => {
-                    options.capacity =
-                        Some(parse_i64(next()?).and_then(valid_capacity).ok_or(Error::new("Bad capacity"))?)
+                    let capacity = parse_i64(next()?).and_then(|items| valid_capacity(exec, items));
+                    options.capacity = Some(capacity.ok_or(Error::new("Bad capacity"))?)
                 }
                 [b'E', b'R', _] => {
                     options.error =
                         Some(double::parse(next()?).and_then(valid_error).ok_or(Error::new("Bad error rate"))?)
                 }
                 [b'E', ..] => {
-                    options.expansion =
-                        Some(parse_i64(next()?).and_then(valid_expansion).ok_or(Error::new("Bad expansion"))?)
+                    let expansion = parse_i64(next()?).and_then(|factor| valid_expansion(exec, factor));
+                    options.expansion = Some(expansion.ok_or(Error::new("Bad expansion"))?)
                 }
                 [b'N', _, b'C'] => options.must_exist = true,
                 [b'N', ..] => options.is_non_scaling = true,
@@ -112,10 +112,13 @@ fn valid_error(rate: f64) -> Option<f64> {
     (rate > 0.0 && rate < 1.0).then_some(rate)
 }
 
-fn valid_capacity(items: i64) -> Option<u64> {
-    u64::try_from(items).ok().filter(|items| (1..=BloomSettings::MAX_CAPACITY).contains(items))
+/// The upper limits of capacity and expansion apply only to clients, because a primary's RedisBloom may predate them.
+fn valid_capacity(exec: &Exec<'_>, items: i64) -> Option<u64> {
+    u64::try_from(items)
+        .ok()
+        .filter(|items| *items > 0 && (*items <= BloomSettings::MAX_CAPACITY || exec.is_applying()))
 }
 
-fn valid_expansion(factor: i64) -> Option<u32> {
-    u32::try_from(factor).ok().filter(|factor| *factor <= BloomSettings::MAX_EXPANSION)
+fn valid_expansion(exec: &Exec<'_>, factor: i64) -> Option<u32> {
+    u32::try_from(factor).ok().filter(|factor| *factor <= BloomSettings::MAX_EXPANSION || exec.is_applying())
 }

@@ -63,7 +63,7 @@ pub fn madd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// `BF.INSERT key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]`
 pub fn insert(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (options, first) = Options::of_insert(args)?;
+    let (options, first) = Options::of_insert(exec, args)?;
     add_many(exec, args[1], &args[first..], &options)
 }
 
