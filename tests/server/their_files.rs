@@ -347,3 +347,20 @@ fn fragmentation_ratios_and_peak_memory_are_plausible() {
     }
     assert_eq!(memory(&mut client, "used_memory_peak"), peak);
 }
+
+#[test]
+fn loadmodule_accepts_only_built_in_modules() {
+    let bloom = "--loadmodule /opt/RedisBloom.so ERROR_RATE 0.1 INITIAL_SIZE 400 CF_MAX_EXPANSIONS 8";
+    let node =
+        Node::start(&["--bf-error-rate", "0.2", "--loadmodule", "./rejson.so", "--loadmodule", "libjson.so", bloom]);
+    let mut client = node.connect();
+    assert!(node.log().contains("JSON and Bloom filters are built in"));
+    client.run("BF.ADD f x");
+    assert_eq!(client.run("BF.INFO f CAPACITY"), "*1\r\n:400\r\n");
+    assert_eq!(client.run("CONFIG GET bf-error-rate").strings()[1], "0.2");
+    for (line, error) in [("/rejson/redisearch.so", "Remove this line"), ("redisbloom.so ERROR_RATE", "Invalid module")]
+    {
+        let (status, log) = Node::refused(&[&format!("--loadmodule {line}")]);
+        assert!(!status.success() && log.contains(error), "{log}");
+    }
+}

@@ -280,7 +280,7 @@ Examples:
   coreslot top localhost:7000                     show live statistics
   coreslot cluster --help                         create, check, resize, back up or restore a cluster
 
-Redis 7.0's directives are accepted in a file or as options, except loadmodule and sentinel.";
+Redis 7.0's directives are accepted in a file or as options, except sentinel.";
 
 /// Returns the directives in `matches` as configuration file lines, in command-line order.
 fn directive_lines(matches: &ArgMatches) -> Vec<u8> {

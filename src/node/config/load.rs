@@ -3,7 +3,7 @@
 use super::directive::{Directive, Meaning};
 use super::error::ConfigError;
 use super::value::{Value, os_message};
-use super::{Config, include, key, table, user};
+use super::{Config, include, key, module, table, user};
 use crate::base::text_file;
 use crate::data::command::spec;
 use crate::node::config::value::{Kind, Line};
@@ -111,9 +111,20 @@ impl Loader<'_> {
                 self.config.users.push(declared);
                 Ok(())
             }
+            (Line::LoadModule, [path, args @ ..]) => self.module(path, args),
             (Line::Forgotten, [_]) => Ok(()),
             _ => Err(ConfigError::new("Bad directive or wrong number of arguments")),
         }
+    }
+
+    /// Applies the arguments of a built-in module. Directives take precedence, because CONFIG REWRITE updates only those.
+    fn module(&mut self, path: &[u8], args: &[&[u8]]) -> Result<(), ConfigError> {
+        for (name, value) in module::settings(path, args).map_err(ConfigError::new)? {
+            if !self.config.named.contains(name) {
+                self.parameter(table::find(name.as_bytes()).expect("a known directive"), &[value])?;
+            }
+        }
+        Ok(())
     }
 
     /// Records a `rename-command`. An unknown command is an error, so that a typo cannot leave a dangerous command enabled.

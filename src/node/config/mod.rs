@@ -32,6 +32,7 @@ mod load;
 mod machine;
 mod manual;
 pub mod memory;
+mod module;
 mod reference;
 mod rewrite;
 mod server;
@@ -256,6 +257,7 @@ impl Config {
         by_reason
             .into_iter()
             .map(|(reason, names)| no_effect_warning(&names, reason))
+            .chain(self.named.contains("loadmodule").then(|| module::NOTICE.into()))
             .chain(self.password_warning())
             .collect()
     }

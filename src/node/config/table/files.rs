@@ -1,6 +1,5 @@
 //! File-only directives, which are not parameters and are not available through CONFIG.
 
-use super::NO_MODULES;
 use crate::node::config::directive::{Directive, special};
 use crate::node::config::value::{Kind, Line};
 
@@ -11,7 +10,7 @@ pub(super) const ROWS: &[Directive] = &[
     special("rename-command", Kind::Line(Line::RenameCommand), "", "Rename a command; an empty name disables it."),
     special("user", Kind::Line(Line::User), "", "Define an ACL user by its name and rules."),
     special("sentinel", Kind::Line(Line::Sentinel), "", "Configure Sentinel.").refused("coreslot has no Sentinel mode"),
-    special("loadmodule", Kind::Line(Line::LoadModule), "", "Load a module from a shared library.").refused(NO_MODULES),
+    special("loadmodule", Kind::Line(Line::LoadModule), "", "Accepted for the built-in JSON and Bloom modules only."),
     special("list-max-ziplist-entries", Kind::Line(Line::Forgotten), "", "An obsolete limit of lists.")
         .hidden()
         .without_effect(OBSOLETE),
