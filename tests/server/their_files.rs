@@ -364,3 +364,23 @@ fn loadmodule_accepts_only_built_in_modules() {
         assert!(!status.success() && log.contains(error), "{log}");
     }
 }
+
+#[test]
+fn acl_rules_may_name_the_commands_of_other_servers() {
+    let rules = "--user u on nopass +@all -@Search -@topk +@topk -FT.DROPINDEX +ts.add";
+    let node = Node::start(&[rules, "--rename-command FT.CONFIG x", "--gopher-enabled no"]);
+    let mut client = node.connect();
+    assert!(client.run("ACL LIST").contains("+@all -@search -ft.dropindex\r"));
+    for typo in ["-@serach", "-json.sett", "-ft.", "-ft.a +@all"] {
+        assert!(client.call(&["ACL", "SETUSER", "u", typo]).contains("Unknown command"), "{typo}");
+    }
+    for other in [Node::redis_6_2(&[]), Node::newer("redis-server", &[]), Node::newer("valkey-server", &[])] {
+        let names = |line| other.connect().run(line).strings().into_iter();
+        let categories = names("ACL CAT").map(|name| format!("@{name}"));
+        for name in categories.chain(names("ACL CAT fast")).chain(names("ACL CAT slow")) {
+            assert_eq!(client.run(&format!("ACL SETUSER u +{name} -{name}")), "+OK\r\n", "{name}");
+        }
+    }
+    client.run("ACL SETUSER u +@all");
+    assert!(!client.run("ACL LIST").contains("search"));
+}

@@ -4,6 +4,7 @@ use super::commands::Commands;
 use super::databases::Databases;
 use crate::base::glob::{self, Case};
 use crate::base::number::parse_i64;
+use crate::data::command::foreign::is_absent;
 use crate::data::command::spec::{self, access, acl};
 use crate::resp::inline::split_args;
 use indexmap::{IndexMap, IndexSet};
@@ -66,7 +67,9 @@ pub struct Selector {
     all_channels: bool,
     keys: IndexMap<Box<[u8]>, KeyPermissions>,
     channels: IndexSet<Box<[u8]>>,
-    /// The result of [`Commands::describe`], cached by `finish`.
+    /// The denied commands and categories that only other servers have. They are kept so that a saved file still denies them there.
+    denied_elsewhere: IndexSet<Box<[u8]>>,
+    /// The description of the command rules, cached by `finish`.
     rules: Vec<u8>,
 }
 
@@ -81,6 +84,7 @@ impl Selector {
             all_channels,
             keys: IndexMap::new(),
             channels: IndexSet::new(),
+            denied_elsewhere: IndexSet::new(),
             rules,
         }
     }
@@ -107,8 +111,10 @@ impl Selector {
                 self.databases =
                     Databases::Only(list.split(|byte| *byte == b',').map(database_id).collect::<Result<_, _>>()?);
             }
-            (b"allcommands" | b"+@all", _) => self.commands = Commands::new(true),
-            (b"nocommands" | b"-@all", _) => self.commands = Commands::new(false),
+            (b"allcommands" | b"+@all", _) => self.reset_commands(true),
+            (b"nocommands" | b"-@all", _) => self.reset_commands(false),
+            ([b'+', name @ ..], _) if is_absent(name) => _ = self.denied_elsewhere.shift_remove(name),
+            ([b'-', name @ ..], _) if is_absent(name) => _ = self.denied_elsewhere.insert(name.into()),
             (_, [b'~', pattern @ ..]) => self.add_key_pattern(pattern, true, true)?,
             (_, [b'%', rest @ ..]) => self.add_limited_pattern(rest)?,
             (_, [b'&', pattern @ ..]) => self.add_channel_pattern(pattern)?,
@@ -180,6 +186,11 @@ impl Selector {
         Ok(())
     }
 
+    fn reset_commands(&mut self, allow: bool) {
+        self.commands = Commands::new(allow);
+        self.denied_elsewhere.clear();
+    }
+
     fn change_category(&mut self, name: &[u8], allow: bool) -> Result<(), RuleError> {
         let category = acl::by_name(name).ok_or(RuleError::UnknownCommand)?;
         self.commands.change_category(category, allow);
@@ -217,6 +228,7 @@ impl Selector {
     /// Caches the description of the command rules. Call it after the last rule.
     pub fn finish(&mut self) {
         self.rules = self.commands.describe();
+        self.rules.extend(self.denied_elsewhere.iter().flat_map(|name| b" -".iter().chain(name)));
     }
 
     /// Returns whether the selector allows all commands, keys, channels and databases.

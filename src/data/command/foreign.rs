@@ -1,4 +1,4 @@
-//! Recognizes unsupported commands in the replication streams and AOFs of newer servers.
+//! Recognizes unsupported commands in the replication streams, AOFs and configuration of other servers.
 
 use super::spec;
 use crate::base::user_data;
@@ -26,4 +26,23 @@ impl Foreign {
 pub fn explain(args: &[&[u8]]) -> String {
     let (Some(Foreign(what)), Some(key)) = (Foreign::of(args[0]), args.get(1)) else { return String::new() };
     format!(". Key '{}' is {what}, {}", user_data::show(rdb::shown(key)), rdb::NOT_HERE)
+}
+
+/// The ACL categories and commands of Redis and Valkey that coreslot lacks, except the commands of `MODULE_PREFIXES`.
+const ABSENT: &str = "@array @cms @cuckoo @search @tdigest @timeseries @topk \
+    arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring arscan \
+    arseek arset vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim \
+    himport host: post stralgo";
+const MODULE_PREFIXES: [&str; 9] = ["_ft.", "cf.", "cms.", "ft.", "search.", "tdigest.", "timeseries.", "topk.", "ts."];
+
+/// Returns whether `name` is a command or an `@category` that only other servers have. Their configuration may refer to it.
+pub(crate) fn is_absent(name: &[u8]) -> bool {
+    if spec::find_full(name).is_some() {
+        return false;
+    }
+    let name = name.to_ascii_lowercase();
+    let is_word =
+        |rest: &[u8]| !rest.is_empty() && rest.iter().all(|it| it.is_ascii_alphanumeric() || b"_|".contains(it));
+    ABSENT.split(' ').any(|absent| absent.as_bytes() == name)
+        || MODULE_PREFIXES.iter().filter_map(|prefix| name.strip_prefix(prefix.as_bytes())).any(is_word)
 }

@@ -5,7 +5,7 @@ use super::error::ConfigError;
 use super::value::{Value, os_message};
 use super::{Config, include, key, module, table, user};
 use crate::base::text_file;
-use crate::data::command::spec;
+use crate::data::command::{foreign, spec};
 use crate::node::config::value::{Kind, Line};
 use crate::resp::inline::split_args;
 use rustix::fs::Access;
@@ -131,7 +131,7 @@ impl Loader<'_> {
     fn rename(&mut self, command: &[u8], name: &[u8]) -> Result<(), &'static str> {
         let renames = &mut self.config.renames;
         if !is_command(renames, command) {
-            return Err("No such command in rename-command");
+            return if foreign::is_absent(command) { Ok(()) } else { Err("No such command in rename-command") };
         }
         if !name.is_empty() && !name.eq_ignore_ascii_case(command) && is_command(renames, name) {
             return Err("Target command name already exists");

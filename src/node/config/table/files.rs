@@ -20,4 +20,7 @@ pub(super) const ROWS: &[Directive] = &[
     special("lua-replicate-commands", Kind::Line(Line::Forgotten), "", "An obsolete switch of script replication.")
         .hidden()
         .without_effect(OBSOLETE),
+    special("gopher-enabled", Kind::Line(Line::Forgotten), "", "An obsolete switch of the Gopher protocol.")
+        .hidden()
+        .without_effect("Redis 7.0 removed Gopher"),
 ];
