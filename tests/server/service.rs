@@ -77,3 +77,18 @@ fn shutdown_saves_during_full_sync() {
     assert_eq!(primary.connect().run("DBSIZE"), ":400\r\n");
     drop(replica);
 }
+
+#[test]
+fn nothing_is_spooled_to_memory_by_default() {
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let memory = memory.path().to_str().unwrap();
+    let node = Node::start(&["--dir", memory, "--enable-protected-configs", "yes"]);
+    let spools = || node.connect().run("CONFIG GET repl-sync-spool-size").strings()[1] != "0";
+    assert!(!spools());
+    for (name, value, expected) in
+        [("dir", "/var/tmp", true), ("dir", memory, false), ("repl-sync-spool-size", "1mb", true)]
+    {
+        assert_eq!(node.connect().call(&["CONFIG", "SET", name, value]), "+OK\r\n");
+        assert_eq!(spools(), expected, "{name} {value}");
+    }
+}

@@ -5,6 +5,7 @@ use super::value::Value;
 use super::{Config, key};
 use crate::base::limits::MAX_CORES;
 use crate::contract::settings::OutputLimit;
+use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1 << 20;
 /// The number of bytes of keys and short values that one data core can hold.
@@ -22,6 +23,8 @@ pub(super) struct Sizing {
     machine: Option<(usize, u64)>,
     /// The names of the derived settings that the user has overridden.
     explicit: Vec<&'static str>,
+    /// The last `dir`, and whether its files are held in memory. Cached, because a query of the file system can block.
+    dir: (PathBuf, bool),
 }
 
 impl Sizing {
@@ -63,6 +66,9 @@ impl Config {
     /// defaults times the number of data cores, capped at a fraction of the memory, but never below Redis's defaults.
     pub(super) fn derive_sizes(&mut self) {
         let Some((cores, memory)) = self.node_size() else { return };
+        if self.sizing.dir.0 != self.dir() {
+            self.sizing.dir = (self.dir().to_owned(), is_in_memory(self.dir()));
+        }
         let is_derived = |name| self.sizing.is_explicit(name) == Some(false);
         if is_derived(BACKLOG) {
             self.values.insert(BACKLOG, Value::Number(((memory / 200 / MIB).clamp(1, 10 * cores) * MIB).into()));
@@ -75,9 +81,10 @@ impl Config {
         }
         if is_derived(SPOOL) {
             // Spool only if the replica output limits are at least Redis's defaults. A lower limit means that the user wants slow
-            // replicas disconnected early. With no limit, the buffer cannot overflow, so no spool is needed.
+            // replicas disconnected early. With no limit, the buffer cannot overflow, so no spool is needed. A spool in memory
+            // would only bypass the limits.
             let [_, OutputLimit { hard, soft, .. }, _] = self.output_limits();
-            let spools = hard >= 256 * MIB && (soft == 0 || soft >= 64 * MIB);
+            let spools = hard >= 256 * MIB && (soft == 0 || soft >= 64 * MIB) && !self.sizing.dir.1;
             self.values.insert(SPOOL, Value::Number(if spools { ((memory / MIB).max(4096) * MIB).into() } else { 0 }));
         }
     }
@@ -89,6 +96,12 @@ impl Config {
         (cores < needed).then(|| format!("A data core holds at most 30 GiB of keys and of strings up to 2 KiB, and then rejects writes. To fill {} GiB \
                  with those, set data-cores to at least {needed}.", memory >> 30))
     }
+}
+
+/// Returns whether `dir` is on tmpfs or ramfs, whose files count against the memory of the process that writes them.
+fn is_in_memory(dir: &Path) -> bool {
+    // Source: statfs(2).
+    rustix::fs::statfs(dir).is_ok_and(|system| matches!(system.f_type, 0x0102_1994 | 0x8584_58f6))
 }
 
 /// Returns the default number of data cores, at least 1. One CPU is left for the bus core and the kernel.
@@ -104,6 +117,7 @@ mod tests {
         let mut config = Config::default();
         config.load_text(text.as_bytes()).unwrap();
         config.sizing.machine = Some((cpus, gib << 30));
+        config.sizing.dir = (config.dir().to_owned(), false);
         config.derive_sizes();
         config
     }

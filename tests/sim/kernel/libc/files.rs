@@ -147,6 +147,12 @@ replace! {
         Ok(0)
     }
 
+    // Reports an unknown type of file system, which counts as a disk.
+    fn statfs64(path: *const c_char, status: *mut libc::statfs64) -> c_int {
+        status.write_bytes(0, 1);
+        Ok(0)
+    }
+
     fn lseek64(fd: c_int, distance: i64, from: c_int) -> i64 {
         call(|kernel| {
             let OpenFile { inode, offset, .. } = *kernel.process().file(fd)?;
