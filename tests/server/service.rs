@@ -2,6 +2,7 @@
 
 use crate::common::{Node, eventually};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
@@ -91,4 +92,13 @@ fn nothing_is_spooled_to_memory_by_default() {
         assert_eq!(node.connect().call(&["CONFIG", "SET", name, value]), "+OK\r\n");
         assert_eq!(spools(), expected, "{name} {value}");
     }
+}
+
+#[test]
+fn a_recreated_configuration_file_is_private() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let node = Node::start_with_file(file.path().to_str().unwrap(), &[]);
+    fs::remove_file(&file).unwrap();
+    assert_eq!(node.connect().run("CONFIG REWRITE"), "+OK\r\n");
+    assert_eq!(file.path().metadata().unwrap().mode() & 0o777, 0o600);
 }

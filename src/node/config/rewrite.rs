@@ -152,11 +152,12 @@ pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{}.tmp", std::process::id()));
     let temporary = Path::new(&temporary);
-    // Preserve the permissions, because the file may contain passwords.
-    let mode = path.metadata().map_or(0o644, |old| old.mode() & 0o777);
+    // The file may contain passwords, so it never gains permissions, not even those of a leftover temporary file.
+    let mode = path.metadata().map_or(0o600, |old| old.mode() & 0o777);
+    let _ = std::fs::remove_file(temporary);
     let result = write_synced(temporary, text, mode).and_then(|()| std::fs::rename(temporary, path));
     if result.is_err() {
-        // Report the original error. The next attempt overwrites a leftover file.
+        // Report the original error. The next attempt removes a leftover file.
         let _ = std::fs::remove_file(temporary);
         return result;
     }
@@ -164,7 +165,7 @@ pub fn replace(path: &Path, text: &[u8]) -> io::Result<()> {
 }
 
 fn write_synced(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
     file.write_all(text)?;
     file.sync_all()
 }
