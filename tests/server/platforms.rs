@@ -1,6 +1,7 @@
 //! Hosts without io_uring, or with tight resource limits.
 
 mod glibc;
+mod seccomp;
 
 mod version;
 

@@ -9,14 +9,14 @@ const OLDEST_MINOR: u32 = 28;
 /// Functions exempt from the check: before glibc 2.33, they are linked statically from libc_nonshared.a.
 const LINKED_STATICALLY: [&str; 4] = ["stat", "fstat", "lstat", "fstatat"];
 
-fn output(tool: &str, args: &[&str]) -> String {
+pub(super) fn output(tool: &str, args: &[&str]) -> String {
     let output = Command::new(tool).args(args).output().expect("binutils is installed");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
 /// Returns the type, name and minor version of each glibc symbol in a file.
-fn symbols(path: &str) -> Vec<(char, String, u32)> {
+pub(super) fn symbols(path: &str) -> Vec<(char, String, u32)> {
     let parse = |line: &str| {
         let (start, version) = line.split_once("@GLIBC_2.")?;
         let (kind, name) = start.trim_end_matches('@').rsplit_once(' ')?;
