@@ -1,6 +1,7 @@
 //! Running a node as a daemon or under a service manager.
 
 use crate::common::{Node, eventually};
+use crate::manual::read;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
@@ -101,4 +102,26 @@ fn a_recreated_configuration_file_is_private() {
     fs::remove_file(&file).unwrap();
     assert_eq!(node.connect().run("CONFIG REWRITE"), "+OK\r\n");
     assert_eq!(file.path().metadata().unwrap().mode() & 0o777, 0o600);
+}
+
+/// Emulates the unit's command line, directory and umask. `scripts/check/package` runs it under systemd.
+#[test]
+fn the_unit_keeps_data_private_and_follows_dir() {
+    let (root, unit) = (tempfile::tempdir().unwrap(), read("tuning/coreslot.service"));
+    let path = root.path().to_str().unwrap();
+    let unit = unit.replace("/var/lib/coreslot", path).replace("/etc/coreslot", path);
+    let setting = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).expect(name);
+    assert_eq!(setting("StateDirectoryMode"), "0750");
+    let command = setting("ExecStart").replace("/usr/local/bin/coreslot", "\"$0\"");
+    let script = format!("umask {}; cd {}; exec {command} \"$@\"", setting("UMask"), setting("WorkingDirectory"));
+    let start = || Node::spawn_under(&["sh", "-c", &script], &[]).ready();
+    fs::write(root.path().join("coreslot.conf"), "enable-protected-configs yes").unwrap();
+    fs::create_dir(root.path().join("other")).unwrap();
+    let mut node = start();
+    for line in ["SET a old", "SAVE", "CONFIG SET dir other", "CONFIG REWRITE", "SET a new", "SAVE"] {
+        assert_eq!(node.connect().run(line), "+OK\r\n", "{line}");
+    }
+    assert_eq!(root.path().join("dump.rdb").metadata().unwrap().mode() & 0o777, 0o640);
+    assert!(node.terminate().success());
+    assert_eq!(start().connect().run("GET a").strings(), ["new"]);
 }
