@@ -10,7 +10,10 @@ x-container: &container
   build: ..
   read_only: true
   cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
   environment:
+    # For the temporary files of backup, restore and import, because /tmp is read-only.
+    TMPDIR: /data
     REDISCLI_AUTH: ${CORESLOT_PASSWORD:?set CORESLOT_PASSWORD to the password for clients and replicas}
 
 x-node: &node
@@ -21,7 +24,7 @@ x-node: &node
     - sh
     - -c
     - >-
-      exec coreslot --cluster-enabled yes --appendonly yes --data-cores 1
+      umask o= && exec coreslot --cluster-enabled yes --appendonly yes --data-cores 1
       --cluster-announce-hostname "$$0" --cluster-preferred-endpoint-type hostname
       --shutdown-on-sigterm failover --http-port 9121 --http-bind "* -::*"
       --requirepass "$$REDISCLI_AUTH" --masterauth "$$REDISCLI_AUTH"

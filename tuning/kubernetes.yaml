@@ -21,6 +21,16 @@ spec:
   publishNotReadyAddresses: true
   ports: [{name: client, port: 6379}, {name: bus, port: 16379}, {name: http, port: 9121}]
 ---
+# The cluster bus has no authentication, so only the nodes may reach it. For move-in, add the old nodes to `from`.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: coreslot}
+spec:
+  podSelector: {matchLabels: {app: coreslot}}
+  ingress:
+    - from: [{podSelector: {matchLabels: {app: coreslot}}}]
+    - ports: [{port: 6379}, {port: 9121}]
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: coreslot}
@@ -36,6 +46,7 @@ spec:
     spec:
       # Has to cover a failover and the final snapshot.
       terminationGracePeriodSeconds: 120
+      automountServiceAccountToken: false
       securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -69,6 +80,8 @@ spec:
             - --masterauth=$(REDISCLI_AUTH)
           env:
             - {name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {name: coreslot, key: password}}}
+            # For the temporary files of backup, restore and import, because /tmp is read-only.
+            - {name: TMPDIR, value: /data}
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
             - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -101,6 +114,7 @@ spec:
   template:
     spec:
       restartPolicy: OnFailure
+      automountServiceAccountToken: false
       securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: create
