@@ -103,3 +103,10 @@ fn a_replicated_filter_may_exceed_the_parameter_limits() {
         BF.RESERVE c 0.2 1100000000 -> -ERR capacity; BF.INSERT c EXPANSION 40000 ITEMS x -> -Bad expansion";
     replicate(REDIS, &writes, false, script);
 }
+
+#[test]
+fn tildes_count_toward_the_work_limit() {
+    let paths = String::from_iter((0..100).map(|number| format!(" $.{number}~")));
+    let script = format!("JSON.SET k $ [\"{}\"]; JSON.GET k{paths} -> -ERR the JSON path is too", "x".repeat(1 << 20));
+    run(&mut Node::start(&[]).connect(), &script);
+}

@@ -8,6 +8,7 @@ use crate::data::types::json::print::Layout;
 use crate::data::types::json::scalar::{Number, put_string, unescape};
 use crate::data::types::json::select::Selector;
 use crate::resp::{Error, Proto, Reply};
+use smallvec::SmallVec;
 use std::collections::BTreeSet;
 
 /// How a value is returned.
@@ -95,16 +96,25 @@ fn write_path(reply: &mut Reply<'_>, root: Node<'_>, path: &[u8]) -> Done {
     Ok(())
 }
 
+/// Evaluates one of several paths that share the budget of `selector`.
+fn select_next<'d>(selector: &mut Selector<'d>, root: Node<'d>, path: &[u8]) -> Done<SmallVec<[Node<'d>; 2]>> {
+    // Parsing a name with a `~` can scan the whole document.
+    if memchr::memchr_iter(b'~', path).any(|at| !path[..at].ends_with(b"=")) {
+        selector.charge(root.size())?;
+    }
+    Ok(selector.values(&path::steps_in(root, path)?)?)
+}
+
 /// Returns the values that `paths` select, as minified JSON text. With several paths, the result is an object keyed by path, and
 /// paths with a syntax error are omitted.
 fn text_of_paths(root: Node<'_>, paths: &[&[u8]]) -> Done<Vec<u8>> {
     let (is_object, is_legacy) = (paths.len() > 1, paths.iter().all(|path| is_legacy(path)));
     let (mut selector, mut seen, mut results) = (Selector::new(root), BTreeSet::new(), Vec::new());
     for path in paths.iter().filter(|path| seen.insert(**path)) {
-        let mut values = match path::steps_in(root, path) {
-            Err(_) if is_object && path::steps(path).is_err() => continue,
-            steps => selector.values(&steps?)?,
-        };
+        if is_object && path::steps(path).is_err() {
+            continue;
+        }
+        let mut values = select_next(&mut selector, root, path)?;
         values.truncate(if is_legacy { 1 } else { usize::MAX });
         results.push((path, values));
     }
@@ -142,9 +152,9 @@ fn write_with_layout(reply: &mut Reply<'_>, text: &[u8], layout: &Layout<'_>) ->
 /// Replies with an array of matches for each path.
 fn write_expanded(reply: &mut Reply<'_>, root: Node<'_>, paths: &[&[u8]], format: Format) -> Done {
     let mut selector = Selector::new(root);
-    let results = paths.iter().map(|path| match path::steps_in(root, path) {
-        Err(_) if path::steps(path).is_err() => Ok(Default::default()),
-        steps => Ok(selector.values(&steps?)?),
+    let results = paths.iter().map(|path| match path::steps(path) {
+        Err(_) => Ok(SmallVec::new()),
+        Ok(_) => select_next(&mut selector, root, path),
     });
     let results = results.collect::<Done<Vec<_>>>()?;
     check_reply_size(results.iter().map(|values| array_size(values)).sum())?;

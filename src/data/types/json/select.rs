@@ -101,8 +101,9 @@ impl<'d> Selector<'d> {
         Ok(values)
     }
 
+    /// Subtracts `work` from the budget.
     #[inline]
-    fn charge(&mut self, work: usize) -> Budgeted {
+    pub(crate) fn charge(&mut self, work: usize) -> Budgeted {
         self.budget = self.budget.checked_sub(work).ok_or(TooExpensive)?;
         Ok(())
     }
