@@ -7,6 +7,7 @@ mod fleet;
 mod import;
 mod membership;
 mod prechecks;
+mod rebalance;
 mod undo;
 mod versions;
 

@@ -1,5 +1,8 @@
 //! `coreslot cluster rebalance`: spreads the slots evenly over the primaries.
 
+mod measure;
+mod planner;
+
 use super::capacity::{Watch, data_size, memory_shortfall, slot_sizes};
 use super::compatibility::serving_problems;
 use super::formats::check_values;
@@ -10,14 +13,16 @@ use crate::base::limits::SLOTS;
 use crate::node::simple_client::Reply;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use crate::tools::progress::{Progress, print, wait_while};
+use crate::tools::progress::{Progress, print, wait_until, wait_while};
 use clap::{Arg, ArgMatches, Command, value_parser};
-use indexmap::IndexMap;
+use indexmap::{IndexMap, IndexSet};
+use planner::{Load, Move, Plan};
 use std::time::{Duration, Instant};
 
 /// The delay before each survey, which gives a newly added node time to become known to its peers.
 const JOIN_DELAY: Duration = Duration::from_millis(300);
 const MIGRATION_POLL: Duration = Duration::from_millis(20);
+const MAX_HOT_SLOTS: usize = 5;
 
 pub fn command() -> Command {
     Command::new("rebalance")
@@ -30,15 +35,17 @@ pub fn command() -> Command {
 }
 
 /// Returns the options shared by all subcommands that move slots.
-pub fn tuning() -> [Arg; 5] {
+pub fn tuning() -> [Arg; 6] {
     let rate = |text: &str| text.parse::<f64>().ok().filter(|rate| *rate > 0.0).ok_or("expected a number above 0");
     [
         option("by", "METRIC", "What to balance; time needs cluster-slot-stats-enabled")
             .default_value("slots")
             .value_parser(["slots", "keys", "time"]),
-        option("threshold", "PERCENT", "Ignore a smaller imbalance")
+        option("threshold", "PERCENT", "Ignore a smaller gain; 10 with --by time")
             .default_value("2")
+            .default_value_if("by", "time", "10")
             .value_parser(value_parser!(f64)),
+        seconds("measure", "5", "How long --by time measures the load"),
         option("at-once", "SLOTS", "Slots per migration").default_value("1024").value_parser(value_parser!(usize)),
         seconds("rest", "0", "Pause between migrations"),
         option("rate", "KEYS", "Move at most this many keys per second").default_value("inf").value_parser(rate),
@@ -76,8 +83,8 @@ fn is_live_primary(node: &Node) -> bool {
 pub struct Rebalance<'a> {
     options: &'a ArgMatches,
     primaries: Vec<Member>,
-    /// The slots to move, keyed by the indexes of their source and target in `primaries`.
-    moves: IndexMap<(usize, usize), Vec<Slot>>,
+    /// Sources and targets are indexes in `primaries`.
+    moves: Vec<Move>,
     /// The approximate number of keys in each slot of the sources.
     keys: Vec<f64>,
     /// The estimated size of each slot in bytes.
@@ -99,37 +106,34 @@ impl<'a> Rebalance<'a> {
         if !leaving.contains(&false) {
             return Err("no primary would be left: list fewer nodes".into());
         }
-        let owned = Vec::from_iter(nodes.iter().map(|node| node.row.slots.iter().collect()));
-        let moves =
-            plan(&owned, &weights(&primaries, &value::<String>(options, "by"))?, &leaving, value(options, "threshold"));
-        let mut slots = Vec::from_iter(nodes.iter().map(|node| node.row.slots.clone()));
-        for (&(source, target), moved) in &moves {
-            print(format!("{} -> {}: {} slots", primaries[source], primaries[target], moved.len()));
-            slots[source] = slots[source].without(&moved.iter().copied().collect());
-            slots[target].extend(moved.iter().copied());
-        }
-        if moves.is_empty() {
-            print("nothing is to be moved");
-        }
-        for node in moves.keys().flat_map(|(source, target)| [&primaries[*source], &primaries[*target]]) {
+        let owned = Vec::from_iter(nodes.iter().map(|node| Vec::from_iter(node.row.slots.iter())));
+        let metric = value::<String>(options, "by");
+        let load = measure::load(&primaries, &owned, &metric, value(options, "measure"))?;
+        let plan = planner::plan(&owned, &load, &leaving, value(options, "threshold"));
+        describe(&plan, &primaries, &owned, &load, &metric);
+        let (moves, slots) = (plan.moves, plan.owned.into_iter().map(SlotSet::from_iter));
+        let routes = IndexSet::<_>::from_iter(moves.iter().map(|step| (step.source, step.target)));
+        let involved = IndexSet::<usize>::from_iter(routes.iter().flat_map(|route| [route.0, route.1]));
+        for node in involved.into_iter().map(|node| &primaries[node]) {
             let remedy = "Without coreslot or Valkey 9, move slots with redis-cli --cluster";
             node.call("CLUSTER GETSLOTMIGRATIONS").map_err(|error| format!("{error}. {remedy}"))?;
         }
-        let sources = (0..primaries.len()).filter(|node| moves.keys().any(|route| route.0 == *node));
-        let keys = weights(&Vec::from_iter(sources.map(|node| primaries[node].clone())), "keys")?;
+        let sources = (0..primaries.len()).filter(|node| routes.iter().any(|route| route.0 == *node));
+        let keys = measure::slot_stats(&Vec::from_iter(sources.map(|node| &primaries[node])), "key-count")?;
+        let keys = Vec::from_iter(keys.into_iter().map(|count| count as f64));
         let (infos, mut bytes, mut outcome) =
             (primaries.iter().map(Member::info).collect::<Result<Vec<_>>>()?, vec![0.0; SLOTS], cluster.clone());
         // Measuring the size of each slot requires a scan of all keys. Do so only if a target could not hold the entire datasets
         // of its sources, and otherwise estimate the sizes from the key counts.
         let is_tight = |target: usize| {
             let max_bytes =
-                moves.keys().filter(|route| route.1 == target).map(|route| data_size(&infos[route.0])).sum::<u64>();
+                routes.iter().filter(|route| route.1 == target).map(|route| data_size(&infos[route.0])).sum::<u64>();
             !options.get_flag("force")
                 && memory_shortfall(&primaries[target], &infos[target], max_bytes as i64).is_some()
         };
         for (index, own) in owned.iter().enumerate() {
             let measured =
-                moves.keys().any(|route| route.0 == index && is_tight(route.1)).then(|| slot_sizes(&primaries[index]));
+                routes.iter().any(|route| route.0 == index && is_tight(route.1)).then(|| slot_sizes(&primaries[index]));
             let measured = measured.transpose().map_err(|error| format!("{error}. Allow that, or use --force"))?;
             let shares = measured.as_ref().unwrap_or(&keys);
             let scale =
@@ -148,8 +152,13 @@ impl<'a> Rebalance<'a> {
     /// Returns the problems that would keep the targets or their replicas from serving their new slots.
     pub fn problems(&self) -> Result<Vec<String>> {
         let (mut problems, mut gains) = (Vec::new(), IndexMap::<usize, i64>::new());
-        for (&(source, target), slots) in &self.moves {
-            let moved = SlotSet::from_iter(slots.iter().copied());
+        let mut routes = IndexMap::<_, SlotSet>::new();
+        for Move { source, target, slots } in &self.moves {
+            routes.entry((*source, *target)).or_default().extend(slots.iter().copied());
+        }
+        let mut progress = Progress::start();
+        for (done, (&(source, target), moved)) in routes.iter().enumerate() {
+            progress.report(&format!("checked {done} of {} pairs of nodes", routes.len()));
             check_values(&self.primaries[source], &self.primaries[target], |slot| moved.has(slot))?;
             problems.extend(serving_problems(&self.primaries[source], &self.primaries[target])?);
             let [own, other] = [source, target].map(|node| self.primaries[node].libraries().unwrap_or_default());
@@ -158,7 +167,7 @@ impl<'a> Rebalance<'a> {
                 problems
                     .push(format!("library {name} differs between {source} and {target}: use FUNCTION LOAD REPLACE"));
             }
-            *gains.entry(target).or_default() += self.size(slots.iter().copied());
+            *gains.entry(target).or_default() += self.size(moved.iter());
         }
         for (target, more) in gains.into_iter().map(|(target, more)| (&self.primaries[target], more)) {
             for node in self.outcome.replicas(&target.id).into_iter().flat_map(|node| &node.member).chain([target]) {
@@ -174,15 +183,22 @@ impl<'a> Rebalance<'a> {
 
     pub fn run(&self) -> Result {
         let (rate, max_slots): (f64, usize) = (value(self.options, "rate"), value(self.options, "at-once"));
-        let (total, mut done, mut pause) = (self.moves.values().map(Vec::len).sum::<usize>(), 0, Duration::ZERO);
-        for ((source, target), mut slots) in self.moves.clone() {
+        let (total, mut done, mut pause) =
+            (self.moves.iter().map(|step| step.slots.len()).sum::<usize>(), 0, Duration::ZERO);
+        for Move { source, target, mut slots } in self.moves.clone() {
             let (source, target, is_forced) =
                 (&self.primaries[source], &self.primaries[target], self.options.get_flag("force"));
             match source.libraries() {
                 Ok(libraries) => libraries.values().try_for_each(|code| target.load_library(code, false))?,
                 Err(error) => print(format!("warning: function libraries were not copied: {error}")),
             }
-
+            // The source may have just received some of the slots.
+            wait_until(&format!("{target} knows the slots of {source}"), || {
+                let row = target.row_of(&source.id)?.filter(|row| row.primary.is_none());
+                let row = row.ok_or_else(|| format!("{source} is no longer a primary: run the command again"))?;
+                Ok(slots.iter().all(|slot| row.slots.has(*slot)))
+            })?;
+            slots.sort_by_key(|slot| std::cmp::Reverse(slot.index()));
             while !slots.is_empty() {
                 let (mut batch, mut count) = (SlotSet::default(), 0.0);
                 while let Some(slot) = slots.pop_if(|slot| {
@@ -238,61 +254,27 @@ fn survey(entry: &Member) -> Result<Survey> {
     Ok(cluster)
 }
 
-/// Returns the weight of each slot under `metric`. Every slot has a small base weight, so that unused slots are spread too.
-fn weights(primaries: &[Member], metric: &str) -> Result<Vec<f64>> {
-    let field = match metric {
-        "keys" => "key-count",
-        "time" => "cpu-usec",
-        _ => return Ok(vec![1.0; SLOTS]),
-    };
-    let mut weights = vec![0.0; SLOTS];
-    for primary in primaries {
-        for entry in primary.call(&format!("CLUSTER SLOT-STATS SLOTSRANGE 0 {}", SLOTS - 1))?.list() {
-            if let [Reply::Number(slot), stats] = entry.list()
-                && let (Some(weight), Some(Reply::Number(count))) =
-                    (weights.get_mut(*slot as usize), stats.field(field))
-            {
-                *weight = *count as f64;
-            } else {
-                return Err(format!("{primary} does not report {field} per slot: set cluster-slot-stats-enabled yes"));
-            }
-        }
+/// Prints the moves of a plan, its effect on the busiest node, and the slots that prevent a better one.
+fn describe(plan: &Plan, primaries: &[Member], owned: &[Vec<Slot>], load: &Load, metric: &str) {
+    for Move { source, target, slots } in &plan.moves {
+        print(format!("{} -> {}: {} slots", primaries[*source], primaries[*target], slots.len()));
     }
-    let base_weight = weights.iter().sum::<f64>().max(1.0) / SLOTS as f64 / 100.0;
-    Ok(weights.into_iter().map(|weight| weight + base_weight).collect())
-}
-
-/// Plans to move the highest slots of overloaded nodes to underloaded ones. Returns the slots, keyed by the indexes of their
-/// source and target.
-fn plan(owned: &[Vec<Slot>], weights: &[f64], leaving: &[bool], threshold: f64) -> IndexMap<(usize, usize), Vec<Slot>> {
-    let weight = |slot: &Slot| weights[slot.index()];
-    let mut loads: Vec<f64> = owned.iter().map(|slots| slots.iter().map(weight).sum()).collect();
-    let mut targets: Vec<usize> = (0..owned.len()).filter(|node| !leaving[*node]).collect();
-    let (share, mut moves) = (loads.iter().sum::<f64>() / targets.len() as f64, IndexMap::<_, Vec<Slot>>::new());
-    if !leaving.contains(&true) && loads.iter().all(|load| (share - load).abs() <= share * threshold / 100.0) {
-        return moves;
+    let peak = |owned: &[Vec<Slot>]| owned.iter().map(|slots| load.percent(slots)).fold(0.0, f64::max);
+    if metric != "slots"
+        && let before = peak(owned)
+        && before > 0.0
+    {
+        print(format!("the busiest primary has {before:.2}% of the {metric}, and will have {:.2}%", peak(&plan.owned)));
     }
-    let mut surplus = Vec::new();
-    for (node, slots) in owned.iter().enumerate() {
-        for slot in slots.iter().rev() {
-            if !leaving[node] && loads[node] - weight(slot) / 2.0 < share {
-                break;
-            }
-            surplus.push((node, *slot));
-            loads[node] -= weight(slot);
-        }
+    for &(node, slot) in plan.hot.iter().take(MAX_HOT_SLOTS) {
+        let (node, percent, slot) = (&primaries[node], load.percent(&[slot]), slot.number());
+        let excess = if metric == "time" { "hot" } else { "large" };
+        print(format!("warning: slot {slot} of {node} is too {excess} to balance, with {percent:.1}% of the {metric}"));
+        print(format!("  fix: split its keys or hash tags. To list them: CLUSTER GETKEYSINSLOT {slot} 10"));
     }
-    targets.retain(|node| surplus.iter().all(|(source, _)| source != node));
-    targets.sort_by(|one, other| loads[*one].total_cmp(&loads[*other]));
-    for (source, slot) in surplus {
-        while targets.len() > 1 && loads[targets[0]] + weight(&slot) / 2.0 > share {
-            targets.remove(0);
-        }
-        let Some(&target) = targets.first() else { break };
-        loads[target] += weight(&slot);
-        moves.entry((source, target)).or_default().push(slot);
+    if plan.moves.is_empty() {
+        print("nothing is to be moved");
     }
-    moves
 }
 
 /// Runs one migration and waits for its outcome. No timeout is needed here, because the source aborts a migration that stalls.
