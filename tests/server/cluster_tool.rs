@@ -6,6 +6,7 @@ mod concurrent;
 mod fleet;
 mod import;
 mod membership;
+mod mistakes;
 mod prechecks;
 mod rebalance;
 mod undo;

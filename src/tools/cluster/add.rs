@@ -38,7 +38,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         let chosen = options.get_one::<String>("replica-of").map(|name| cluster.find(name, &entry)).transpose()?;
         (plan_replicas(&cluster, nodes, chosen)?, None)
     };
-    let mut problems = Vec::new();
+    let mut problems = plan.stolen_replicas(&cluster);
     for node in plan.nodes().iter().filter(|node| is_new(node) && node.row.primary.is_some()) {
         let primary = plan.get(node.shard()).ok_or_else(|| format!("{node} replicates an unknown node"))?;
         print(format!("{node}: replica of {primary}"));

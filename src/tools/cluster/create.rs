@@ -1,5 +1,7 @@
 //! `coreslot cluster create`: forms a cluster from empty nodes.
 
+use super::compatibility::login_problem;
+use super::formats::check_snapshots;
 use super::lock::Lock;
 use super::member::{Access, Member, wait_for_membership};
 use super::settings::warn_of_changes;
@@ -44,12 +46,23 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let lock = if exists(&members)? { None } else { Some(Lock::take("create", options, access)?) };
     if lock.is_none() || exists(&members)? {
         print("these nodes already form a cluster");
+        let rows = members[0].rows()?;
+        let actual = rows.iter().filter(|row| !row.slots.is_empty()).count();
+        if rows.len() == members.len() && actual != shards {
+            print(format!(
+                "warning: it has {actual} primaries, not {shards}: change that with coreslot cluster remove and add"
+            ));
+        }
         return Ok(());
     }
     let places = members.iter().map(Member::place).collect::<Result<Vec<_>>>()?;
     let roles = plan(&places, shards);
     for (member, role) in members.iter().zip(&roles) {
         check_unused(member, *role, &members)?;
+        if let Role::Replica(primary) = role {
+            check_snapshots(&members[*primary], member)?;
+            login_problem(&members[*primary], member).map_or(Ok(()), Err)?;
+        }
         print(match role {
             Role::Primary(first, last) => format!("{member}: primary for slots {first}-{last}"),
             Role::Replica(primary) => format!("{member}: replica of {}", members[*primary]),
@@ -93,9 +106,7 @@ fn check_unused(member: &Member, role: Role, members: &[Member]) -> Result {
     let slots = member.myself()?.slots.ranges();
     let fits = slots.iter().all(|(first, last)| role == Role::Primary(first.index(), last.index()));
     if knows_others || !fits || member.has_keys()? {
-        return Err(format!(
-            "{member} has keys, slots or other peers. To erase them, run FLUSHALL and CLUSTER RESET HARD on it"
-        ));
+        return Err(format!("{member} has keys, slots or other peers: {}", member.describe_use()?));
     }
     Ok(())
 }

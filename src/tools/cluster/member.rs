@@ -311,6 +311,19 @@ impl Member {
         Ok(self.call("INFO keyspace")?.text().contains("keys="))
     }
 
+    /// Describes a node that was expected to be unused. It may be in production, so erasing its keys is never suggested.
+    pub fn describe_use(&self) -> Result<String> {
+        let (info, slots, peers) = (self.info()?, self.myself()?.slots.len(), self.rows()?.len().saturating_sub(1));
+        let remedy = match info.keys() {
+            0 => "If its cluster is unused, run CLUSTER RESET HARD on it",
+            _ => "A new node must start with an empty data directory",
+        };
+        Ok(format!(
+            "{} keys, {slots} slots and {peers} peers. Check the addresses and their order. {remedy}",
+            info.keys()
+        ))
+    }
+
     /// Returns this node's CLUSTER NODES entries, except those without an address.
     pub fn rows(&self) -> Result<Vec<Row>> {
         Ok(self.all_rows()?.into_iter().filter(|row| !row.is("noaddr")).collect())

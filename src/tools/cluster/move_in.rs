@@ -117,6 +117,11 @@ fn rollback_nodes(outcome: &Survey, primaries: &[&Node], successors: &[Member], 
 }
 
 fn survey(entry: &Member, new: &[Member]) -> Result<Survey> {
+    if entry.rows()?.iter().all(|row| row.slots.is_empty()) {
+        return Err(format!(
+            "{entry} is not in a cluster with slots: name a node of the live cluster first, and the empty nodes after --to"
+        ));
+    }
     if !entry.is_cluster_ok()? {
         return Err(format!("{entry} reports that the cluster is down: see CLUSTER INFO"));
     }

@@ -7,6 +7,7 @@ use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use crate::tools::progress::{print, wait_until};
 use clap::{ArgMatches, Command};
+use std::collections::HashSet;
 
 pub fn command() -> Command {
     Command::new("recover")
@@ -36,6 +37,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print("every slot has a live primary: there is nothing to recover");
         return Ok(());
     }
+    check_complete(&cluster, &entry)?;
     if plan.lost.len() == Slot::all().count() && plan.empty.is_empty() {
         return Err("no slot has a live copy: create a new cluster, and restore a backup".into());
     }
@@ -137,6 +139,23 @@ fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
         ));
     }
     Ok((plan, lines))
+}
+
+/// Fails if a live node is in contact with a node that `entry` does not know. That node may have the slots that seem lost.
+fn check_complete(cluster: &Survey, entry: &Member) -> Result {
+    let known = HashSet::<&String>::from_iter(cluster.nodes().iter().map(|node| &node.row.id));
+    for member in cluster.members() {
+        let rows = member.rows()?;
+        if let Some(row) =
+            rows.iter().find(|row| row.is_connected() && !row.is("handshake") && !known.contains(&row.id))
+        {
+            return Err(format!(
+                "{entry} does not know the live node {}, so nothing was done: name {member} instead",
+                row.address
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if any live node is in contact with `node`.

@@ -29,7 +29,15 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let cluster = Survey::take_settled(&entry)?;
 
     let names = options.get_many::<String>("NODE").into_iter().flatten();
-    let leaving = names.map(|name| find_leaving(&cluster, name, &entry)).collect::<Result<Vec<_>>>()?;
+    let mut leaving = Vec::<Node>::new();
+    for name in names {
+        let node = find_leaving(&cluster, name, &entry)?;
+        if leaving.iter().any(|other| other.row.id == node.row.id) {
+            print(format!("warning: {node} is listed twice"));
+        } else {
+            leaving.push(node);
+        }
+    }
     let is_leaving = |node: &Node| leaving.iter().any(|other| other.row.id == node.row.id);
     let (mut plan, mut successors, mut problems) = (cluster.clone(), Vec::new(), Vec::new());
     for primary in cluster.primaries().filter(|node| is_leaving(node)) {

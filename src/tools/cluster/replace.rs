@@ -30,6 +30,12 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
 
     cluster.check_new_node(&new)?;
     let old = find_old(&cluster, &value::<String>(options, "OLD"), &entry, &new)?;
+    // A repeated command looks the same as one with swapped arguments, so neither may cause a failover.
+    if cluster.get(&old.row.id).is_none() && old.live()?.rows()?.len() == 1 {
+        print(format!("nothing was changed: {new} is already a member, and {old} is an empty node"));
+        print(format!("to replace {new} instead: coreslot cluster replace {entry} {new} {old}"));
+        return Ok(());
+    }
     let mut plan = cluster.clone();
     let primary = match (former_primary(&cluster, &old, &entry), cluster.primary_of(&node)) {
         (former, Some(own))
@@ -64,6 +70,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
     let outcome = if takes_over { as_primary } else { as_replica };
     outcome.warn(&cluster)?;
+    problems.extend(outcome.missing_acknowledgers(&cluster));
     problems.extend(check_promotions(&cluster, &outcome).err());
     refuse(options, problems)?;
     if options.get_flag("dry-run") {

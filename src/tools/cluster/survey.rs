@@ -179,9 +179,7 @@ impl Survey {
         if self.get(&new.id).is_none()
             && (new.rows()?.iter().any(is_foreign) || !new.myself()?.slots.is_empty() || new.has_keys()?)
         {
-            return Err(format!(
-                "{new} has keys, slots or peers. To erase them, run FLUSHALL and CLUSTER RESET HARD on it"
-            ));
+            return Err(format!("{new} has keys, slots or peers: {}", new.describe_use()?));
         }
         Ok(())
     }
@@ -289,6 +287,16 @@ impl Survey {
             }
         }
         problems
+    }
+
+    /// Returns an error message for each shard whose last replica this plan moves to another shard. That deletes its copy.
+    pub fn stolen_replicas(&self, before: &Survey) -> Vec<String> {
+        let exposed = before.primaries().filter(|primary| self.copies(&primary.row.id).is_empty());
+        let problems = exposed.filter_map(|primary| {
+            let replica = before.copies(&primary.row.id).pop()?;
+            Some(format!("{replica} is the last replica of {primary}: name an empty node, or remove it first"))
+        });
+        problems.collect()
     }
 
     /// Attaches the selected replicas to their planned primaries. Waits until they are in sync and all nodes see the change.
