@@ -3,7 +3,7 @@
 use super::Result;
 use super::capacity::{data_size, memory_shortfall};
 use super::formats::{check_snapshots, check_values};
-use super::member::{Member, keyed};
+use super::member::{Info, Member, keyed};
 use crate::data::types::value::Kind;
 use crate::node::simple_client::Reply;
 use crate::tools::progress::{Progress, print};
@@ -51,13 +51,15 @@ pub fn replica_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
     let more = if has_data { 0 } else { data_size(&old_info) as i64 - data_size(&info) as i64 };
     problems.extend(memory_shortfall(new, &info, more));
     problems.extend(login_problem(old, new));
-    if let (major, minor) = old_info.version()
-        && (major, minor) < OLDEST_SOURCE
-        && info.is_coreslot()
-    {
-        problems.push(format!("{old} runs Redis {major}.{minor}, which is not supported: upgrade it to 6.2 or later"));
-    }
+    problems.extend(version_problem(old, &old_info).filter(|_| info.is_coreslot()));
     Ok(problems)
+}
+
+/// Returns an error message if `node` is too old to be a source of data.
+pub fn version_problem(node: &Member, info: &Info) -> Option<String> {
+    let (major, minor) = info.version();
+    ((major, minor) < OLDEST_SOURCE)
+        .then(|| format!("{node} runs Redis {major}.{minor}, which is not supported: upgrade it to 6.2 or later"))
 }
 
 /// Returns an error message if `primary` requires a password and `replica` has no `masterauth`.
@@ -109,7 +111,7 @@ fn is_set(node: &Member, name: &str) -> bool {
 }
 
 /// Returns the reasons why the ACL users of `old` could not work on `new`.
-pub fn user_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
+fn user_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
     let (old_info, new_info, mut problems) = (old.info()?, new.info()?, Vec::new());
     match users(old).and_then(|own| Ok((own, users(new)?))) {
         Err(error) => print(format!("warning: the users were not compared: {error}")),

@@ -102,7 +102,11 @@ fn attempt(
     let mut addresses = IndexSet::<String>::from_iter(["nodes", "NEW", "to"].into_iter().flat_map(listed));
     let witnesses = addresses.len() + WITNESSES;
     for entry in listed("cluster") {
-        let entry = access.member(&entry)?;
+        let entry = access.unidentified(&entry)?;
+        if !entry.is_cluster() {
+            // The subcommand explains this mistake.
+            return Ok(Ok(Vec::new()));
+        }
         // Ask one node before connecting to all, so that queued commands are cheap and do not obstruct each other.
         if let Ok(Some(rival)) = find_rival(&entry, command, name) {
             return Ok(Err(rival));
