@@ -37,20 +37,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Ok(());
     }
     let mut plan = cluster.clone();
-    let primary = match (former_primary(&cluster, &old, &entry), cluster.primary_of(&node)) {
-        (former, Some(own))
-            if former.is_none_or(|it| it.row.id != own.row.id)
-                && cluster.get(&old.row.id).is_some()
-                && (old.member.is_some() || own.row.id == new.id) =>
-        {
-            return Err(format!("{new} belongs to another shard: name an empty node, or use coreslot cluster remove"));
-        }
-        (_, Some(primary)) => primary,
-        // If the old node is dead, the new node joins the same shard only if no other shard has fewer replicas. Replica migration
-        // may already have replaced the dead node with another shard's replica.
-        (Some(primary), None) if old.member.is_some() || has_fewest_replicas(&cluster, primary) => primary,
-        _ => cluster.best_primary_for(&node.place)?,
-    };
+    let primary = choose_primary(&cluster, &old, &node, &entry)?;
     let mut problems = Vec::new();
     if primary.row.id != new.id {
         print(format!("{new}: replica of {primary}"));
@@ -105,6 +92,24 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     remove_nodes(&new, from_ref(&old))?;
     print(format!("{new} has replaced {old}"));
     Ok(())
+}
+
+/// Returns the primary of the shard that `new` joins.
+fn choose_primary<'a>(cluster: &'a Survey, old: &Node, new: &Node, entry: &Member) -> Result<&'a Node> {
+    Ok(match (former_primary(cluster, old, entry), cluster.primary_of(new)) {
+        (former, Some(own))
+            if former.is_none_or(|it| it.row.id != own.row.id)
+                && cluster.get(&old.row.id).is_some()
+                && (old.member.is_some() || own.row.id == new.row.id) =>
+        {
+            return Err(format!("{new} belongs to another shard: name an empty node, or use coreslot cluster remove"));
+        }
+        (_, Some(primary)) => primary,
+        // If the old node is dead, the new node joins the same shard only if no other shard has fewer replicas. Replica migration
+        // may already have replaced the dead node with another shard's replica.
+        (Some(primary), None) if old.member.is_some() || has_fewest_replicas(cluster, primary) => primary,
+        _ => cluster.best_primary_for(&new.place)?,
+    })
 }
 
 /// Finds the node to replace. If `new` has reused the old node's address, returns the only node flagged `noaddr`.
