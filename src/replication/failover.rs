@@ -70,7 +70,7 @@ impl Failover {
         if timed_out && !self.force {
             return Err("Replica never caught up before timeout");
         }
-        let is_synced = |replica: &&Replica| replica.is_online() && replica.acked() == end;
+        let is_synced = |replica: &&Replica| replica.has_caught_up(end);
         let ready = replicas.iter().filter(is_synced).find(|replica| writes_paused && self.is_target(replica));
         let (host, port) = match (ready, &self.target) {
             (Some(replica), _) => (replica.ip().to_owned(), replica.port()),

@@ -10,6 +10,7 @@
 //!
 //! `Replicas` and `Waiters` own the state. This file passes events to them and applies the effects on the rest of the node.
 
+mod ack;
 mod lag;
 mod reconnect;
 mod replica;
@@ -102,7 +103,7 @@ impl Replication {
         for link in self.replicas.outside_stream(&self.log) {
             self.close_replica(link, "its offset is outside the replication stream");
         }
-        let came_online = self.replicas.request_spooled(self.now, &self.log, &mut self.actions);
+        let came_online = self.replicas.request_spooled(self.now, &mut self.actions);
         while let Some(replica) = self.replicas.find_finished() {
             log::info!("RDB transfer completed, rdb only replica ({}) is disconnected", replica.name());
             self.close_replica(replica.link, "it requested only an RDB");
@@ -210,13 +211,13 @@ impl Replication {
     /// Counts the online replicas that have not acknowledged the whole stream.
     pub fn lagging_replicas(&self) -> usize {
         let end = self.offset();
-        self.replicas.iter().filter(|replica| replica.is_online() && replica.acked() < end).count()
+        self.replicas.iter().filter(|replica| replica.is_online() && !replica.has_caught_up(end)).count()
     }
 
     /// Returns whether all replicas, including any that are still synchronizing, have acknowledged the whole stream.
     pub fn is_all_there(&self) -> bool {
         let end = self.offset();
-        self.replicas.iter().all(|replica| replica.info().snapshot_only || replica.acked() == end)
+        self.replicas.iter().all(|replica| replica.info().snapshot_only || replica.has_caught_up(end))
     }
 
     /// Logs the replicas' lag at shutdown.

@@ -14,7 +14,7 @@ const RECONNECT_MS: u64 = 5000;
 /// Returns the lowest offset from which a replica would resume after reconnecting. This is based on its last ACK, because data
 /// that was sent but not acknowledged can be lost when the connection breaks.
 pub(super) fn resume_offset(replica: &Replica, log: &SharedLog) -> Option<u64> {
-    Some(replica.last_ack()?.offset.max(lock(log).taken(replica.link)?.saturating_sub(MAX_UNACKNOWLEDGED)))
+    Some(replica.last_ack()?.offset().max(lock(log).taken(replica.link)?.saturating_sub(MAX_UNACKNOWLEDGED)))
 }
 
 /// The lowest offset from which a recently disconnected replica would resume.

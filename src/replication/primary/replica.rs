@@ -1,5 +1,6 @@
 //! One connected replica: its synchronization state, acknowledgements and pending output.
 
+use super::ack::Ack;
 use crate::base::limits;
 use crate::base::lock::lock;
 use crate::base::simulation::{RarePath, Threshold};
@@ -35,12 +36,9 @@ pub struct Replica {
     pub link: LinkId,
     info: ReplicaInfo,
     state: State,
-    /// The highest acknowledged offset.
-    acked: u64,
     /// The offset of its snapshot, if it got one.
     snapshot_offset: Option<u64>,
-    /// The highest offset acknowledged as fsynced to its AOF.
-    on_disk: u64,
+    /// Its latest acknowledgement since it came online.
     last_ack: Option<Ack>,
     last_seen: u64,
     /// Bytes of replies and snapshot data not yet written to its socket.
@@ -60,9 +58,7 @@ impl Replica {
             link,
             info,
             state: State::Waiting,
-            acked: 0,
             snapshot_offset: None,
-            on_disk: 0,
             last_ack: None,
             last_seen: now,
             in_flight: 0,
@@ -103,9 +99,14 @@ impl Replica {
         matches!(self.state, State::AwaitingAck | State::Online)
     }
 
-    /// Returns the highest acknowledged offset.
+    /// Returns the acknowledged offset as INFO and ROLE report it, which is 0 before the first acknowledgement.
     pub fn acked(&self) -> u64 {
-        self.acked
+        self.last_ack.map_or(0, Ack::offset)
+    }
+
+    /// Returns whether it has acknowledged the whole stream, which ends at offset `end`.
+    pub(in crate::replication) fn has_caught_up(&self, end: u64) -> bool {
+        self.last_ack.is_some_and(|ack| ack.offset() == end)
     }
 
     /// Returns the seconds since its last acknowledgement or keepalive.
@@ -132,11 +133,7 @@ impl Replica {
 
     /// Returns its last acknowledged offset, or else the offset of its snapshot.
     pub(super) fn position(&self) -> Option<u64> {
-        self.last_ack.map(|ack| ack.offset).or(self.snapshot_offset)
-    }
-
-    pub(super) fn on_disk(&self) -> u64 {
-        self.on_disk
+        self.last_ack.map(Ack::offset).or(self.snapshot_offset)
     }
 
     pub(super) fn last_ack(&self) -> Option<Ack> {
@@ -165,7 +162,7 @@ impl Replica {
     }
 
     pub(super) fn reset_acks(&mut self) {
-        (self.last_ack, self.acked, self.on_disk) = (None, 0, 0);
+        self.last_ack = None;
     }
 
     pub(super) fn send(&mut self, bytes: Bytes, actions: &mut Vec<Action>) {
@@ -237,13 +234,7 @@ impl Replica {
 
     /// Requests reads from the spool file, which has `length` bytes, until the replica's output buffer is full. Returns whether
     /// the replica came online.
-    pub(super) fn request_spooled(
-        &mut self,
-        length: u64,
-        now: u64,
-        log: &SharedLog,
-        actions: &mut Vec<Action>,
-    ) -> bool {
+    pub(super) fn request_spooled(&mut self, length: u64, now: u64, actions: &mut Vec<Action>) -> bool {
         let State::Sending(sent) = &mut self.state else { return false };
         while *sent < length && self.in_flight < Threshold::LinkOutput.get() {
             let count = (length - *sent).min(Threshold::LinkOutput.get() as u64) as usize;
@@ -258,7 +249,6 @@ impl Replica {
         // The length delimits the snapshot, so the stream can follow without an acknowledgement.
         self.state = if self.info.snapshot_only { State::Done } else { State::Online };
         self.last_seen = now;
-        self.acked = lock(log).taken(self.link).unwrap_or(0);
         actions.extend(self.is_online().then_some(Action::Follow(self.link)));
         log::info!("Synchronization with replica {} succeeded", self.name());
         self.is_online()
@@ -317,9 +307,8 @@ impl Replica {
     }
 
     fn record_ack(&mut self, ack: Ack, now: u64, actions: &mut Vec<Action>) {
-        self.acked = self.acked.max(ack.offset);
-        self.on_disk = self.on_disk.max(ack.on_disk.unwrap_or(0));
-        self.last_ack = Some(ack);
+        // A replica cannot have the data before its whole snapshot has been sent.
+        self.last_ack = self.is_online().then_some(ack);
         self.last_seen = now;
         if self.state == State::AwaitingAck {
             self.state = State::Online;
@@ -391,32 +380,5 @@ impl ReplicaCommandError {
             );
         }
         log::warn!("Replica generated a reply to command '{name}', disconnecting it: {replica}");
-    }
-}
-
-/// `REPLCONF ACK offset [FACK offset] [HEIR 1]`
-#[derive(Clone, Copy)]
-pub(super) struct Ack {
-    /// The applied offset.
-    pub offset: u64,
-    /// The fsynced offset.
-    pub on_disk: Option<u64>,
-    /// Whether the replica sent `HEIR 1`: it was eligible for failover when it acknowledged this offset. See
-    /// `cluster/failover/eligibility.rs`.
-    pub is_eligible: bool,
-}
-
-impl Ack {
-    fn parse(args: &[&[u8]]) -> Option<Ack> {
-        let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
-        let [name, option, offset, rest @ ..] = args else { return None };
-        if !name.eq_ignore_ascii_case(b"REPLCONF") || !option.eq_ignore_ascii_case(b"ACK") {
-            return None;
-        }
-        let on_disk = match rest {
-            [option, offset, ..] if option.eq_ignore_ascii_case(b"FACK") => number(offset),
-            _ => None,
-        };
-        Some(Ack { offset: number(offset)?, on_disk, is_eligible: matches!(rest, [.., b"HEIR", b"1"]) })
     }
 }

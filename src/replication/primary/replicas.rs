@@ -250,11 +250,11 @@ impl Replicas {
     }
 
     /// Advances the transfers from the spool file. Returns whether a replica came online.
-    pub fn request_spooled(&mut self, now: u64, log: &SharedLog, actions: &mut Vec<Action>) -> bool {
+    pub fn request_spooled(&mut self, now: u64, actions: &mut Vec<Action>) -> bool {
         let Some(snapshot) = &self.snapshot else { return false };
         let mut came_online = false;
         for replica in &mut self.list {
-            came_online |= replica.request_spooled(snapshot.spooled(), now, log, actions);
+            came_online |= replica.request_spooled(snapshot.spooled(), now, actions);
         }
         came_online
     }
@@ -274,14 +274,14 @@ impl Replicas {
     /// Returns how many replicas have applied the stream up to `offset`, and how many have fsynced it, according to their last
     /// ACKs.
     pub fn count_acks(&self, offset: u64, eligible_only: bool) -> (usize, usize) {
-        let acks = self.iter().filter_map(Replica::last_ack).filter(|ack| ack.is_eligible || !eligible_only);
-        let on_disk = acks.clone().filter(|ack| ack.on_disk >= Some(offset)).count();
-        (acks.filter(|ack| ack.offset >= offset).count(), on_disk)
+        let acks = self.iter().filter_map(Replica::last_ack).filter(|ack| ack.is_eligible() || !eligible_only);
+        let on_disk = acks.clone().filter(|ack| ack.has_fsynced(offset)).count();
+        (acks.filter(|ack| ack.has_applied(offset)).count(), on_disk)
     }
 
     /// Logs the replicas that have not acknowledged offset `end`.
     pub fn report_lagging(&self, end: u64, now: u64) {
-        let lagging: Vec<&Replica> = self.iter().filter(|replica| replica.acked() != end).collect();
+        let lagging: Vec<&Replica> = self.iter().filter(|replica| !replica.has_caught_up(end)).collect();
         for replica in &lagging {
             let (name, behind, lag) = (replica.name(), end.saturating_sub(replica.acked()), replica.lag(now));
             let state = replica.state_name();

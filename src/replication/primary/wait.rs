@@ -1,6 +1,6 @@
 //! Clients blocked in WAIT or WAITAOF until their writes are replicated or fsynced.
 
-use super::replica::{Replica, State};
+use super::replica::Replica;
 use crate::replication::Action;
 
 /// A WAITAOF request.
@@ -40,8 +40,10 @@ impl Waiter {
     }
 
     fn is_acked_by(&self, replica: &Replica) -> bool {
-        let offset = if self.disk.is_some() { replica.on_disk() } else { replica.acked() };
-        replica.state() == State::Online && offset >= self.offset
+        replica.last_ack().is_some_and(|ack| match self.disk {
+            Some(_) => ack.has_fsynced(self.offset),
+            None => ack.has_applied(self.offset),
+        })
     }
 }
 
