@@ -6,7 +6,11 @@ use crate::resp::Error;
 /// Converts a timeout in seconds to a deadline in Unix milliseconds, rounding up. Returns `None` for 0, which blocks forever.
 pub fn in_seconds(seconds: &[u8], now: u64) -> Result<Option<u64>, Error> {
     let seconds = LongDouble::parse(seconds).ok_or_else(|| Error::new("ERR timeout is not a float or out of range"))?;
-    deadline(milliseconds(&seconds.write()), now)
+    match milliseconds(&seconds.write()) {
+        // The decimal form has a fixed number of places, so it shows a tiny timeout as 0.
+        0 if seconds.compare(LongDouble::ZERO).is_gt() => deadline(1, now),
+        time => deadline(time, now),
+    }
 }
 
 /// Converts a timeout in whole milliseconds to a deadline in Unix milliseconds. Returns `None` for 0, which blocks forever.
