@@ -31,9 +31,10 @@ use crate::contract::topology::NodeId;
 use bytes::Bytes;
 use disk_ack::AfterFsync;
 use handshake::PsyncReply;
+use link::Event;
 pub use link::Upstream;
-use link::{Event, LoadMode};
 use std::sync::Arc;
+use transfer::LoadMode;
 
 /// The result of loading the primary's snapshot.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 use super::applier::Applier;
 use super::disk_ack::{AfterFsync, DiskAck};
 use super::handshake::{Handshake, Step};
-use super::transfer::Transfer;
+use super::transfer::{LoadMode, Transfer};
 use super::wire::{send_command, take_line};
 use crate::base::ids::Db;
 use crate::contract::topology::NodeId;
@@ -28,17 +28,6 @@ enum State {
     /// The snapshot is complete. It is loaded even if the link closes, because the old data may have been flushed.
     Loading,
     Up,
-}
-
-/// How the snapshot replaces the old data. See [`Load`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LoadMode {
-    /// The old data is served while the snapshot is written to a file, and flushed before the file is loaded.
-    Spooled,
-    /// The old data is flushed at once.
-    Direct,
-    /// The old data remains until the load completes. It is served meanwhile (`serves`) if the replication ID is unchanged.
-    Swap { serves: bool },
 }
 
 /// The progress of a spooled snapshot.

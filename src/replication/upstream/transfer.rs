@@ -1,9 +1,20 @@
-//! Finds the end of an incoming snapshot, by its length or by its end mark.
+//! An incoming snapshot: how it is loaded, and where it ends, according to its length or its end mark.
 
 use crate::replication::Action;
 use bytes::Bytes;
 
 const END_MARK_LEN: usize = 40;
+
+/// How the snapshot replaces the old data. See [`Load`](crate::replication::options::Load).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LoadMode {
+    /// The old data is served while the snapshot is written to a file, and flushed before the file is loaded.
+    Spooled,
+    /// The old data is flushed at once.
+    Direct,
+    /// The old data remains until the load completes. It is served meanwhile (`serves`) if the replication ID is unchanged.
+    Swap { serves: bool },
+}
 
 /// A snapshot that is being received.
 pub(super) struct Transfer {
