@@ -349,6 +349,15 @@ impl Replication {
         }
     }
 
+    /// Stops reading from the primary while the snapshot loader's queue is full.
+    pub(crate) fn set_loader_full(&mut self, is_full: bool) {
+        if let Some(upstream) = &mut self.upstream
+            && upstream.applier_mut().set_loader_full(is_full)
+        {
+            upstream.update_backpressure(&mut self.actions);
+        }
+    }
+
     /// Records that the primary's snapshot is completely spooled to disk, and stops serving the old data.
     pub fn snapshot_kept(&mut self) {
         if self.upstream.as_mut().is_some_and(Upstream::spool_complete) {

@@ -176,6 +176,7 @@ impl Controller {
     /// Performs the actions that replication has queued.
     pub(super) fn run_replication(&mut self, outgoing: &mut Outgoing) {
         loop {
+            self.replication.set_loader_full(self.full_sync.is_full());
             let actions = self.replication.take_actions();
             if actions.is_empty() {
                 break;
@@ -211,7 +212,6 @@ impl Controller {
                 if let Some(id) = self.cluster().map(|cluster| cluster.primary_id().unwrap_or(cluster.my_id())) {
                     self.replication.expect_primary(id);
                 }
-                self.full_sync.set_upstream(link);
                 self.connections.add(link, None, format!("{host}:{port}"), String::new());
                 self.connect_stream(link, Direction::In, host, port, outgoing);
             }
@@ -242,7 +242,7 @@ impl Controller {
                 self.pause.set(Holder::Failover, hold.then_some(u64::MAX), &mut self.cores, outgoing)
             }
             Action::Copy(primary) => self.set_primary(primary, None, outgoing),
-            Action::Load(bytes) => self.full_sync.push(bytes, outgoing),
+            Action::Load(bytes) => _ = self.full_sync.loader().map(|loader| loader.push(bytes)),
             Action::EndLoad => self.full_sync.loader().into_iter().for_each(SnapshotLoader::end),
             Action::AbortLoad => self.full_sync.abort(),
             Action::FlushAll => _ = self.cores.run_global(GlobalOp::FlushAll, outgoing),
@@ -421,7 +421,9 @@ impl Controller {
     }
 
     pub(crate) fn poll_full_sync(&mut self, outgoing: &mut Outgoing) {
-        match self.full_sync.poll(outgoing) {
+        match self.full_sync.poll() {
+            // The loader's queue may have room again.
+            None if self.full_sync.is_active() => self.run_replication(outgoing),
             None => {}
             Some(Event::Kept) => self.with_replication(outgoing, |replication| replication.snapshot_kept()),
             Some(Event::Loaded(loaded, saved)) => {

@@ -33,6 +33,24 @@ fn flush_waits_for_cores_to_enter_loading() {
 }
 
 #[test]
+fn the_link_is_paused_while_either_queue_is_full() {
+    let mut replica = node(1);
+    let link = finish_handshake(&mut replica, &format!("+FULLRESYNC {} 100\r\n", "f".repeat(40)));
+    replica.received(link, "$4\r\nkeys");
+    let pause = |replica: &mut Replication, is_full| {
+        replica.set_loader_full(is_full);
+        replica
+            .take_actions()
+            .into_iter()
+            .find_map(|it| if let Action::Pause(_, pause) = it { Some(pause) } else { None })
+    };
+    let changes = [true, true, false, true].map(|is_full| pause(&mut replica, is_full));
+    assert_eq!(changes, [Some(true), None, Some(false), Some(true)]);
+    replica.received(link, vec![0; limits::EARLY_INPUT + 1]);
+    assert_eq!(pause(&mut replica, false), None);
+}
+
+#[test]
 fn clients_see_loading_only_after_grace_period() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, &format!("+FULLRESYNC {} 100\r\n", "f".repeat(40)));

@@ -33,8 +33,9 @@ pub(super) struct Applier {
     last_window: u64,
     /// Whether dispatching is suspended for a snapshot's cut.
     held: bool,
-    /// Whether reading from the primary is paused because the queue is full.
+    /// Whether reading from the primary is paused because the queue is full, or the snapshot loader's is.
     read_paused: bool,
+    is_loader_full: bool,
     /// The stream data received while the snapshot is loading, and its total size in bytes.
     early: (Vec<Bytes>, usize),
 }
@@ -169,9 +170,15 @@ impl Applier {
         self.read_paused = false;
     }
 
-    /// Pauses or resumes reading from `link`, according to the queue's size.
+    /// Records whether the snapshot loader's queue is full. Returns whether that has changed.
+    pub fn set_loader_full(&mut self, is_full: bool) -> bool {
+        std::mem::replace(&mut self.is_loader_full, is_full) != is_full
+    }
+
+    /// Pauses or resumes reading from `link`, according to the sizes of the queues. Nothing else pauses that link.
     pub fn update_backpressure(&mut self, link: LinkId, actions: &mut Vec<Action>) {
-        let pause = self.queue.waiting() > Threshold::LinkInput.get()
+        let pause = self.is_loader_full
+            || self.queue.waiting() > Threshold::LinkInput.get()
             || self.early.1 > Threshold::LinkInput.scale(limits::EARLY_INPUT);
         if self.read_paused != pause {
             RarePath::ReplicationReadPaused.reached_if(pause);

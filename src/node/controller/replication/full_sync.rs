@@ -2,7 +2,6 @@
 
 use crate::base::ids::{Db, QueryId};
 use crate::cores::bus::driver::Outgoing;
-use crate::cores::bus::replica_links::StreamCommand;
 use crate::cores::clock;
 use crate::cores::wake::Waker;
 use crate::data::load::{Loaded, Plan};
@@ -11,9 +10,7 @@ use crate::node::config::{Config, key};
 use crate::node::controller::rdb::state::has_save_points;
 use crate::node::controller::{FanOut, RdbState, Then, snapshot_path};
 use crate::node::loader::{Event, SnapshotLoader, Spool};
-use crate::replication::LinkId;
 use crate::replication::upstream::LoadedSnapshot;
-use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 
@@ -30,7 +27,6 @@ pub(crate) struct Replacing {
 /// The snapshot that is being loaded or installed.
 #[derive(Default)]
 pub struct FullSync {
-    upstream: Option<LinkId>,
     loader: Option<SnapshotLoader>,
     /// The loaded snapshot, and whether it was also saved as this node's RDB file.
     loaded: Option<(Box<Loaded>, bool)>,
@@ -42,33 +38,20 @@ impl FullSync {
         self.loader.is_some() || self.loaded.is_some() || self.replacing.is_some()
     }
 
-    pub fn set_upstream(&mut self, link: LinkId) {
-        self.upstream = Some(link);
-    }
-
     pub fn begin(&mut self, plan: Plan, config: &Config, spool: Option<Spool>, waker: &Waker) -> io::Result<()> {
         self.loader = Some(SnapshotLoader::start(plan, Arc::new(config.settings()), spool, waker.try_clone()?)?);
         Ok(())
     }
 
-    /// Passes bytes to the loader. Stops reading from the primary when the loader's queue fills up.
-    pub fn push(&mut self, bytes: Bytes, outgoing: &mut Outgoing) {
-        let Some(loader) = &mut self.loader else { return };
-        let was_full = loader.is_full();
-        loader.push(bytes);
-        if !was_full && loader.is_full() {
-            outgoing.streams.extend(self.upstream.map(|link| StreamCommand::Pause(link, true)));
-        }
+    /// Returns whether the loader's queue is full.
+    pub fn is_full(&self) -> bool {
+        self.loader.as_ref().is_some_and(SnapshotLoader::is_full)
     }
 
-    /// Returns the loader's next event. Resumes reading from the primary if the loader's queue has capacity again.
-    pub fn poll(&mut self, outgoing: &mut Outgoing) -> Option<Event> {
+    /// Passes the waiting bytes to the loader, and returns its next event.
+    pub fn poll(&mut self) -> Option<Event> {
         let loader = self.loader.as_mut()?;
-        let was_full = loader.is_full();
         loader.hand_over();
-        if was_full && !loader.is_full() {
-            outgoing.streams.extend(self.upstream.map(|link| StreamCommand::Pause(link, false)));
-        }
         loader.event()
     }
 
