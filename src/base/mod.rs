@@ -24,6 +24,7 @@ pub mod prefetch;
 pub mod random;
 pub mod shared_map;
 pub mod shared_vec;
+pub(crate) mod silence;
 pub mod simulation;
 pub mod text_file;
 pub mod user_data;

@@ -471,6 +471,8 @@ impl Replication {
     /// Runs the periodic tasks. Called ten times a second.
     pub fn tick(&mut self, now: u64) {
         self.now = now;
+        self.replicas.tick(now);
+        self.upstream.iter_mut().for_each(|upstream| upstream.tick(now));
         if now.saturating_sub(self.ticked_at) >= 1000 {
             self.ticked_at = now;
             self.replicas_cron();

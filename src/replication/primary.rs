@@ -132,7 +132,7 @@ impl Replication {
     /// Records that `count` bytes were written to a link's socket.
     pub fn sent(&mut self, link: LinkId, count: usize) {
         let Some(replica) = self.replicas.get_mut(link) else { return };
-        replica.sent(count, self.now);
+        replica.sent(count);
         self.replicas.request_parts(&mut self.actions);
         self.feed_replicas();
     }
@@ -168,7 +168,7 @@ impl Replication {
             self.log().append(&Bytes::from_static(b"*1\r\n$4\r\nPING\r\n"));
         }
         self.replicas.send_keepalives(&mut self.actions);
-        while let Some((replica, phase)) = self.replicas.find_timed_out(self.options.timeout, self.now) {
+        while let Some((replica, phase)) = self.replicas.find_timed_out(self.options.timeout) {
             log::warn!("Disconnecting timedout replica ({phase}): {}", replica.name());
             self.close_replica(replica.link, "timeout");
         }
@@ -306,7 +306,7 @@ impl Replication {
             self.log().forget_db();
         }
         let header = (self.header)(&position, number & snapshot_kind::FOR_VALKEY != 0);
-        self.replicas.begin_full_syncs(&position, header, &self.options, self.now, &self.log, &mut self.actions);
+        self.replicas.begin_full_syncs(&position, header, &self.options, &self.log, &mut self.actions);
         self.replicas.request_first_parts(self.router.cores(), &mut self.actions);
         self.release_cut_hold();
     }

@@ -434,7 +434,7 @@ impl Replication {
     /// Enforces the timeout, repairs divergence and sends an acknowledgement. Runs once a second.
     pub(super) fn upstream_cron(&mut self) {
         let Some(upstream) = &self.upstream else { return };
-        if let Some(reason) = upstream.timed_out(self.options.timeout, self.now) {
+        if let Some(reason) = upstream.timed_out(self.options.timeout) {
             return self.close_upstream(reason);
         }
         // Only a read-only replica resynchronizes automatically: a writable one would lose its clients' writes.

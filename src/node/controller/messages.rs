@@ -60,7 +60,7 @@ impl Controller {
             Notice::Routed => self.routed(outgoing),
             Notice::Load(samples) => self.resizer.balancer().add(&samples),
             Notice::SnapshotFull(is_full) => {
-                if self.snapshot.set_full(from, is_full, super::now().mono_ms) {
+                if self.snapshot.set_full(from, is_full) {
                     self.cores.notify(|| Notice::SnapshotFull(is_full), outgoing);
                 }
             }

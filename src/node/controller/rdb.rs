@@ -200,7 +200,7 @@ impl Controller {
     }
 
     pub(crate) fn on_chunk(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) {
-        self.snapshot.record_chunk(chunk.number, chunk.step.keys, now().mono_ms);
+        self.snapshot.record_chunk(chunk.number, chunk.step.keys);
         if chunk.number & FOR_SLOTS != 0 {
             return self.with_export(outgoing, |export, _, outgoing| export.push_chunk(chunk, outgoing));
         }

@@ -3,6 +3,7 @@
 use super::ack::Ack;
 use crate::base::limits;
 use crate::base::lock::lock;
+use crate::base::silence::Silence;
 use crate::base::simulation::{RarePath, Threshold};
 use crate::contract::replica_info::ReplicaInfo;
 use crate::replication::commit::SharedLog;
@@ -45,8 +46,9 @@ pub struct Replica {
     in_flight: usize,
     /// The part of `in_flight` that is still being read from the spool file.
     unread: usize,
-    /// When its socket was last written to. In `State::Waiting`, when it requested the sync.
-    progressed_at: u64,
+    /// When it requested the sync.
+    requested_at: u64,
+    silence: Silence,
     over_soft_since: Option<u64>,
     input: Vec<u8>,
     parser: ParseState,
@@ -63,7 +65,8 @@ impl Replica {
             last_seen: now,
             in_flight: 0,
             unread: 0,
-            progressed_at: now,
+            requested_at: now,
+            silence: Silence::default(),
             over_soft_since: None,
             input: Vec::new(),
             parser: ParseState::default(),
@@ -144,8 +147,8 @@ impl Replica {
         self.in_flight
     }
 
-    pub(super) fn progressed_at(&self) -> u64 {
-        self.progressed_at
+    pub(super) fn requested_at(&self) -> u64 {
+        self.requested_at
     }
 
     /// Returns whether the commit log must retain the stream for it.
@@ -171,13 +174,9 @@ impl Replica {
     }
 
     /// Records that `count` bytes were written to its socket.
-    pub(super) fn sent(&mut self, count: usize, now: u64) {
+    pub(super) fn sent(&mut self, count: usize) {
         self.in_flight = self.in_flight.saturating_sub(count);
-        // For a waiting replica, `repl-diskless-sync-delay` counts from `progressed_at`. The keepalives sent to that replica must
-        // not restart the delay.
-        if self.state != State::Waiting {
-            self.progressed_at = now;
-        }
+        self.silence.reset();
     }
 
     /// Replies +CONTINUE and starts the stream.
@@ -195,7 +194,6 @@ impl Replica {
         position: &SnapshotFacts,
         end_mark: Option<&str>,
         header: &[u8],
-        now: u64,
         actions: &mut Vec<Action>,
     ) {
         self.snapshot_offset = Some(position.offset);
@@ -212,7 +210,6 @@ impl Replica {
             RarePath::DiskFullSync.reached();
             self.state = State::Spooling;
         }
-        self.progressed_at = now;
         self.send(bytes.into(), actions);
     }
 
@@ -268,6 +265,9 @@ impl Replica {
         now: u64,
         actions: &mut Vec<Action>,
     ) -> bool {
+        if self.is_online() {
+            self.silence.reset();
+        }
         self.input.extend_from_slice(bytes);
         let (mut used, mut spans) = (0, Vec::new());
         let is_valid = loop {
@@ -317,17 +317,19 @@ impl Replica {
         }
     }
 
+    /// Advances the `repl-timeout` timer, unless the replica is waiting for this node's data cores or disk.
+    pub(super) fn tick(&mut self, now: u64) {
+        let awaits_replica = match self.state {
+            State::Waiting | State::Spooling => false,
+            State::Receiving | State::Sending(_) | State::Done => self.in_flight > self.unread,
+            State::AwaitingAck | State::Online => !self.info.is_old,
+        };
+        self.silence.tick(awaits_replica, now);
+    }
+
     /// If the replica has timed out, returns the name of its sync phase for the log message.
-    pub(super) fn timed_out(&self, timeout: u64, now: u64) -> Option<&'static str> {
-        match self.state {
-            State::Receiving | State::Sending(_) if self.in_flight > 0 && now > self.progressed_at + timeout => {
-                Some("full sync")
-            }
-            State::AwaitingAck | State::Online if !self.info.is_old && now > self.last_seen + timeout => {
-                Some("streaming sync")
-            }
-            _ => None,
-        }
+    pub(super) fn timed_out(&self, timeout: u64) -> Option<&'static str> {
+        self.silence.exceeds(timeout).then_some(if self.is_online() { "streaming sync" } else { "full sync" })
     }
 
     /// Updates the soft limit's timer. Returns whether the replica exceeds `client-output-buffer-limit`.

@@ -136,9 +136,13 @@ impl Replicas {
         }
     }
 
+    pub fn tick(&mut self, now: u64) {
+        self.list.iter_mut().for_each(|replica| replica.tick(now));
+    }
+
     /// Returns a replica that has timed out, and the phase in which it did.
-    pub fn find_timed_out(&self, timeout: u64, now: u64) -> Option<(&Replica, &'static str)> {
-        self.iter().find_map(|replica| Some((replica, replica.timed_out(timeout, now)?)))
+    pub fn find_timed_out(&self, timeout: u64) -> Option<(&Replica, &'static str)> {
+        self.iter().find_map(|replica| Some((replica, replica.timed_out(timeout)?)))
     }
 
     /// Returns a snapshot-only client whose transfer is complete.
@@ -165,7 +169,7 @@ impl Replicas {
     pub(super) fn snapshot_request(&self, options: &Options, now: u64) -> Option<SnapshotRequest> {
         let kind = self.iter().find(|replica| replica.state() == State::Waiting)?.info().snapshot_kind;
         let mut waiting = self.iter().filter(|replica| replica.waits_for_snapshot(kind));
-        let since = waiting.clone().map(Replica::progressed_at).min()?;
+        let since = waiting.clone().map(Replica::requested_at).min()?;
         let enough = options.sync_replicas > 0 && waiting.clone().count() >= options.sync_replicas;
         let diskless = options.diskless && waiting.all(|replica| replica.info().knows_end_mark);
         Some(SnapshotRequest { kind, diskless, is_delayed: diskless && !enough && now < since + options.sync_delay })
@@ -199,7 +203,6 @@ impl Replicas {
         position: &SnapshotFacts,
         header: Vec<u8>,
         options: &Options,
-        now: u64,
         log: &SharedLog,
         actions: &mut Vec<Action>,
     ) {
@@ -208,7 +211,7 @@ impl Replicas {
         for replica in self.list.iter_mut().filter(|replica| replica.waits_for_snapshot(kind)) {
             let has_stream = replica.info().snapshot_only || lock(log).add_replica(replica.link, position.offset);
             debug_assert!(has_stream, "the commit log must be stopped at the cut");
-            replica.begin_full_sync(position, options.diskless.then_some(snapshot.end_mark()), &header, now, actions);
+            replica.begin_full_sync(position, options.diskless.then_some(snapshot.end_mark()), &header, actions);
             // Spooling of the stream stops only after the replica's first ACK. A replica that uses the old SYNC command sends no
             // ACKs, so do not spool for it.
             actions.extend(

@@ -6,6 +6,7 @@ use super::handshake::{Handshake, Step};
 use super::transfer::{LoadMode, Transfer};
 use super::wire::{send_command, take_line};
 use crate::base::ids::Db;
+use crate::base::silence::Silence;
 use crate::contract::topology::NodeId;
 use crate::replication::apply_queue::{Framing, QueuedFrame};
 use crate::replication::divergence::Divergence;
@@ -64,6 +65,7 @@ pub struct Upstream {
     disk_ack: DiskAck,
     /// The time of the last input.
     last_seen: u64,
+    silence: Silence,
     down_since: Option<u64>,
     /// The earliest time of the next connection attempt.
     retry_at: u64,
@@ -219,6 +221,7 @@ impl Upstream {
             applier: Applier::default(),
             disk_ack: DiskAck::default(),
             last_seen: now,
+            silence: Silence::default(),
             down_since: Some(now),
             retry_at: now,
             load_failure: None,
@@ -287,7 +290,7 @@ impl Upstream {
         }
         self.state = State::Connecting;
         self.link = Some(link);
-        self.last_seen = now;
+        self.mark_seen(now);
         self.retry_at = now + 1000;
         self.applier.reset_backpressure();
         self.input.clear();
@@ -331,12 +334,20 @@ impl Upstream {
         true
     }
 
+    fn mark_seen(&mut self, now: u64) {
+        self.last_seen = now;
+        self.silence.reset();
+    }
+
+    pub(in crate::replication) fn tick(&mut self, now: u64) {
+        let is_busy = self.applier.is_read_paused() || matches!(self.state, State::Loading);
+        self.silence.tick(self.link.is_some() && !is_busy, now);
+    }
+
     /// Returns the error to log if the primary has been silent for longer than `timeout`.
-    pub(super) fn timed_out(&self, timeout: u64, now: u64) -> Option<&'static str> {
-        if self.link.is_none() || self.silence(now) <= timeout || self.applier.is_read_paused() {
-            return None;
-        }
+    pub(super) fn timed_out(&self, timeout: u64) -> Option<&'static str> {
         match self.state {
+            _ if !self.silence.exceeds(timeout) => None,
             State::Idle | State::Loading => None,
             State::Connecting | State::Handshake => Some("Timeout connecting to the MASTER..."),
             State::AwaitingSnapshot(..) | State::Receiving(_) => Some(
@@ -352,7 +363,7 @@ impl Upstream {
 impl Upstream {
     pub(super) fn start_handshake(&mut self, options: &Options, now: u64, actions: &mut Vec<Action>) {
         log::info!("MASTER <-> REPLICA sync started");
-        self.last_seen = now;
+        self.mark_seen(now);
         self.state = State::Handshake;
         self.keys = None;
         if options.load != Load::Beside {
@@ -385,7 +396,7 @@ impl Upstream {
 
     /// Buffers input from the primary, or returns it if it is snapshot data.
     pub(super) fn receive(&mut self, bytes: Bytes, now: u64) -> Option<Bytes> {
-        self.last_seen = now;
+        self.mark_seen(now);
         debug_assert!(bytes.is_empty() || !self.is_up(), "the stream comes in frames");
         match self.state {
             _ if bytes.is_empty() => {}
@@ -550,7 +561,7 @@ impl Upstream {
     }
 
     pub(super) fn receive_frame(&mut self, frame: QueuedFrame, now: u64) {
-        self.last_seen = now;
+        self.mark_seen(now);
         self.applier.push(frame);
     }
 

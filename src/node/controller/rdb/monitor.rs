@@ -1,6 +1,7 @@
 //! Tracks the progress and backpressure of the running snapshot, which may be for a file, a replica or a slot export.
 //! Backpressure delays client writes while the old values that a core preserves for the snapshot exceed their memory budget.
 
+use crate::base::silence::Silence;
 use crate::base::simulation::RarePath;
 use crate::data::plane::message::ThreadId;
 use crate::node::progress::ProgressLog;
@@ -13,8 +14,8 @@ const STALL_MS: u64 = 5000;
 pub struct SnapshotMonitor {
     /// The cores that exceed their snapshot memory budget.
     full: Vec<ThreadId>,
-    /// The time of the last chunk, or the start of backpressure if that is later.
-    quiet_since: u64,
+    /// The time under backpressure since the last chunk.
+    silence: Silence,
     has_advanced: bool,
     number: u64,
     keys: u64,
@@ -34,9 +35,10 @@ impl SnapshotMonitor {
         }
     }
 
-    pub fn record_chunk(&mut self, number: u64, keys: usize, now: u64) {
+    pub fn record_chunk(&mut self, number: u64, keys: usize) {
         let Some(log) = self.log.as_mut().filter(|_| number == self.number) else { return };
-        (self.keys, self.quiet_since, self.has_advanced) = (self.keys + keys as u64, now, true);
+        (self.keys, self.has_advanced) = (self.keys + keys as u64, true);
+        self.silence.reset();
         log.report("Snapshot in progress", self.keys, self.total_keys, "keys");
     }
 
@@ -50,11 +52,11 @@ impl SnapshotMonitor {
     }
 
     /// Records whether a core exceeds its budget. Returns whether this starts or ends backpressure.
-    pub fn set_full(&mut self, core: ThreadId, is_full: bool, now: u64) -> bool {
+    pub fn set_full(&mut self, core: ThreadId, is_full: bool) -> bool {
         let before = self.applies_backpressure();
         if !before {
             RarePath::SnapshotBackpressure.reached_if(is_full);
-            self.quiet_since = now;
+            self.silence.reset();
         }
         self.full.retain(|other| *other != core);
         self.full.extend(is_full.then_some(core));
@@ -63,8 +65,11 @@ impl SnapshotMonitor {
 
     /// Returns the snapshot's number if it has stalled and must be aborted.
     pub fn take_stalled(&mut self, now: u64) -> Option<u64> {
-        self.quiet_since =
-            Some(now).filter(|now| self.applies_backpressure() && *now >= self.quiet_since + STALL_MS)?;
+        self.silence.tick(self.applies_backpressure(), now);
+        if !self.silence.exceeds(STALL_MS) {
+            return None;
+        }
+        self.silence.reset();
         Some(self.number)
     }
 }

@@ -10,6 +10,7 @@ pub(super) mod changes;
 use super::{HEARTBEAT_MS, Job, MAX_ARG_BYTES, syncslots};
 use crate::base::ids::{CoreId, Db};
 use crate::base::limits;
+use crate::base::silence::Silence;
 use crate::base::simulation::Threshold;
 use crate::cluster::Cluster;
 use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
@@ -87,7 +88,7 @@ pub(crate) struct Export {
     link: Option<LinkId>,
     input: Vec<u8>,
     parser: ParseState,
-    received_at: u64,
+    silence: Silence,
     heartbeat_at: u64,
     /// When writes to the slots were paused.
     paused_ns: Option<u64>,
@@ -119,7 +120,7 @@ impl Export {
             link: None,
             input: Vec::new(),
             parser: ParseState::default(),
-            received_at: 0,
+            silence: Silence::default(),
             heartbeat_at: 0,
             paused_ns: None,
             number: serial | FOR_SLOTS | snapshot_kind::NO_FUNCTIONS,
@@ -155,7 +156,7 @@ impl Export {
     }
 
     pub fn connect(&mut self, link: LinkId) {
-        (self.link, self.received_at) = (Some(link), now().mono_ms);
+        self.link = Some(link);
         self.enter(Stage::Connecting);
     }
 
@@ -173,7 +174,8 @@ impl Export {
     }
 
     pub fn receive(&mut self, bytes: &[u8]) {
-        (self.received_at, self.job.acked) = (now().mono_ms, seconds());
+        self.silence.reset();
+        self.job.acked = seconds();
         self.input.extend_from_slice(bytes);
     }
 
@@ -427,13 +429,13 @@ impl Export {
 
     /// Checks the timeouts and sends a heartbeat.
     pub fn tick(&mut self, now: u64, timeout: u64, max_pause_ms: u64, outgoing: &mut Outgoing) -> ExportResult {
-        let timed_out = now > self.received_at + timeout && self.stage > Stage::Queued;
+        self.silence.tick(self.stage > Stage::Queued, now);
         let pause_expired =
             self.paused_ns.is_some_and(|since| clock::monotonic_ns().saturating_sub(since) / 1_000_000 > max_pause_ms);
         if self.stage == Stage::Granted {
             return Ok(None);
         }
-        if timed_out || pause_expired {
+        if self.silence.exceeds(timeout) || pause_expired {
             return Err("the target does not answer in time".into());
         }
         if self.stage >= Stage::WaitingToSnapshot && now >= self.heartbeat_at + HEARTBEAT_MS {

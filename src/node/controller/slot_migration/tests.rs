@@ -114,5 +114,8 @@ fn import_distinguishes_a_restart_from_a_timeout() {
     assert_eq!(interrupted.tick(0, 1000, true, outgoing), None);
     assert_eq!(interrupted.tick(0, 1000, false, outgoing), Some("interrupted by a restart"));
     let mut idle = Import::new(job(false), 2, source());
-    assert_eq!(idle.tick(u64::MAX, 1000, false, outgoing), Some("the source does not answer in time"));
+    assert_eq!((0..20).find_map(|tick| idle.tick(tick * 100, 1000, false, outgoing)), None);
+    idle.enter(Stage::WaitingForAck);
+    let reason = (20..40).find_map(|tick| idle.tick(tick * 100, 1000, false, outgoing));
+    assert_eq!(reason, Some("the source does not answer in time"));
 }

@@ -2,6 +2,7 @@
 //! have arrived. The source then *grants* the slots, and this node *claims* them: it persists and announces its ownership.
 
 use super::ImportEvent;
+use crate::base::silence::Silence;
 use crate::base::simulation::Threshold;
 use crate::cluster::migration::handover::LEASE_MS;
 use crate::cluster::migration::replica_sync::awaits_replica_sync;
@@ -63,7 +64,7 @@ pub(crate) struct Import {
     is_paused: bool,
     /// Whether the source has paused writes and sent its last changes.
     has_all_changes: bool,
-    received_at: u64,
+    silence: Silence,
     heartbeat_at: u64,
     requested_at: u64,
 }
@@ -84,7 +85,7 @@ impl Import {
             is_cancelled: false,
             is_paused: false,
             has_all_changes: false,
-            received_at: now().mono_ms,
+            silence: Silence::default(),
             heartbeat_at: 0,
             requested_at: 0,
         }
@@ -133,7 +134,7 @@ impl Import {
 
     /// Queues a frame. `None` means that a partial frame arrived, which only resets the timeout.
     pub fn receive(&mut self, frame: Option<QueuedFrame>) {
-        self.received_at = now().mono_ms;
+        self.silence.reset();
         frame.into_iter().for_each(|frame| self.queue.push(frame));
     }
 
@@ -255,7 +256,9 @@ impl Import {
             return (self.stage == Stage::Interrupted && !is_loading).then_some("interrupted by a restart");
         }
         let lease_expired = self.stage == Stage::Requested && now > self.requested_at + LEASE_MS;
-        let timed_out = lease_expired || now > self.received_at + timeout && !self.is_paused;
+        // The source sends nothing until this node has emptied the slots and replied.
+        self.silence.tick(self.stage >= Stage::WaitingForAck && !self.is_paused, now);
+        let timed_out = lease_expired || self.silence.exceeds(timeout);
         if !timed_out && self.stage > Stage::WaitingForAck && now >= self.heartbeat_at + HEARTBEAT_MS {
             self.heartbeat_at = now;
             self.send(syncslots(&[b"ACK"]), outgoing);
