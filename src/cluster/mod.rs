@@ -244,6 +244,11 @@ impl Cluster {
         matches!(action, Action::Connect { .. } | Action::Close(_) | Action::Deliver(_))
     }
 
+    /// Records that a slow save of nodes.conf is holding back this node's packets.
+    pub(crate) fn save_is_slow(&mut self, now: Now) {
+        self.bus.record_stall(now);
+    }
+
     /// Records a successful save.
     pub fn saved(&mut self) {
         self.view.saved();
@@ -327,6 +332,7 @@ impl Cluster {
         self.lease.check_expiry(&mut self.view, now);
         if self.view.was_suspended(self.failover.manual.is_overdue(now), now) {
             self.failover.election.cancel(&mut self.view);
+            self.bus.record_stall(now);
             self.bus.reset_links(&mut self.view, now);
             self.view.pending.health_changed();
         }

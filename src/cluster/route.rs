@@ -25,7 +25,7 @@ impl Cluster {
         }
         // Do all per-node work in a single pass, because a large node table exceeds the L1 cache.
         for node in peers {
-            match self.view.handshake_is_stale(node, now) {
+            match self.bus.expire_handshake(&mut self.view, node, now) {
                 true => self.forget(node),
                 false => self.bus.node_tick(&mut self.view, &self.lease, node, now),
             }

@@ -31,6 +31,27 @@ impl Bus {
         }
     }
 
+    /// Records that this node is, or has just been, unable to send.
+    pub fn record_stall(&mut self, now: Now) {
+        self.stalled_at = Some(now);
+    }
+
+    /// Returns whether the handshake with `node` has timed out through the peer's fault. If this node has stalled meanwhile,
+    /// restarts the handshake instead. That always sends MEET, because the peer may have given up its own half.
+    pub fn expire_handshake(&mut self, view: &mut View, node: NodeIx, now: Now) -> bool {
+        if !view.handshake_is_stale(node, now) {
+            return false;
+        }
+        let entry = &mut view.nodes[node];
+        let has_stalled = self.stalled_at.zip(entry.created).is_some_and(|(stall, start)| stall.since(start) > 0);
+        if has_stalled {
+            entry.created = Some(now);
+            entry.set_flag(NodeFlags::MEET, true);
+            self.links.disconnect(view, node);
+        }
+        !has_stalled
+    }
+
     /// Learns this node's address from a PING or MEET, and answers a new node's MEET with a handshake.
     pub fn ping_received(&mut self, view: &mut View, is_known: bool, is_meet: bool, incoming: &Incoming<'_>) {
         // Relearn this node's address from the first ping that any known peer sends after startup, because the address in

@@ -56,6 +56,8 @@ pub(super) struct Bus {
     pub omits_sample: bool,
     /// Whether a known node has pinged this one since the process started.
     has_confirmed_address: bool,
+    /// When this node last could not send, because it was suspended or was waiting for its disk.
+    stalled_at: Option<Now>,
 }
 
 impl Bus {
@@ -74,6 +76,7 @@ impl Bus {
             omits_sample: false,
             last_random_ping: None,
             has_confirmed_address: false,
+            stalled_at: None,
         }
     }
 

@@ -27,6 +27,8 @@ pub struct ClusterDriver {
     written: u64,
     /// The number of the last action list whose changes have been fsynced.
     saved: u64,
+    /// The number of the action list that was waiting for nodes.conf at the last tick.
+    blocked: Option<u64>,
     /// The time in ms at which a failed write of nodes.conf was last logged. A successful write clears it.
     warned_at: Option<u64>,
     /// Commands that await a confirmation from other nodes, with their deadlines. There is at most one per client.
@@ -65,6 +67,7 @@ impl ClusterDriver {
             saving: None,
             written: 0,
             saved: 0,
+            blocked: None,
             warned_at: None,
             postponed: Vec::new(),
         }
@@ -151,6 +154,14 @@ impl ClusterDriver {
         let list = self.lists.front_mut().filter(|list| list.number <= failed)?;
         list.actions.retain(|action| self.cluster.survives_failed_save(action));
         Some(std::mem::replace(&mut list.then, Then::Nothing))
+    }
+
+    /// Tells the control plane if its actions have been waiting for nodes.conf since the last tick.
+    pub(crate) fn tick(&mut self) {
+        let blocked = self.lists.front().map(|list| list.number);
+        if std::mem::replace(&mut self.blocked, blocked) == blocked && blocked.is_some() {
+            self.cluster.save_is_slow(now());
+        }
     }
 
     pub(crate) fn postpone(&mut self, call: ClusterCall, until: u64) {
