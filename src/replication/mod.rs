@@ -449,7 +449,7 @@ impl Replication {
     }
 
     /// Starts the deferred work whose preconditions now hold.
-    fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         if self.is_settled() {
             self.flush_for_spooled_snapshot();
             self.connect_upstream();

@@ -315,7 +315,6 @@ impl Controller {
         assert_eq!(self.pause.is_held_by(Holder::Reload), self.loading.is_reloading());
         assert!(self.shutdown.is_active() || !self.pause.is_held_by(Holder::Shutdown));
         assert!(self.loading.phase() == Phase::Idle || !self.loading.is_running());
-        assert!(self.rdb.current().is_none() || !self.migrations.is_exporting_snapshot());
         self.cores.check_invariants();
         self.replication.check_invariants();
         self.migrations.check_invariants();
@@ -393,6 +392,7 @@ impl ControlPlane for Controller {
         self.poll_full_sync(outgoing);
         while let Some(result) = self.rdb.poll(outgoing) {
             self.end_save(result, outgoing);
+            self.offer_snapshot(outgoing);
         }
         self.poll_load(outgoing);
         self.annotate_aof();

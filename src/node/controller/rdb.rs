@@ -4,11 +4,11 @@
 //! count changes -> cut on all cores -> write chunks, a few per core in flight -> rename the file
 //! ```
 //!
-//! The *cut* is the point in the commit log that the snapshot captures. A core runs one snapshot at a time, so saves, full syncs
-//! and slot exports are mutually exclusive.
+//! The *cut* is the point in the commit log that the snapshot captures.
 
 pub(super) mod header;
 pub(super) mod monitor;
+mod owner;
 pub(super) mod state;
 
 use super::{Controller, FOR_SLOTS, Handled, Requester, monotonic_seconds, now};
@@ -21,6 +21,7 @@ use crate::node::config::key;
 use crate::node::controller::rdb::state::{FOR_FILE, Purpose, Save, has_save_points};
 use crate::node::service;
 use crate::resp::Error;
+use owner::Preemption;
 
 impl Controller {
     /// Executes SAVE or BGSAVE.
@@ -50,6 +51,9 @@ impl Controller {
     }
 
     pub(crate) fn begin_queued_save(&mut self, outgoing: &mut Outgoing) {
+        if self.rdb.is_final_save_queued() {
+            self.preempt_snapshot(Preemption::Shutdown, outgoing);
+        }
         if !self.is_snapshotting()
             && !self.replication.is_emptied()
             && let Some(purpose) = self.rdb.dequeue()
@@ -79,22 +83,10 @@ impl Controller {
         }
     }
 
-    /// Queues the shutdown's save ahead of all others. Saves that a client waits for stay queued, in case the shutdown is
-    /// aborted.
+    /// Queues the shutdown's save ahead of all others.
     pub(crate) fn begin_final_save(&mut self, outgoing: &mut Outgoing) {
         log::warn!("Saving the final RDB snapshot before exiting.");
-        // Cancel any running snapshot, which lacks the latest writes. Also disconnect the replicas that are still syncing, which
-        // would not receive those writes.
-        self.postpone_rewrite("shutting down", outgoing);
-        let interrupted = self.cancel_save(outgoing).map(|save| save.purpose).filter(|purpose| purpose.is_awaited());
-        self.with_replication(outgoing, |replication| replication.close_replicas(|replica| !replica.is_online()));
-        interrupted.into_iter().for_each(|purpose| self.rdb.enqueue(purpose));
         self.queue_save(Purpose::Shutdown, outgoing);
-    }
-
-    /// Returns whether a snapshot is running for a file, a replica or a slot export.
-    pub(crate) fn is_snapshotting(&self) -> bool {
-        self.rdb.current().is_some() || self.replication.has_snapshot() || self.migrations.is_exporting_snapshot()
     }
 
     /// Returns whether no snapshot is running and the dataset is complete (not loading, and not flushed for a full sync). A
@@ -108,24 +100,12 @@ impl Controller {
         self.aof.applies_backpressure() || self.snapshot.applies_backpressure()
     }
 
-    /// Aborts a snapshot whose disk or receiving node has stalled. The snapshot has used up its memory budget, so client writes
-    /// are waiting for it.
-    fn abort_stalled_snapshot(&mut self, number: u64, outgoing: &mut Outgoing) {
-        log::warn!(
-            "A snapshot has stalled and used up its memory. Check its disk, or the receiving node and the network."
-        );
-        if self.rdb.current().is_some_and(|save| save.number == number) {
-            self.restart_save(outgoing);
-        } else if self.migrations.slots_of_snapshot(number).is_some() {
-            self.with_export(outgoing, |_, _, _| Err("the target has stopped reading the snapshot".into()));
-        } else {
-            self.with_replication(outgoing, |replication| replication.snapshot_stalled(number));
-        }
-    }
-
     pub(crate) fn tick_rdb(&mut self, outgoing: &mut Outgoing) {
-        if let Some(number) = self.snapshot.take_stalled(now().mono_ms) {
-            self.abort_stalled_snapshot(number, outgoing);
+        if self.snapshot.take_stalled(now().mono_ms).is_some() {
+            log::warn!(
+                "A snapshot has stalled and used up its memory. Check its disk, or the receiving node and the network."
+            );
+            self.preempt_snapshot(Preemption::Stalled, outgoing);
         }
         if self.snapshot.take_progress() && self.shutdown.is_active() {
             service::extend_timeout(&self.config);
@@ -141,8 +121,8 @@ impl Controller {
         if self.is_over {
             return; // Shutdown has already removed the temporary files.
         }
-        self.replication.hold_snapshots(true);
         self.rdb.begin(purpose, &mut self.cores, outgoing);
+        self.update_snapshot_hold();
     }
 
     /// Opens the output file of snapshot `number`. Called when the commit log reaches that snapshot's cut.
@@ -165,7 +145,7 @@ impl Controller {
 
     pub(super) fn cancel_save(&mut self, outgoing: &mut Outgoing) -> Option<Save> {
         let save = self.rdb.end(&self.cores, outgoing)?;
-        self.with_replication(outgoing, |replication| replication.hold_snapshots(false));
+        self.run_replication(outgoing);
         Some(save)
     }
 

@@ -168,6 +168,7 @@ impl Controller {
         outgoing: &mut Outgoing,
         feed: impl FnOnce(&mut Replication) -> T,
     ) -> T {
+        self.update_snapshot_hold();
         let result = feed(&mut self.replication);
         self.run_replication(outgoing);
         result

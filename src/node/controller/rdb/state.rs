@@ -174,6 +174,10 @@ impl RdbState {
         Ok(status)
     }
 
+    pub fn is_final_save_queued(&self) -> bool {
+        self.waiting.contains(&Purpose::Shutdown)
+    }
+
     pub fn dequeue(&mut self) -> Option<Purpose> {
         self.waiting.pop_front()
     }

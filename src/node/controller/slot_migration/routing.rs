@@ -161,14 +161,10 @@ impl Controller {
                 self.with_replication(outgoing, |replication| replication.log_for_slots(true));
                 self.advance_exports(outgoing);
             }
-            Ok(Some(ExportEvent::Cut(number))) => self.with_replication(outgoing, |replication| {
-                replication.hold_snapshots(true);
-                replication.cut_for_file(number);
-            }),
-            Ok(Some(ExportEvent::SnapshotSent)) => {
-                self.with_replication(outgoing, |replication| replication.hold_snapshots(false));
-                self.offer_slots(outgoing);
+            Ok(Some(ExportEvent::Cut(number))) => {
+                self.with_replication(outgoing, |replication| replication.cut_for_file(number))
             }
+            Ok(Some(ExportEvent::SnapshotSent)) => self.offer_slots(outgoing),
             Ok(Some(ExportEvent::Advance)) => self.advance_exports(outgoing),
             Ok(Some(ExportEvent::FailoverRequested)) => self.with_export(outgoing, Export::grant),
             Err(reason) => self.end_export(Outcome::Failed(&reason), outgoing),
@@ -176,7 +172,7 @@ impl Controller {
     }
 
     pub(crate) fn advance_exports(&mut self, outgoing: &mut Outgoing) {
-        let may_snapshot = !self.is_snapshotting() && self.replication.logs_for_slots();
+        let may_snapshot = self.may_snapshot_for_peer() && self.replication.logs_for_slots();
         let may_pause = !self.pause.is_active() && !self.shutdown.is_active();
         let (Some(driver), Some(export)) = (&self.cluster, self.migrations.exports.front_mut()) else { return };
         let result = export.advance(&driver.cluster, &self.config, may_snapshot, may_pause, &mut self.cores, outgoing);
@@ -224,9 +220,6 @@ impl Controller {
 
     /// Finishes the current export. A failed export loses no data, because this node still has the keys.
     fn end_export(&mut self, outcome: Outcome<'_>, outgoing: &mut Outgoing) {
-        if self.migrations.is_exporting_snapshot() {
-            self.replication.hold_snapshots(false);
-        }
         let (Some(driver), Some(mut export)) = (&mut self.cluster, self.migrations.exports.pop_front()) else { return };
         driver.cluster.withdraw();
         export.close(&mut self.cores, outgoing);
