@@ -83,6 +83,7 @@ impl Controller {
                 self.run_shutdown(self.shutdown.check_role(is_voter, self.replication.is_emptied()), outgoing);
             }
             ShutdownStep::PauseWrites => {
+                self.stop_imports(outgoing);
                 // Pause writes until the exit, because later ones would be missing from the final snapshot and the AOF.
                 self.pause.set(Holder::Shutdown, INDEFINITELY, &mut self.cores, outgoing);
                 if !self.shutdown.await_replicas(timeout, self.replication.is_all_there()) {

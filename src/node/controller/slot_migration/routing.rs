@@ -269,6 +269,13 @@ impl Controller {
         self.advance_imports(outgoing);
     }
 
+    /// Fails the imports that may still receive data. The final snapshot would lack that data, and the source deletes its copy
+    /// once this node has claimed the slots.
+    pub(crate) fn stop_imports(&mut self, outgoing: &mut Outgoing) {
+        let incomplete = self.migrations.imports.numbers(|import| import.stage() < Stage::Revealing);
+        self.fail_imports(&incomplete, "the target is shutting down", outgoing);
+    }
+
     /// Continues import `number` after `step` has completed. Imported keys are hidden from clients until the step `Revealed`. For
     /// that step, `sum` is the number of cores that may have lost some of those keys while they were hidden.
     pub(crate) fn import_step(&mut self, number: u64, step: ImportStep, sum: u64, outgoing: &mut Outgoing) {
