@@ -389,7 +389,10 @@ impl ControlPlane for Controller {
         self.take_exported(outgoing);
         self.poll_sequencer(outgoing);
         self.poll_spool(outgoing);
-        self.poll_full_sync(outgoing);
+        // A full sync must not replace the data that the final save is writing.
+        if !self.shutdown.is_saving() {
+            self.poll_full_sync(outgoing);
+        }
         while let Some(result) = self.rdb.poll(outgoing) {
             self.end_save(result, outgoing);
             self.offer_snapshot(outgoing);

@@ -65,6 +65,10 @@ impl Controller {
     }
 
     pub(crate) fn advance_shutdown(&mut self, outgoing: &mut Outgoing) {
+        if self.shutdown.is_saving() && self.replication.is_emptied() {
+            // A full sync has flushed the data since the shutdown began, and may never complete.
+            return self.exit_now();
+        }
         let step = self.shutdown.poll(self.pause.is_drained(), self.replication.is_all_there(), now().mono_ms);
         self.run_shutdown(step, outgoing);
     }

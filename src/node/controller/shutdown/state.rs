@@ -102,6 +102,11 @@ impl Shutdown {
         self.attempt.is_some()
     }
 
+    /// Returns whether the final save is queued or running.
+    pub fn is_saving(&self) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.stage == Stage::Snapshot)
+    }
+
     fn options(&self) -> ShutdownOptions {
         self.attempt.as_ref().map(|attempt| attempt.options).unwrap_or_default()
     }
