@@ -489,6 +489,11 @@ impl Replication {
         self.advance();
     }
 
+    /// Updates the time between ticks. Must precede a command with a timeout, which would otherwise count from the last tick.
+    pub(crate) fn set_time(&mut self, now: u64) {
+        self.now = now;
+    }
+
     /// Handles input from a link.
     pub fn received(&mut self, link: LinkId, bytes: impl Into<Bytes>) {
         let bytes = bytes.into();

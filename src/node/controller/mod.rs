@@ -228,6 +228,7 @@ impl Controller {
     }
 
     fn execute(&mut self, requester: Requester, command: Box<BusCommand>, outgoing: &mut Outgoing) -> Handled {
+        self.replication.set_time(now().mono_ms);
         let name = command.args.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match name.as_slice() {
             b"acl" => match acl::execute(&borrowed(&command.args), &self.users, &self.config)? {
