@@ -36,6 +36,7 @@ impl DataCore {
             if let Some(client) = self.plane.clients.get_mut(segment.client) {
                 client.segment = crate::data::plane::client::NO_SEGMENT;
                 client.answered_ns = u64::MAX;
+                client.session.activity.active = self.plane.now.unix_ms;
             }
         }
         self.join_fsync_group(&out);
@@ -94,6 +95,7 @@ impl DataCore {
             if let Some(client) = self.plane.clients.get_mut(segment.client) {
                 client.segment = crate::data::plane::client::NO_SEGMENT;
                 client.answered_ns = self.logged_by;
+                client.session.activity.active = self.plane.now.unix_ms;
                 let has_parcels = attached > 0 || client.backlog.parcels.is_some();
                 if is_truncated || self.plane.enforce_output_limit(segment.client.index, length) {
                     self.plane.output.truncated.insert(segment.client);
@@ -202,6 +204,7 @@ impl DataCore {
             std::mem::replace(&mut client.backlog.unsent, rest).into()
         };
         client.backlog.in_flight = bytes.len();
+        client.session.activity.active = self.plane.now.unix_ms;
         self.sockets.send_owned(&mut self.ring, socket, bytes);
         self.plane.enforce_output_limit(client_of(socket).index, 0);
     }

@@ -5,7 +5,6 @@
 
 use crate::base::limits;
 use crate::base::simulation::Threshold;
-use crate::data::plane::client::Client;
 use crate::data::plane::holds::{self, Reason};
 use crate::data::plane::message::stats::{Counters, Rates};
 use crate::data::plane::message::{Message, Notice, ThreadId};
@@ -29,6 +28,8 @@ pub struct Cron {
     suspensions: u64,
     /// The request that held the shard lock at the last tick, and the monotonic time (ns) of the first tick at which it did.
     locked: Option<(Holder, u64)>,
+    /// How long the event loop has been withholding its oldest unsent replies.
+    withheld_ms: u64,
     ticks: u64,
     sampled_ns: u64,
     last: [u64; 3],
@@ -104,6 +105,7 @@ impl Plane {
         let (now, before) = (self.now.mono_ns, self.cron.locked);
         let holder = self.cross_core.lock.holder().filter(|holder| matches!(holder, Holder::Request(..)));
         self.cron.locked = holder.map(|holder| before.filter(|(same, _)| *same == holder).unwrap_or((holder, now)));
+        self.cron.withheld_ms = withheld_ns.map_or(0, |since| now.saturating_sub(since) / 1_000_000);
         let locked_ns = self.cron.locked.map(|(_, since)| since);
         self.options.common.holds.publish_waits(self.core(), locked_ns, withheld_ns, now, next_ns);
         self.publish_holds();
@@ -241,9 +243,9 @@ impl Plane {
         let timeout = self.settings.timeout * 1000;
         let share = self.clients.len() / self.settings.hz.max(1) as usize + 1;
         for reference in self.clients.next_references(share.max(limits::CLIENTS_PER_TICK)) {
-            let Client { session, stall, .. } = &self.clients[reference.index];
-            let may_time_out = timeout > 0 && !session.is_listening() && stall.is_none();
-            if may_time_out && now.saturating_sub(session.activity.active) > timeout {
+            let client = &self.clients[reference.index];
+            let may_time_out = timeout > 0 && !client.session.is_listening() && !client.awaits_reply();
+            if may_time_out && now.saturating_sub(client.session.activity.active) > timeout + self.cron.withheld_ms {
                 log::debug!("Closing idle client");
                 self.close(reference.index);
             } else if !self.enforce_output_limit(reference.index, 0) {

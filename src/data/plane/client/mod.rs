@@ -175,6 +175,11 @@ impl Client {
         client
     }
 
+    /// Returns whether the client is waiting for this node to produce or release a reply.
+    pub(crate) fn awaits_reply(&self) -> bool {
+        self.stall.is_some() || !self.queue.is_empty() || self.withheld.is_some() || self.segment != NO_SEGMENT
+    }
+
     /// Recomputes `fast_path`. Call this after any session change that could affect it.
     pub fn refresh_fast_path(&mut self) {
         self.fast_path = self.session.is_plain() && !self.session.ends.is_proxied;

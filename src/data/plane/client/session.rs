@@ -67,7 +67,7 @@ pub struct Activity {
     pub fd: i32,
     /// The Unix time in milliseconds at which the client connected.
     pub created: u64,
-    /// The Unix time in milliseconds of the last command.
+    /// The Unix time in milliseconds of the last command or reply.
     pub active: u64,
     /// The last command.
     pub last: Option<&'static Spec>,
