@@ -170,11 +170,7 @@ impl DataCore {
             self.policy.activity.advance_to(started, clock::thread_cpu_ns);
         }
         (self.logged_by, self.inputs) = (u64::MAX, 0);
-        self.plane.now.mono_ns = started;
-        self.plane.now.unix_ms = clock::unix_us() / 1000;
-        if started.saturating_sub(self.idle_since) > limits::STOP_NS {
-            self.plane.was_stopped();
-        }
+        self.set_clocks(started);
         if !self.completions.is_empty() {
             self.policy.record_event(started);
         }
@@ -226,6 +222,7 @@ impl DataCore {
         self.logged_by = self.idle_since;
         let elapsed = self.idle_since.saturating_sub(started);
         self.plane.stats.counters.took_turn(elapsed, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
+        self.plane.cross_core.migrations.end_turn(elapsed / 1_000_000);
         if elapsed > limits::STOP_NS {
             // The process may have been suspended mid-turn, so hold further writes until the bus core has checked for a
             // failover.
@@ -240,6 +237,17 @@ impl DataCore {
             self.bump.reset();
         }
         Ok(())
+    }
+
+    /// Gives the plane the time at which this turn has `started`.
+    #[inline]
+    fn set_clocks(&mut self, started: u64) {
+        self.plane.now.mono_ns = started;
+        self.plane.now.unix_ms = clock::unix_us() / 1000;
+        self.plane.cross_core.migrations.begin_turn(self.plane.now.unix_ms);
+        if started.saturating_sub(self.idle_since) > limits::STOP_NS {
+            self.plane.was_stopped();
+        }
     }
 
     /// Prefetches the keys that the received commands will access into the CPU cache.

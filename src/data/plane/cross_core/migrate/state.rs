@@ -74,6 +74,8 @@ struct Migration {
     stage: Stage,
     /// When the current stage times out.
     deadline: u64,
+    /// Whether `deadline` was set in the current turn of the event loop.
+    is_deadline_new: bool,
     connection: Option<Connection>,
     is_link_lost: bool,
     /// The target's addresses that have not been tried yet. The last element is tried next.
@@ -90,6 +92,7 @@ impl Migration {
     /// Enters `stage` and restarts the timeout.
     fn enter(&mut self, stage: Stage, now: u64) {
         (self.stage, self.deadline) = (stage, now.saturating_add(self.args.timeout_ms));
+        self.is_deadline_new = true;
     }
 
     /// Sends AUTH and SELECT, on a new connection if there is an `address`. Keys are sent only after the target has accepted
@@ -136,6 +139,8 @@ pub struct Migrations {
     pending: BTreeMap<u64, Migration>,
     last: u64,
     pool: Pool,
+    /// When the current turn began. Replies that have arrived since then are still unread.
+    turn_began: Option<u64>,
 }
 
 /// Returns the command that uses a link, and its number.
@@ -168,6 +173,21 @@ impl Migrations {
             .min()
     }
 
+    pub(crate) fn begin_turn(&mut self, now: u64) {
+        self.turn_began = Some(now);
+    }
+
+    /// Restarts the timeouts that began in this turn, because its output is sent only now. Serializing a large key may have taken
+    /// longer than the timeout.
+    #[inline]
+    pub(crate) fn end_turn(&mut self, elapsed_ms: u64) {
+        let Some(began) = self.turn_began.take() else { return };
+        for migration in self.pending.values_mut().filter(|migration| migration.is_deadline_new) {
+            migration.enter(migration.stage, began + elapsed_ms);
+            migration.is_deadline_new = false;
+        }
+    }
+
     /// Closes the cached connections whose idle timeout has expired.
     pub fn close_idle(&mut self, now: u64) {
         self.pool.prune(None, now);
@@ -184,6 +204,7 @@ impl Migrations {
             args,
             stage: Stage::Locking,
             deadline: 0,
+            is_deadline_new: false,
             connection: None,
             is_link_lost: false,
             untried: Vec::new(),
@@ -358,10 +379,11 @@ impl Migrations {
     /// Retries commands that have timed out. Stops at the first that cannot be retried, and returns its failure.
     #[inline]
     pub(super) fn time_out(&mut self, now: u64) -> Option<Progress> {
+        let read_at = self.turn_began.unwrap_or(now);
         let mut late = self
             .pending
             .iter_mut()
-            .filter(|(_, migration)| migration.stage != Stage::Locking && migration.deadline < now);
+            .filter(|(_, migration)| migration.stage != Stage::Locking && migration.deadline < read_at);
         late.find_map(|(number, migration)| migration.fail(*number, &mut self.pool, true, now))
     }
 }
