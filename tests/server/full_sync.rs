@@ -1,6 +1,9 @@
 //! Full syncs while clients write: spooling to disk, the snapshot's memory budget, and loading a snapshot on a node with a
 //! different number of cores.
 
+mod acknowledgements;
+mod timeouts;
+
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
 use std::io::{Read, Write};
@@ -12,6 +15,28 @@ const NODE: [&str; 8] =
 
 fn start(cores: &str) -> Node {
     Node::start(&[&NODE[..], &["--data-cores", cores]].concat())
+}
+
+/// Runs `test` with one data core and with three, concurrently.
+pub fn with_one_and_three_cores(test: impl Fn(&str) + Sync) {
+    std::thread::scope(|scope| {
+        scope.spawn(|| test("1"));
+        test("3");
+    });
+}
+
+pub fn ok(node: &Node, line: &str) {
+    assert_eq!(node.connect().run(line), "+OK\r\n", "{line}");
+}
+
+pub fn follow(replica: &Node, primary: &Node) {
+    ok(replica, &format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+}
+
+/// Waits until the reply to `command` contains `text`.
+pub fn await_reply(node: &Node, command: &str, text: &str) {
+    let mut client = node.connect();
+    eventually(&format!("{command} shows {text}"), || client.run(command).contains(text));
 }
 
 /// Returns the number that follows `label` in INFO.

@@ -1,5 +1,7 @@
 //! Shutdown during client writes, failovers, saves and scripts.
 
+mod snapshot_users;
+
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
 use std::thread::{self, JoinHandle};

@@ -81,6 +81,28 @@ fn the_periodic_fsync_of_an_incomplete_aof_confirms_nothing() {
 }
 
 #[test]
+fn the_answer_to_an_abandoned_request_does_not_confirm_later_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let writer = writer(dir.path());
+    writer.give(Task::Configure(Fsync::No, false));
+    writer.give(Task::Start(true, b"empty".to_vec()));
+    let answer = || loop {
+        match writer.event() {
+            Some(Event::Synced(tickets, is_synced)) if tickets.contains(&7) => break is_synced,
+            _ => std::thread::yield_now(),
+        }
+    };
+    writer.give(Task::Sync(7));
+    // Let the writer answer before the next write.
+    std::thread::sleep(Duration::from_millis(200));
+    writer.give(append("one"));
+    writer.give(Task::Sync(7));
+    assert!(!answer());
+    writer.give(Task::Configure(Fsync::EverySecond, false));
+    while !answer() {}
+}
+
+#[test]
 fn reloading_does_not_count_as_an_fsync() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());
