@@ -1,6 +1,28 @@
 //! *Tickets* are requests to be notified when the AOF is fsynced. WAITAOF and a replica's acknowledgements use them. If the AOF
 //! is not yet fsynced, a ticket gets two answers: "not yet" immediately, and a confirmation after the fsync.
 
+use std::collections::BTreeMap;
+
+/// The number of unconfirmed requests for each ticket. A client or replica reuses its ticket, even if it gave up on the previous
+/// request. The fsync for that request does not cover the writes made since.
+#[derive(Default)]
+pub(super) struct Unconfirmed(BTreeMap<u64, usize>);
+
+impl Unconfirmed {
+    pub fn add(&mut self, ticket: u64) {
+        *self.0.entry(ticket).or_default() += 1;
+    }
+
+    /// Records one confirmation. Returns whether all requests with this ticket are confirmed now.
+    pub fn confirm(&mut self, ticket: u64) -> bool {
+        let remaining = self.0.remove(&ticket).map_or(0, |count| count - 1);
+        if remaining > 0 {
+            self.0.insert(ticket, remaining);
+        }
+        remaining == 0
+    }
+}
+
 /// The pending requests, by ticket number.
 #[derive(Default)]
 pub struct Tickets {

@@ -20,6 +20,7 @@ mod shared;
 mod thread;
 
 use super::directory::{Directory, Names, Outcome};
+use super::tickets::Unconfirmed;
 use crate::base::lock::lock;
 use crate::contract::settings::Fsync;
 use crate::cores::commit::GroupCommit;
@@ -28,6 +29,7 @@ use crate::replication::commit::SharedLog;
 use crate::replication::commit::disk::DiskSink;
 use bytes::Bytes;
 use shared::Shared;
+use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
@@ -138,6 +140,7 @@ pub struct Sizes {
 pub struct LogWriter {
     shared: Arc<Shared>,
     events: Receiver<Event>,
+    unconfirmed: RefCell<Unconfirmed>,
     sizes: Arc<Mutex<Sizes>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -166,11 +169,14 @@ impl LogWriter {
             unpinned::enter();
             worker.run();
         })?;
-        Ok(LogWriter { shared, events, sizes, thread: Some(thread) })
+        Ok(LogWriter { shared, events, unconfirmed: RefCell::default(), sizes, thread: Some(thread) })
     }
 
     /// Queues a task.
     pub fn give(&self, task: Task) {
+        if let Task::Sync(ticket) = task {
+            self.unconfirmed.borrow_mut().add(ticket);
+        }
         self.shared.enqueue(task);
     }
 
@@ -201,7 +207,11 @@ impl LogWriter {
 
     /// Returns the next event, if any.
     pub fn event(&self) -> Option<Event> {
-        self.events.try_recv().ok()
+        let mut event = self.events.try_recv().ok()?;
+        if let Event::Synced(tickets, true) = &mut event {
+            tickets.retain(|ticket| self.unconfirmed.borrow_mut().confirm(*ticket));
+        }
+        Some(event)
     }
 }
 
