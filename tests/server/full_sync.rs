@@ -98,7 +98,7 @@ fn a_disk_based_sync_spools_while_the_replica_loads() {
     );
     let mut client = primary.connect();
     client.run("DEBUG POPULATE 60000 old");
-    client.run("CONFIG SET repl-diskless-sync no");
+    client.run("CONFIG SET repl-diskless-sync no repl-sync-spool-size 4gb");
     replica.connect().run(&format!("REPLICAOF 127.0.0.1 {}", primary.port()));
     eventually("the replica loads", || replica.connect().run("INFO persistence").contains("\nloading:1"));
     (0..80).for_each(|_| set_all(&mut client, 0..1, 1_000_000));
