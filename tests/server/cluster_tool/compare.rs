@@ -119,14 +119,17 @@ fn the_whole_state_of_streams_is_compared() {
 }
 
 #[test]
-fn ttls_are_compared_with_a_server_that_lacks_the_commands() {
+fn ttls_and_pending_entries_are_compared_with_redis_6_2() {
     let (old, new) = (Node::redis_6_2(&[]), Node::start(&[]));
     for node in [&old, &new] {
         run_all(node, "HSET same f 1,EXPIREAT same 4000000000,HSET field f 1,SETEX lost 900 1,SETEX longer 900 1");
     }
+    for (node, consumer) in [(&old, "alice"), (&new, "bob")] {
+        run_all(node, &format!("XADD x 1 f 1,XGROUP CREATE x g 0,XREADGROUP GROUP g {consumer} STREAMS x >"));
+    }
     run_all(&new, "HEXPIRE field 900 FIELDS 1 f,PERSIST lost,EXPIRE longer 2000");
-    let keys = ["field", "longer", "lost"].map(|key| format!("  differs: {key} in database 0\n"));
-    fails(run(&old, &new, ""), &format!(": 3 differ\n{}", keys.concat()));
+    let keys = ["field", "longer", "lost", "x"].map(|key| format!("  differs: {key} in database 0\n"));
+    fails(run(&old, &new, ""), &format!(": 4 differ\n{}", keys.concat()));
 }
 
 #[test]
@@ -139,7 +142,10 @@ fn state_that_redis_does_not_replicate_is_only_a_warning() {
         eventually("the replica has synced", || replica.connect().run("INFO").contains("link_status:up"));
         run_all(&replica, "PFCOUNT sketch");
         run_all(primary, "XREADGROUP GROUP g alice STREAMS x >,XREADGROUP GROUP g alice STREAMS x 0");
-        run_all(primary, "XREADGROUP GROUP g idle STREAMS x >,XAUTOCLAIM x g other 900000 0");
+        run_all(
+            primary,
+            "XREADGROUP GROUP g idle STREAMS x >,XAUTOCLAIM x g other 900000 0,XDEL x 1,XCLAIM x g bob 0 1",
+        );
         prints(run(primary, &replica, ""), if index < 2 { "1 keys differ in idle consumers" } else { "none differ" });
     }
 }

@@ -6,15 +6,10 @@ use crate::tools::cluster::member::{Info, Member};
 use crate::tools::progress::unix_ms;
 use std::collections::BTreeMap;
 
-/// Returns the major version of Redis that a server reports. Valkey and coreslot report 7.
-pub fn major_version(info: &Info) -> u32 {
-    info.text("redis_version").split('.').next().and_then(|major| major.parse().ok()).unwrap_or(0)
-}
-
 /// Returns whether a server predates Redis 7.0. It then lacks PEXPIRETIME and the counters of streams, and replicates
 /// relative TTLs.
 pub fn is_legacy(info: &Info) -> bool {
-    major_version(info) < 7
+    info.version() < (7, 0)
 }
 
 /// Returns the server's Unix time in milliseconds, or the local time if the server does not report one.

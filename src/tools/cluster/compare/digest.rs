@@ -8,7 +8,7 @@ use super::json;
 use crate::base::checksum::Checksum;
 use crate::node::simple_client::Reply;
 use crate::tools::cluster::member::{Request, keyed, request};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 const PAGE: usize = 1000;
@@ -66,6 +66,8 @@ pub struct Digest {
     /// The state of a stream that only replication between coreslot nodes preserves. For example, Redis does not replicate a read
     /// that only creates a consumer or redelivers pending entries.
     details: BTreeSet<u64>,
+    /// The hashes of pending entries that become `elements` if their message still exists, by ID.
+    conditional: BTreeMap<Vec<u8>, Vec<u64>>,
     /// The text of a JSON document.
     document: Vec<u8>,
     /// A running checksum of a Bloom filter's BF.SCANDUMP chunks. They are not hashed separately, because servers may split a
@@ -86,6 +88,10 @@ impl Digest {
 
     fn is_exact(&self) -> bool {
         self.own.is_coreslot && self.other.is_coreslot
+    }
+
+    fn has_legacy_side(&self) -> bool {
+        self.own.is_legacy || self.other.is_legacy
     }
 
     pub fn compare(&self, copy: &Digest) -> Verdict {
@@ -110,7 +116,7 @@ impl Digest {
         match self.details == copy.details {
             true => Verdict::Equal,
             false => Verdict::Tolerated(
-                "differ in idle consumers, released entries or stream counters, \
+                "differ in idle consumers, stream counters or pending entries of deleted messages, \
                  which replication with Redis or Valkey does not preserve",
             ),
         }
@@ -146,6 +152,9 @@ impl Digest {
                 self.details.extend(names.map(|name| hash(("consumer", &sent[3], name))));
             }
             ("XPENDING", _) => next.extend(self.add_pending(key, &sent[2], items)),
+            ("XRANGE", messages) if sent[2] == sent[3] => self
+                .elements
+                .extend(self.conditional.remove(&sent[2]).filter(|_| !messages.is_empty()).unwrap_or_default()),
             ("SSCAN" | "HSCAN", [cursor, page]) => {
                 let entries = page.list().chunks(if command == "HSCAN" { 2 } else { 1 });
                 self.elements.extend(entries.clone().map(hash));
@@ -184,7 +193,7 @@ impl Digest {
 
     /// Returns a field of XINFO that Redis 7.0 introduced, if both sides have it.
     fn counter<'r>(&self, info: &'r Reply, name: &str) -> Option<&'r Reply> {
-        info.field(name).filter(|_| !self.own.is_legacy && !self.other.is_legacy)
+        info.field(name).filter(|_| !self.has_legacy_side())
     }
 
     fn add_stream(&mut self, info: &Reply) {
@@ -203,16 +212,23 @@ impl Digest {
         [[keyed("XINFO CONSUMERS", key, ""), vec![name.to_vec()]].concat(), pending_page(key, name, "0")]
     }
 
-    fn add_pending(&mut self, key: &[u8], group: &[u8], entries: &[Reply]) -> Option<Request> {
+    fn add_pending(&mut self, key: &[u8], group: &[u8], entries: &[Reply]) -> Vec<Request> {
+        let start = id_after(entries).filter(|_| entries.len() >= PAGE);
+        let mut next = Vec::from_iter(start.map(|start| pending_page(key, group, &start)));
         for entry in entries {
-            let [id, owner, _idle, deliveries] = [0, 1, 2, 3].map(|index| entry.list().get(index));
-            self.details.insert(hash(("pending", group, id, deliveries)));
-            // A released entry has no owner. If it was deleted from the stream, coreslot drops it, but Redis keeps it.
-            if owner.is_some_and(|owner| !owner.bytes().is_empty()) {
-                self.elements.insert(hash(("pending", group, id, owner)));
+            let [id, owner] = [0, 1].map(|index| entry.list().get(index).map(Reply::bytes).unwrap_or_default());
+            let (pending, deliveries) = (hash(("pending", group, id, owner)), entry.list().get(3));
+            self.details.insert(hash((pending, deliveries)));
+            // A deleted message stays pending when Redis 6.2 claims it, or when Redis 8 releases it, which leaves it without an
+            // owner. A coreslot replica drops it.
+            if self.has_legacy_side() || owner.is_empty() {
+                self.conditional.entry(id.to_vec()).or_default().push(pending);
+                next.push([&b"XRANGE"[..], key, id, id].map(<[u8]>::to_vec).into());
+            } else {
+                self.elements.insert(pending);
             }
         }
-        id_after(entries).filter(|_| entries.len() >= PAGE).map(|start| pending_page(key, group, &start))
+        next
     }
 
     fn next_page(&self, key: &[u8], cursor: &str) -> Option<Request> {
