@@ -220,6 +220,7 @@ impl Follower {
             _ if keys.is_empty() => return Err(self.cannot_follow(command)),
             "expire" | "pexpire" => _ = self.stale_expiries.insert((self.db, keys[0].to_vec())),
             "xclaim" if !self.track_read(keys[0]) => self.mark_stale(self.db, keys[0]),
+            "xadd" | "xtrim" => self.replay(keys[0], &without_trim_limit(&command.args), Some(Check::Value)),
             _ => match command.independent_keys() {
                 Some(parts) => parts.for_each(|args| {
                     self.replay(
@@ -323,4 +324,14 @@ fn is_replayable(command: &Logged<'_>, keys: &[&[u8]]) -> bool {
         && !TIME_DEPENDENT.contains(&command.name())
         && !command.has_hidden_keys()
         && command.spec.is_some_and(|spec| spec.is(flag::WRITE) && !spec.is(flag::BLOCKING))
+}
+
+/// Redis replicates `MAXLEN ~ 5 LIMIT 9` with an exact threshold, but keeps the LIMIT, which a client may not send with one.
+fn without_trim_limit<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    // Options without a value come first, then MAXLEN or MINID. The search ends at the entry's ID at the latest.
+    let sign = 2 + args[2..].iter().take_while(|arg| arg.iter().all(u8::is_ascii_alphabetic)).count();
+    match &args[sign..] {
+        [b"=", _, option, _, rest @ ..] if option.eq_ignore_ascii_case(b"LIMIT") => [&args[..sign + 2], rest].concat(),
+        _ => args.to_vec(),
+    }
 }
