@@ -2,35 +2,45 @@
 
 mod checks;
 mod copier;
+mod erase;
 mod feed;
 mod follower;
+mod handover;
 mod live;
 
 use super::capacity::{Watch, data_size};
 use super::census::{Census, Selection, check_database, memory_shortfalls};
 use super::compare::Comparison;
-use super::compatibility::find_unsupported;
+use super::compare::dialect::{check_holds_data, has_search_indexes};
+use super::compatibility::{find_unsupported, version_problem};
 use super::download::{Offer, request_snapshot};
+use super::formats::check_values;
 use super::member::{Access, Member};
 use super::router::Router;
+use super::settings::warn_of_changes;
+use super::survey::Survey;
 use super::upload::upload;
 use super::{Result, any_node, force, option, refuse, seconds, switch, value};
 use crate::base::limits::SLOTS;
+use crate::data::command::spec::flag;
+use crate::slot::set::SlotSet;
 use crate::tools::archive::file::DataFile;
 use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print};
 use clap::{ArgMatches, Command};
 use copier::{Copier, MAX_KEYS_PER_COPY, Origin};
 use feed::Feed;
 use follower::Follower;
+use handover::{Lockouts, wait_for_replicas};
 use live::Live;
 
 pub fn command() -> Command {
     Command::new("import")
         .about("Copy a live standalone server or cluster into an empty cluster, and follow its writes until you switch")
-        .arg(any_node())
+        .arg(any_node().help("Any node of the new cluster, which receives the data"))
         .arg(option("from", "HOST:PORT", "A standalone primary, or any node of a cluster").required(true))
         .arg(seconds("until-idle", "", "Finish after this long without writes, instead of asking").default_value(None))
         .arg(switch("erase-target", "First delete all keys of the target, such as those of an interrupted import"))
+        .arg(switch("yes", "Do not ask before erasing the target"))
         .arg(switch("scan", "Copy by SCAN and DUMP even if PSYNC is allowed. Writes to the source must stop first"))
         .arg(switch("no-compare", "Do not read and compare all keys"))
         .args(Selection::arguments())
@@ -53,21 +63,35 @@ struct Replicas {
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
-    let entry = access.member(&value::<String>(options, "cluster"))?;
+    let entry = access.server(&value::<String>(options, "cluster"))?;
+    if !entry.is_cluster() {
+        return Err(format!(
+            "{entry} is not a cluster node: the target needs cluster-enabled yes. {}",
+            erase::SWAP_HINT
+        ));
+    }
     let source = Router::new(&Access::from_source_options(options).server(&value::<String>(options, "from"))?)?;
     let import = Import { options, source, target: Router::new(&entry)?, selection: Selection::from_options(options) };
     let (keys, bytes) = import.check_source()?;
-    let erases = import.check_target()?;
-    refuse(
-        options,
-        Vec::from_iter((erases && keys == 0).then(|| "the source has no keys to copy: check --from and --db".into())),
-    )?;
+    let erases = checks::keys(&import.target)? > 0;
+    if erases {
+        erase::authorize(options, &import.source, &import.target)?;
+    }
+    match (keys, "the source has no keys to copy: check --from and --db") {
+        (0, problem) if erases => refuse(options, vec![problem.into()])?,
+        (0, problem) => print(format!("warning: {problem}")),
+        _ => {}
+    }
+    import.check_compatibility()?;
     let replicas = if options.get_flag("scan") || options.get_flag("dry-run") { None } else { import.replicate()? };
     let problems = match &replicas {
-        Some(replicas) => replicas.census.problems(&import.target, true)?,
+        Some(Replicas { census, files, .. }) => {
+            [census.problems(&import.target, true)?, census.rejections(files, &import.selection, &import.target)?]
+                .concat()
+        }
         None => {
-            import.check_types()?;
-            memory_shortfalls(&import.target, true, |slots| bytes * slots.len() as u64 / SLOTS as u64)?
+            let share = |slots: &SlotSet| bytes * slots.len() as u64 / SLOTS as u64;
+            [import.check_types()?, memory_shortfalls(&import.target, true, share)?].concat()
         }
     };
     refuse(options, problems)?;
@@ -79,8 +103,13 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     if erases && checks::is_alias(&import.source, &import.target)? {
         return Err("the source is a proxy of the target: name another server after --from".into());
     }
+    if replicas.is_some() && !options.contains_id("until-idle") {
+        live::check_input()?;
+    }
     let remedy = "The copy is incomplete: do not switch, and run the command again with --erase-target";
     import.copy(replicas, erases).map_err(|error| format!("{error}. {remedy}"))?;
+    let remedy = "All data was copied: switch the clients once that is fixed, without importing again";
+    import.check_handover().map_err(|error| format!("{error}. {remedy}"))?;
     let keys = checks::keys(&Router::new(&entry)?)?;
     print(format!("the import is complete, with {keys} keys. Switch the clients to {entry} now"));
     Ok(())
@@ -92,6 +121,7 @@ impl Import<'_> {
         let (mut total, mut bytes) = (0, 0);
         for node in self.source.primaries() {
             let info = node.info()?;
+            check_holds_data(node, &info)?;
             if self.target.primaries().iter().any(|own| own.id == node.id) {
                 return Err(format!("{node} belongs to the target: name another server after --from"));
             }
@@ -110,32 +140,58 @@ impl Import<'_> {
                 check_database(&self.target, target_db)?;
                 (total, bytes) = (total + keys, bytes + data_size(&info) / info.keys() * keys);
             }
-            node.libraries()?;
-            if node.call("FT._LIST").is_ok_and(|indexes| !indexes.list().is_empty()) {
+            if has_search_indexes(node) {
                 print(format!("warning: search indexes of {node} are not copied"));
             }
         }
         Ok((total, bytes))
     }
 
-    /// Returns whether the target has keys to erase.
-    fn check_target(&self) -> Result<bool> {
-        let keys = checks::keys(&self.target)?;
-        if keys > 0 && !self.options.get_flag("erase-target") {
-            return Err(format!(
-                "the target has {keys} keys: delete them with --erase-target, or merge a snapshot with restore"
-            ));
+    /// Fails if the target could not take the source's data or clients.
+    fn check_compatibility(&self) -> Result {
+        let Import { source, target, .. } = self;
+        let mut problems = self.user_problems(&Survey::take(&target.primaries()[0])?);
+        let mut has_scripts = false;
+        for node in source.primaries() {
+            let info = node.info()?;
+            problems.extend(version_problem(node, &info));
+            has_scripts |= info.number("number_of_cached_scripts") > 0;
         }
-        Ok(keys > 0)
+        if has_scripts {
+            print("warning: cached scripts are not copied: clients must load them again after a NOSCRIPT error");
+        }
+        problems.extend(checks::dump_problems(source, target)?);
+        problems.extend(checks::library_problems(source, target)?);
+        // Pair the nodes so that each occurs at least once.
+        let pairs = source.primaries().iter().cycle().zip(target.primaries().iter().cycle());
+        warn_of_changes(&Vec::from_iter(pairs.take(source.primaries().len().max(target.primaries().len()))))?;
+        refuse(self.options, problems)
     }
 
-    fn check_types(&self) -> Result {
+    /// Returns the lockouts that must be fixed, and warns of the others.
+    fn user_problems(&self, target: &Survey) -> Vec<String> {
+        let lockouts = Lockouts::find(self.source.primaries(), &target.members(), self.options.get_one("from-user"));
+        lockouts.warnings.iter().for_each(|warning| print(format!("warning: {warning}")));
+        lockouts.problems
+    }
+
+    /// Fails unless the clients can switch. The users are compared again, because an import can take hours.
+    fn check_handover(&self) -> Result {
+        let target = Survey::take(&self.target.primaries()[0])?;
+        let mut problems = self.user_problems(&target);
+        problems.extend(wait_for_replicas(&target).err());
+        refuse(self.options, problems)
+    }
+
+    /// Checks the types of the keys without a snapshot. Returns the reasons why a Redis or Valkey target would reject some.
+    fn check_types(&self) -> Result<Vec<String>> {
         for node in self.source.primaries().iter().filter(|_| !self.selection.skips_unsupported) {
             if let Some((db, key, kind)) = find_unsupported(node, self.selection.db)? {
                 self.selection.skip(db, &key, &format!("of type {kind}"))?;
             }
         }
-        Ok(())
+        let check = |node| check_values(node, &self.target.primaries()[0], |_| true).err();
+        Ok(self.source.primaries().iter().filter_map(check).collect())
     }
 
     /// Downloads and verifies a snapshot of each source primary, and starts receiving its replication stream. Returns `None` if
@@ -160,15 +216,19 @@ impl Import<'_> {
 
     fn copy(&self, replicas: Option<Replicas>, erases: bool) -> Result {
         let Import { options, source, target, selection } = self;
-        let (evicted, writes) = (checks::evictions(source)?, checks::write_calls(source)?);
+        let (evicted, writes) = (checks::evictions(source)?, checks::calls(source, [flag::WRITE]));
         let new_comparison = || {
             Comparison::new([source.clone(), target.clone()], selection.clone()).map(Comparison::without_expiry_delay)
         };
         let mut comparison = (!options.get_flag("no-compare")).then(new_comparison).transpose()?;
-        target.primaries().iter().filter(|_| erases).try_for_each(erase)?;
-        let mut watch = Watch::start(target.primaries(), options.get_flag("force"))?;
         let (mut copier, is_live) = (Copier::new(target.clone(), selection.clone()), replicas.is_some());
+        if !is_live && writes.is_none() {
+            print("warning: writes to the source cannot be detected, because it refuses INFO commandstats");
+        }
+        // Load the libraries before erasing, in case the target rejects one.
         copier.copy_libraries(source)?;
+        target.primaries().iter().filter(|_| erases).try_for_each(flush)?;
+        let mut watch = Watch::start(target.primaries(), options.get_flag("force"))?;
         let followers = match replicas {
             Some(Replicas { followers, files, census }) => {
                 print(format!("copied {} keys", upload(&files, &census, selection, target, true, &mut watch)?.0));
@@ -178,7 +238,8 @@ impl Import<'_> {
         };
         let mut live = Live::new(followers, &mut copier, &mut watch);
         live.catch_up()?;
-        let check_idle = || match is_live || options.get_flag("force") || checks::write_calls(source)? == writes {
+        let check_idle = || match is_live || options.get_flag("force") || checks::calls(source, [flag::WRITE]) == writes
+        {
             true => Ok(()),
             false => Err("the source was written to during the copy: stop its writers".to_owned()),
         };
@@ -236,7 +297,7 @@ impl Import<'_> {
     }
 }
 
-fn erase(node: &Member) -> Result {
+fn flush(node: &Member) -> Result {
     print(format!("erasing {node}"));
     node.call("FLUSHALL SYNC").map(drop)
 }

@@ -1,5 +1,7 @@
 //! Tests of `coreslot cluster import`.
 
+mod mistakes;
+
 use super::fleet::*;
 use crate::common::writer::CounterWriter;
 use crate::common::{Node, eventually};
@@ -152,11 +154,11 @@ fn assert_copied(source: &Node, target: &Node) {
 fn redis_6_2_is_imported_with_relative_ttls_and_whole_scripts() {
     let (fleet, source) = (Fleet::new(), Node::redis_6_2(&["--lua-replicate-commands", "no"]));
     let nodes = fleet.cluster(1, 0, &[]);
-    run_all(&source, "HSET hash f 1,MSET gone 1 hidden 1,SET extended 1 EX 900");
+    run_all(&source, "HSET hash f 1,MSET gone 1 hidden 1,SET extended 1 EX 900,XADD x 1 f 1");
     let on_synced = |_| {
-        run_all(&source, "HINCRBY hash f 1,EXPIRE hash 5000");
+        run_all(&source, "CONFIG RESETSTAT,XADD x MAXLEN ~ 5 LIMIT 9 2 f 2,HINCRBY hash f 1,EXPIRE hash 5000");
         eventually("the TTL arrives", || nodes[0].connect().run("TTL hash").int() > 4000);
-        assert!(!reply(&source, "INFO commandstats").contains("cmdstat_dump"), "EXPIRE must not copy the value");
+        assert!(!reply(&source, "INFO commandstats").contains("cmdstat_dump"), "these writes must not copy values");
         run_all(&source, "SET a 1 EX 5000,SETEX b 5000 1,SET c 1,GETEX c EX 5000,SET d 1,EXPIRE d 50,PERSIST d");
         let script = "local call = redis.call call('incr', KEYS[1]) call('del', 'gone') call('set', 'new', 1)
             call('expire', 'extended', 5000) return call('incr', 'hidden')";

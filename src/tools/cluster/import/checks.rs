@@ -1,11 +1,14 @@
 //! Cluster-wide counts and checks that validate the source and the target of an import.
 
-use crate::data::command::spec::{self, flag};
+use crate::data::command::spec;
 use crate::node::simple_client::Reply;
 use crate::tools::Result;
-use crate::tools::cluster::member::Member;
+use crate::tools::cluster::compare::dialect::all_libraries;
+use crate::tools::cluster::formats::check_snapshots;
+use crate::tools::cluster::member::{Member, keyed};
 use crate::tools::cluster::router::{Batch, Router};
-use crate::tools::progress::unix_ms;
+use crate::tools::progress::{in_parallel, print, unix_ms};
+use std::collections::BTreeMap;
 
 fn sum(side: &Router, count: impl Fn(&Member) -> Result<u64>) -> Result<u64> {
     side.primaries().iter().map(count).sum()
@@ -31,14 +34,66 @@ pub fn permanent_keys(side: &Router, only_db: Option<u32>) -> Result<u64> {
     })
 }
 
-/// Returns the number of write commands executed, from INFO commandstats. A server on which that command fails contributes 0.
-pub fn write_calls(side: &Router) -> Result<u64> {
-    let calls = |line: &str| {
+/// Returns how many commands with each of the `flags` were executed, or `None` if a node refuses INFO commandstats.
+pub fn calls<const N: usize>(side: &Router, flags: [u32; N]) -> Option<[u64; N]> {
+    let count = |line: &str, flag| {
         let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
-        spec::find_full(name.as_bytes()).filter(|spec| spec.is(flag::WRITE))?;
+        // Redis 6.2 does not list subcommands.
+        let name = if name == "xgroup" { "xgroup|create" } else { name };
+        spec::find_full(name.as_bytes()).filter(|spec| spec.is(flag))?;
         rest.split(',').next()?.parse::<u64>().ok()
     };
-    sum(side, |node| Ok(node.call("INFO commandstats").map_or(0, |text| text.text().lines().filter_map(calls).sum())))
+    let texts = in_parallel(side.primaries(), |node| Ok(node.call("INFO commandstats")?.text())).ok()?;
+    Some(flags.map(|flag| texts.iter().flat_map(|text| text.lines()).filter_map(|line| count(line, flag)).sum()))
+}
+
+/// Returns the reasons why values could not be copied with DUMP and RESTORE. An import by replication needs them too.
+pub fn dump_problems(source: &Router, target: &Router) -> Result<Vec<String>> {
+    let (mut problems, readers) = (Vec::new(), one_per_version(target)?);
+    for (node, slots) in source.shards() {
+        let key = format!("{{{}}}coreslot-import", slots.iter().next().expect("a primary has a slot").tag());
+        // The user may be limited to the names of the existing keys.
+        if let Reply::Error(error) = node.pipeline(&[keyed("DUMP", key.as_bytes(), "")])?.remove(0)
+            && error.contains("command")
+        {
+            problems.push(format!("{node} refuses DUMP, which an import needs: {error}"));
+        }
+    }
+    for writer in one_per_version(source)? {
+        problems.extend(readers.iter().filter_map(|reader| check_snapshots(writer, reader).err()));
+    }
+    Ok(problems)
+}
+
+fn one_per_version(side: &Router) -> Result<Vec<&Member>> {
+    let mut nodes = BTreeMap::new();
+    for node in side.primaries() {
+        let info = node.info()?;
+        nodes.insert(["redis_version", "valkey_version", "coreslot_version"].map(|it| info.text(it).to_owned()), node);
+    }
+    Ok(nodes.into_values().collect())
+}
+
+/// Returns a problem for each function library that differs between the source's primaries. Warns of those that replace a
+/// different one on the target.
+pub fn library_problems(source: &Router, target: &Router) -> Result<Vec<String>> {
+    let (mut libraries, mut problems) = (BTreeMap::new(), Vec::new());
+    for node in source.primaries() {
+        for (name, code) in all_libraries(node)? {
+            let (first, expected) = libraries.entry(name.clone()).or_insert_with(|| (node, code.clone()));
+            if *expected != code {
+                problems.push(format!(
+                    "function library {name} differs between {first} and {node}: load one version on both"
+                ));
+            }
+        }
+    }
+    for (name, code) in target.primaries()[0].libraries().unwrap_or_default() {
+        if libraries.get(&name).is_some_and(|(_, new)| *new != code) {
+            print(format!("warning: the source's function library {name} replaces the target's"));
+        }
+    }
+    Ok(problems)
 }
 
 /// Returns whether the source is a proxy in front of the target. Writes a temporary key to the target, and checks whether it

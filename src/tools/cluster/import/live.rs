@@ -6,7 +6,9 @@ use crate::tools::Result;
 use crate::tools::cluster::capacity::Watch;
 use crate::tools::cluster::compare::Comparison;
 use crate::tools::progress::{POLL_INTERVAL, Progress, STEP_TIMEOUT, print, size};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::BTreeSet;
+use std::io::BufRead;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
@@ -16,6 +18,7 @@ const CONFIRMED_IDLE: Duration = Duration::from_secs(1);
 const MAX_SUSPECTS: usize = 1 << 20;
 const COMPARE_BATCH: usize = 200;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const NO_INPUT: &str = "standard input is closed: use --until-idle in scripts";
 
 /// Keys that differed, with their databases.
 type Suspects = BTreeSet<DbKey>;
@@ -126,7 +129,7 @@ impl<'a> Live<'a> {
         loop {
             match answer.as_ref().and_then(|answer| answer.try_recv().ok()) {
                 Some(true) => (idle, since) = (Some(CONFIRMED_IDLE), Instant::now()),
-                Some(false) => return Err("standard input is closed: use --until-idle in scripts".into()),
+                Some(false) => return Err(NO_INPUT.into()),
                 None => {}
             }
             let (now, lag) = (Instant::now(), self.catch_up()?);
@@ -140,6 +143,13 @@ impl<'a> Live<'a> {
             std::thread::sleep(POLL_INTERVAL.saturating_sub(now.elapsed()));
         }
     }
+}
+
+/// Fails if standard input has already ended, so that nobody can type `done`. Consumes nothing.
+pub fn check_input() -> Result {
+    let input = std::io::stdin();
+    let is_ready = poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec::default())) == Ok(1);
+    if is_ready && input.lock().fill_buf().unwrap_or_default().is_empty() { Err(NO_INPUT.into()) } else { Ok(()) }
 }
 
 /// Returns a channel that receives true when the operator types `done`, or false when standard input is closed.

@@ -1,0 +1,78 @@
+//! Decides whether the target's keys may be erased. With the addresses swapped, they are the production data.
+
+use super::checks;
+use crate::data::command::spec::flag;
+use crate::tools::Result;
+use crate::tools::cluster::recover::confirm;
+use crate::tools::cluster::refuse;
+use crate::tools::cluster::router::Router;
+use crate::tools::progress::print;
+use clap::ArgMatches;
+use std::io::IsTerminal;
+use std::time::Duration;
+
+const SAMPLE_TIME: Duration = Duration::from_secs(1);
+pub const SWAP_HINT: &str = "The addresses may be swapped: the first is the new cluster, and --from is the one to copy";
+
+/// The size and activity of one side.
+struct Usage {
+    keys: u64,
+    /// The reads and writes during the sample, unless a node hides its statistics.
+    calls: Option<[u64; 2]>,
+}
+
+impl Usage {
+    fn sample(sides: [&Router; 2]) -> Result<[Usage; 2]> {
+        let calls = |side| checks::calls(side, [flag::READONLY, flag::WRITE]);
+        let before = sides.map(calls);
+        std::thread::sleep(SAMPLE_TIME);
+        let usage = |side: usize| {
+            let calls = before[side].zip(calls(sides[side]));
+            let calls = calls.map(|(before, after)| [0, 1].map(|kind| after[kind].saturating_sub(before[kind])));
+            checks::keys(sides[side]).map(|keys| Usage { keys, calls })
+        };
+        Ok([usage(0)?, usage(1)?])
+    }
+
+    fn is_written(&self) -> bool {
+        self.calls.is_some_and(|[_, writes]| writes > 0)
+    }
+
+    fn describe(&self, side: &Router) -> String {
+        let activity = match self.calls {
+            Some([reads, writes]) => format!("{reads} reads and {writes} writes in {} s", SAMPLE_TIME.as_secs()),
+            None => "activity unknown".into(),
+        };
+        format!("{} keys ({}, {activity})", self.keys, side.primaries()[0])
+    }
+}
+
+/// Fails unless the operator means to erase `target`, which has keys.
+pub fn authorize(options: &ArgMatches, source: &Router, target: &Router) -> Result {
+    let [from, to] = Usage::sample([source, target])?;
+    let facts = format!("the target has {}, and the source has {}", to.describe(target), from.describe(source));
+    // An earlier copy can be somewhat larger than the source is now.
+    let suspicion = if to.keys > 2 * from.keys {
+        Some(SWAP_HINT.to_owned())
+    } else {
+        to.is_written().then(|| format!("The clients may already have switched to the target. {SWAP_HINT}"))
+    };
+    if !options.get_flag("erase-target") {
+        let remedy = "If the target's keys are not needed, delete them with --erase-target. To merge, use restore";
+        return Err(format!("{facts}. {}", suspicion.as_deref().unwrap_or(remedy)));
+    }
+    print(facts);
+    suspicion.iter().for_each(|suspicion| print(format!("warning: {suspicion}")));
+    if options.get_flag("yes") || options.get_flag("dry-run") {
+        return Ok(());
+    }
+    // A script, which passes --until-idle or --scan, may have inherited the terminal.
+    let is_scripted = options.contains_id("until-idle") || options.get_flag("scan");
+    if std::io::stdin().is_terminal() && (suspicion.is_some() || !is_scripted) {
+        print(format!("ALL {} KEYS of the cluster of {} will be deleted", to.keys, target.primaries()[0]));
+        return confirm();
+    }
+    // A script may replace many keys with few. But no import is correct while clients write to its target.
+    let problem = || "clients are writing to the target: check the addresses, and stop those clients".into();
+    refuse(options, Vec::from_iter(to.is_written().then(problem)))
+}
