@@ -47,6 +47,10 @@ impl Origin {
         self.is_valkey && (name.starts_with("json.") || name.starts_with("bf."))
     }
 
+    pub fn topology_error(&self) -> String {
+        format!("the source {} has failed over or is being resharded", self.node)
+    }
+
     pub fn offset(&self) -> Result<u64> {
         Ok(Info::from(self.node.call("INFO replication")?).number("master_repl_offset"))
     }
@@ -117,6 +121,10 @@ impl Copier {
         }
         write_command(&mut commands, &["INFO", "replication"]);
         let check = |reply| match reply {
+            // A primary replicates the keys of an incoming slot before it serves them.
+            Reply::Error(error) if error.starts_with("MOVED ") || error.starts_with("ASK ") => {
+                Err(origin.topology_error())
+            }
             Reply::Error(error) => Err(format!("cannot read a key of {node}: {error}")),
             reply => Ok(reply),
         };

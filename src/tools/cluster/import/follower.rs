@@ -158,7 +158,7 @@ impl Follower {
         if row.is_some_and(|row| row.slots != self.slots || !row.open.is_empty())
             || node.field("INFO replication", "role")? != "master"
         {
-            return Err(format!("the source {node} has failed over or is being resharded"));
+            return Err(self.origin.topology_error());
         }
         self.origin.offset()
     }
