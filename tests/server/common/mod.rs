@@ -205,7 +205,11 @@ impl Node {
             assert_eq!(client.run(&format!("CLUSTER SET-CONFIG-EPOCH {}", number + 1)), "+OK\r\n");
             if number < primaries {
                 let (first, end) = (16384 * number / primaries, 16384 * (number + 1) / primaries);
-                assert_eq!(client.run(&format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1)), "+OK\r\n");
+                let command = match client.run("INFO server").contains("redis_version:6.") {
+                    true => (first..end).fold("CLUSTER ADDSLOTS".to_owned(), |line, slot| line + &format!(" {slot}")),
+                    false => format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1),
+                };
+                assert_eq!(client.run(&command), "+OK\r\n");
             }
             if number > 0 {
                 assert_eq!(client.run(&format!("CLUSTER MEET 127.0.0.1 {}", nodes[0].main_port())), "+OK\r\n");
