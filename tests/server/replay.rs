@@ -1,7 +1,7 @@
 //! A command from a primary or an AOF has the effect that it had on its source. `generated::sources` covers all commands.
 
-use crate::common::Node;
 use crate::common::client::encode;
+use crate::common::{Node, eventually};
 
 /// Runs `write` on `primary`, and returns promoted replicas with 1 and 3 cores that have applied it without an error.
 fn promoted_after(primary: &Node, write: impl FnOnce()) -> [Node; 2] {
@@ -121,5 +121,31 @@ fn a_trim_of_acknowledged_entries_keeps_the_greatest_deleted_id() {
     for node in promoted_after(&primary, || primary.connect().run_all(lines)).iter().chain([&primary]) {
         assert_eq!(node.connect().run("XRANGE s - +").strings(), ["1-0", "f", "v"]);
         assert!(node.connect().run("XINFO STREAM s").contains("max-deleted-entry-id\r\n$3\r\n0-0"));
+    }
+}
+
+#[test]
+fn an_aof_of_redis_6_2_stays_in_place_if_it_cannot_be_loaded() {
+    let mut old = Node::redis_6_2(&["--appendonly", "yes"]);
+    old.connect().run_all("SET a 1; SELECT 9; SET b 2");
+    assert!(old.terminate().success());
+    let args = ["--appendonly", "yes", "--dir", old.folder().to_str().unwrap()];
+    let (status, log) = Node::refused(&[&args[..], &["--databases", "2"]].concat());
+    assert!(!status.success() && log.contains("raise 'databases'"), "{log}");
+    for start in [Node::redis_6_2, Node::start, Node::start] {
+        assert_eq!(start(&args).connect().run("GET a").strings(), ["1"]);
+    }
+}
+
+#[test]
+fn a_replica_keeps_its_data_if_it_cannot_load_its_new_primary() {
+    for (lines, reason) in [("ARSET k 0 v", "array"), ("SELECT 9; SET k v", "databases")] {
+        let primary = Node::newer("redis-server", &["--repl-diskless-sync-delay", "0"]);
+        primary.connect().run_all(lines);
+        let node = Node::start(&["--databases", "2"]);
+        node.connect().run_all(&format!("SET own 1; REPLICAOF 127.0.0.1 {}", primary.port()));
+        eventually("the log gives the reason", || node.log().contains(reason));
+        eventually("the node is not loading", || node.connect().run("REPLICAOF NO ONE") == "+OK\r\n");
+        assert_eq!(node.connect().run("GET own"), "$1\r\n1\r\n", "{lines}");
     }
 }

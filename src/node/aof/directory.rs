@@ -128,24 +128,30 @@ impl Directory {
         Ok(Directory { names, manifest })
     }
 
+    /// If the AOF is a single file from before Redis 7.0, returns a view for reading it in place. It is moved only after it has
+    /// loaded, because the old server would not find it afterwards, and would start empty.
+    pub(super) fn legacy(&self) -> Outcome<Option<Directory>> {
+        let mut manifest = self.manifest.clone();
+        let was_interrupted = manifest.incr.is_empty()
+            && manifest.base.as_ref().is_some_and(|base| base.name == self.names.file)
+            && !folder::is_file(&self.names.path(&self.names.file))?;
+        if !manifest.is_empty() && !was_interrupted || !folder::is_file(&self.names.legacy_path())? {
+            return Ok(None);
+        }
+        manifest.adopt(&self.names.file);
+        Ok(Some(Directory { names: Names { folder: String::new(), ..self.names.clone() }, manifest }))
+    }
+
     /// Migrates a single-file AOF from before Redis 7.0, unless a multi-part AOF exists.
     ///
     /// # Errors
     /// If a file operation fails. The migration is retried at the next startup.
     pub fn upgrade(&mut self) -> Outcome<()> {
-        let (old, manifest) = (self.names.legacy_path(), &self.manifest);
-        let was_interrupted = manifest.incr.is_empty()
-            && manifest.base.as_ref().is_some_and(|base| base.name == self.names.file)
-            && !folder::is_file(&self.names.path(&self.names.file))?;
-        if !manifest.is_empty() && !was_interrupted || !folder::is_file(&old)? {
-            return Ok(());
-        }
+        let Some(Directory { manifest, .. }) = self.legacy()? else { return Ok(()) };
         self.names.create_directory()?;
-        let mut manifest = manifest.clone();
-        manifest.adopt(&self.names.file);
         self.save_manifest(manifest)?;
         let Names { folder, file, .. } = &self.names;
-        let moved = fs::rename(old, self.names.path(file));
+        let moved = fs::rename(self.names.legacy_path(), self.names.path(file));
         with_context(moved, format_args!("Error trying to move the old AOF file {file} into dir {folder}"))?;
         log::info!("Successfully migrated an old-style AOF file ({file}) into the AOF directory ({folder}).");
         Ok(())
@@ -217,6 +223,7 @@ impl Directory {
     /// # Errors
     /// If a file cannot be opened, written or fsynced.
     pub fn start(&mut self, snapshot: bool, empty: &[u8]) -> Outcome<(File, u64)> {
+        self.upgrade()?;
         self.names.create_directory()?;
         let mut manifest = self.manifest.clone();
         if manifest.is_empty() {

@@ -114,8 +114,8 @@ impl Notifier {
 }
 
 fn read(request: Request, notifier: &Notifier) -> Result<Directory, String> {
-    let mut directory = Directory::open(request.names.clone())?;
-    directory.upgrade()?;
+    let opened = Directory::open(request.names.clone())?;
+    let directory = opened.legacy()?.unwrap_or_else(|| opened.clone());
     let parts = directory.parts();
     let mut total = 0;
     for name in &parts {
@@ -130,7 +130,7 @@ fn read(request: Request, notifier: &Notifier) -> Result<Directory, String> {
         log::info!("DB loaded from {kind} file {name}: {:.3} seconds", started.elapsed().as_secs_f64());
     }
     file.ensure_base()?;
-    Ok(directory)
+    Ok(opened)
 }
 
 /// The file that is being read.
