@@ -26,6 +26,7 @@ const PREFETCH: usize = 1024;
 /// Splits a stream by data core.
 pub struct Splitter {
     cores: usize,
+    databases: usize,
     owners: OwnerMap,
     parser: Parser,
     carry: Carry,
@@ -48,6 +49,7 @@ impl Splitter {
     pub fn new(plan: &Plan, settings: &Settings) -> Splitter {
         Splitter {
             cores: plan.cores,
+            databases: settings.databases,
             owners: plan.owners.clone(),
             parser: parser(plan, settings).looking(),
             carry: Carry::default(),
@@ -100,7 +102,7 @@ impl Splitter {
         let (mut rest, mut carry) = (&block[..], std::mem::take(&mut self.carry));
         RarePath::RecordAcrossBlocks.reached_if(!carry.is_empty());
         while !self.parser.is_ended() {
-            if carry.is_empty() && self.parser.expects_opcode() && self.attributes.is_empty() {
+            if carry.is_empty() && self.parser.expects_opcode() && self.attributes.is_empty() && self.has_database() {
                 rest = &block[self.split_ordinary(block, block.len() - rest.len(), batches)..];
             }
             match carry.step(&mut rest, |input| self.step(input, block, batches))? {
@@ -111,6 +113,11 @@ impl Splitter {
         }
         self.carry = carry;
         Ok(())
+    }
+
+    /// Returns whether this node has the selected database. A replica relies on this check before it deletes its old data.
+    fn has_database(&self) -> bool {
+        self.parser.db().index() < self.databases
     }
 
     /// Fast path: routes records from offset `start` for as long as `Head` can find their size without the full parser. Returns
@@ -145,6 +152,9 @@ impl Splitter {
         let is_opcode = self.parser.expects_opcode();
         if is_opcode {
             self.scope = Parser::scope(input.clone())?;
+            if matches!(self.scope, Scope::Key(_)) && !self.has_database() {
+                return Err(Error::Databases(self.databases).into());
+            }
         }
         let (result, bytes) = (self.parser.step(input), input.consumed());
         self.position += bytes.len() as u64;
