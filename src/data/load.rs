@@ -23,6 +23,7 @@ pub use batch::Batch;
 use bytes::Bytes;
 pub use shard::ShardLoader;
 pub use splitter::Splitter;
+use std::sync::Arc;
 
 /// The maximum number of skipped keys that each shard logs by name. Empty and unsupported keys are counted separately.
 const MAX_LOGGED_KEYS: u64 = 10;
@@ -62,6 +63,8 @@ pub struct Loaded {
     pub stores: Vec<Store>,
     /// The source code of the function libraries.
     pub functions: Vec<Vec<u8>>,
+    /// The cached scripts, which Redis saved until 6.2.
+    pub scripts: Vec<Arc<[u8]>>,
     /// The snapshot's metadata.
     pub facts: Facts,
     /// The number of keys loaded.

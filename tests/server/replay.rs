@@ -71,14 +71,17 @@ fn a_trim_with_a_limit_is_applied() {
 fn the_script_cache_of_redis_6_2_is_replicated() {
     let primary = Node::redis_6_2(&[]);
     let load = |body| primary.connect().call(&["SCRIPT", "LOAD", body]).strings().remove(0);
-    let mut names = Vec::new();
+    let mut names = vec![load("return 0")];
+    for replica in promoted_after(&primary, || {}) {
+        assert_eq!(replica.connect().run(&format!("EVALSHA {} 0", names[0])).int(), 0, "the snapshot has the script");
+    }
     let replicas = promoted_after(&primary, || {
         names.push(load("return 1"));
         primary.connect().run_all("SCRIPT FLUSH");
         names.push(load("return 2"));
     });
     for replica in replicas {
-        assert_eq!(replica.connect().run(&format!("SCRIPT EXISTS {}", names.join(" "))), "*2\r\n:0\r\n:1\r\n");
+        assert_eq!(replica.connect().run(&format!("SCRIPT EXISTS {}", names.join(" "))), "*3\r\n:0\r\n:0\r\n:1\r\n");
     }
 }
 

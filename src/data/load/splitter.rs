@@ -175,6 +175,7 @@ impl Splitter {
 
     fn record(&mut self, item: Item) {
         match item {
+            Item::Aux(name, body) if name == b"lua" => self.loaded.scripts.push(body.into()),
             Item::Aux(name, value) => self.loaded.facts.set_aux_field(&name, &value),
             Item::Function(source) => self.loaded.functions.push(source),
             // Skipped keys are counted by `ShardLoader`, because some are found to be unsupported only when their value is

@@ -8,6 +8,7 @@ use crate::data::load::{Loaded, Plan};
 use crate::data::plane::message::GlobalOp;
 use crate::node::config::{Config, key};
 use crate::node::controller::rdb::state::has_save_points;
+use crate::node::controller::windows::cache_scripts;
 use crate::node::controller::{FanOut, RdbState, Then, snapshot_path};
 use crate::node::loader::{Event, SnapshotLoader, Spool};
 use crate::replication::upstream::LoadedSnapshot;
@@ -77,6 +78,7 @@ impl FullSync {
         rdb.record_load(&loaded);
         let db = loaded.facts.replication_db.and_then(|db| u32::try_from(db).ok()).map_or(Db::default(), Db);
         let snapshot = LoadedSnapshot { db, skipped: loaded.skipped, diverged: loaded.facts.diverged };
+        cache_scripts(loaded.scripts, outgoing);
         let op = GlobalOp::Replace(loaded.stores.into_iter().map(Box::new).collect(), loaded.functions);
         self.replacing = Some(Replacing { number: cores.run_global(op, outgoing), snapshot, saved, is_wanted: true });
     }
