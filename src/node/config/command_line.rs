@@ -266,6 +266,31 @@ fn help(row: &super::directive::Directive) -> String {
 
 const FILE_HELP: &str = "The configuration file, or - for standard input. Options override it.";
 
+/// The text of `-h`. It fits a terminal of 24 lines and 80 columns.
+const SHORT_HELP: &str = "\
+A Redis Cluster node: one process per machine, one pinned thread per CPU core.
+
+Usage:
+  coreslot [redis.conf] [--directive value ...]   Run a node
+  coreslot cluster --help    Create, check, resize, back up or restore a cluster
+  coreslot top HOST:PORT     Show live statistics
+  coreslot check DIR         Verify data files or a backup
+
+Common directives:
+  --port 6379                The client port
+  --dir PATH                 The data directory
+  --data-cores N             Threads that serve data (default: all CPUs but one)
+  --cluster-enabled yes      Run as a cluster node
+  --appendonly yes           Log every write to disk
+  --maxmemory 4gb            The memory limit
+  --http-port 9121           Serve the status page and metrics
+
+Options:
+  --check-config             Validate the configuration, then exit
+  -v, --version              Print the version
+  --help                     List all options and directives
+";
+
 const EXAMPLES: &str = "\
 Examples:
   coreslot                                        a node on port 6379 with defaults
@@ -278,7 +303,7 @@ Examples:
   coreslot 7000.conf --check-config               validate the configuration
   coreslot check /var/lib/coreslot                verify data files or a backup
   coreslot top localhost:7000                     show live statistics
-  coreslot cluster --help                         create, check, resize, back up or restore a cluster
+  coreslot cluster --help                         create, check, resize or back up a cluster
 
 Redis 7.0's directives are accepted in a file or as options, except sentinel.";
 
@@ -301,7 +326,8 @@ fn directive_lines(matches: &ArgMatches) -> Vec<u8> {
 /// first invalid line, such as an unknown directive, is reported in Redis's format.
 fn handle_clap_error(error: &clap::Error, grouped: &GroupedArgs, input: impl Read) -> Result<Invocation, ConfigError> {
     if error.kind() == ErrorKind::DisplayHelp {
-        return Ok(Invocation::Print(error.to_string()));
+        let is_short = grouped.switches.iter().any(|switch| switch == "-h");
+        return Ok(Invocation::Print(if is_short { SHORT_HELP.to_owned() } else { error.to_string() }));
     }
     let lines = grouped.directives.iter().map(|directive| [&directive.name[..], b" ", &directive.rest].concat());
     grouped.load(&lines.collect::<Vec<_>>().join(&b'\n'), input)?;
@@ -436,8 +462,18 @@ mod tests {
     }
 
     #[test]
+    fn short_help_fits_one_screen_and_names_real_options() {
+        let (short, long) = (printed(&["-h"]), printed(&["--help"]));
+        assert!(short.lines().count() < 24 && short.lines().all(|line| line.len() <= 80), "{short}");
+        assert!(short.contains("coreslot cluster"));
+        for option in short.split_whitespace().filter(|word| word.starts_with("--")) {
+            assert!(long.split_whitespace().any(|word| word == option), "{option}");
+        }
+    }
+
+    #[test]
     fn help_and_version_succeed() {
-        for args in [&["--help"][..], &["-h"], &["--port", "1", "--help"]] {
+        for args in [&["--help"][..], &["--port", "1", "--help"]] {
             let help = printed(args);
             for part in ["Examples:", "--maxmemory-policy", "Cluster:", "A Redis Cluster node", "[6379]"] {
                 assert!(help.contains(part), "{part} in {help}");
