@@ -5,12 +5,13 @@
 use super::Topology;
 use crate::node::health::report::{Contact, Node, Report};
 use crate::node::health::{assess, to_json};
+use crate::resp::frame::{content, elements};
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
 /// Builds the JSON document. On a cluster node, an empty `cluster_info` or `topology` reply means that the user lacks permission.
 pub(super) fn document(info: &str, cluster_info: &str, topology: &Topology, ip: IpAddr) -> String {
-    let (view, slots) = (String::from_utf8_lossy(&topology.nodes), String::from_utf8_lossy(&topology.slots));
+    let view = String::from_utf8_lossy(&topology.nodes);
     let mut report = Report::default();
     report.add_info(info);
     report.add_info(cluster_info);
@@ -20,7 +21,7 @@ pub(super) fn document(info: &str, cluster_info: &str, topology: &Topology, ip: 
         report.refused.extend(view.is_empty().then_some("CLUSTER NODES"));
     }
     let address = SocketAddr::new(ip.to_canonical(), report.info.number("tcp_port") as u16).to_string();
-    let (mut nodes, zones) = (Node::parse_all(&view, &address), zones(&slots));
+    let (mut nodes, zones) = (Node::parse_all(&view, &address), zones(&topology.slots));
     for node in &mut nodes {
         node.announced_zone = zones.get(node.id.as_str()).copied().unwrap_or_default().into();
     }
@@ -32,16 +33,13 @@ pub(super) fn document(info: &str, cluster_info: &str, topology: &Topology, ip: 
     format!("{}\n", to_json(&nodes, &assess(&nodes)))
 }
 
-/// Extracts the zone of each node ID from a RESP-encoded CLUSTER SLOTS reply. In that reply, a node's ID follows its port and
-/// precedes its metadata.
-fn zones(slots: &str) -> HashMap<&str, &str> {
-    let (mut zones, mut id) = (HashMap::new(), "");
-    for field in Vec::from_iter(slots.lines()).windows(3) {
-        match *field {
-            [port, "$40", value] if port.starts_with(':') => id = value,
-            ["availability-zone", length, zone] if length.starts_with('$') => _ = zones.entry(id).or_insert(zone),
-            _ => {}
-        }
-    }
-    zones
+/// Returns the zone of each node ID in a reply to CLUSTER SLOTS.
+fn zones(slots: &[u8]) -> HashMap<&str, &str> {
+    let text = |reply| str::from_utf8(content(reply)?).ok();
+    let zone_of = |node| {
+        let [_host, _port, id, metadata] = Vec::from_iter(elements(node))[..] else { return None };
+        let metadata = Vec::from_iter(elements(metadata).map(text));
+        text(id).zip(metadata.chunks_exact(2).find(|pair| pair[0] == Some("availability-zone"))?[1])
+    };
+    elements(slots).flat_map(|range| elements(range).skip(2)).filter_map(zone_of).collect()
 }

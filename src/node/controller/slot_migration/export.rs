@@ -26,8 +26,8 @@ use crate::data::store::Progress;
 use crate::node::config::{Config, key};
 use crate::node::controller::{FOR_SLOTS, FanOut, Then, borrowed, now, seconds};
 use crate::replication::LinkId;
-use crate::resp::parse;
 use crate::resp::parse::{Args, Limits, ParseState, Parsed};
+use crate::resp::{frame, parse};
 use std::collections::VecDeque;
 
 /// If the target lags by at most this many bytes, writes may be paused for the handover, even if the configured limit is lower.
@@ -211,12 +211,8 @@ impl Export {
     /// Consumes the reply to INFO and sets `target_limit`, or returns `None` if the reply is incomplete. After an error reply,
     /// such as NOPERM, the limit remains unknown.
     fn read_info(&mut self) -> Option<()> {
-        let header = memchr::memchr(b'\n', &self.input)? + 1;
-        let length = String::from_utf8_lossy(&self.input[..header])
-            .strip_prefix('$')
-            .and_then(|text| text.trim().parse::<u16>().ok());
-        let end = header + length.map_or(0, |length| usize::from(length) + 2);
-        let info = String::from_utf8_lossy(self.input.get(header..end)?);
+        let end = frame::Framer::default().length(&self.input).ok()??;
+        let info = String::from_utf8_lossy(frame::content(&self.input).unwrap_or_default());
         self.target_limit = info.lines().find_map(|line| line.strip_prefix("maxmemory:")?.parse().ok()).unwrap_or(0);
         self.input.drain(..end);
         self.stage = Stage::Establishing(INFO_REPLY - 1);
