@@ -11,18 +11,12 @@ pub const SLOTS: usize = 16384;
 /// Maximum number of data cores per process.
 pub const MAX_CORES: usize = 128;
 
-/// Maximum number of logical databases on a standalone node.
-pub const MAX_DATABASES: usize = 16384;
-
-/// Maximum number of arguments per command. Source: Redis 7.0 `processMultibulkBuffer`.
-pub const MAX_ARGS: usize = 1024 * 1024;
-
 /// Maximum length in bytes of a string that is extended by a command from the primary or the AOF. If `proto-max-bulk-len` is
 /// larger, it applies instead. The limit prevents a corrupt offset argument from exhausting memory.
 pub const MAX_APPLIED_STRING: u64 = 2 << 30;
 
 /// Maximum bytes of unread replies for an unauthenticated client. Source: Redis's fix of CVE-2025-21605.
-pub const MAX_STRANGER_OUTPUT: u64 = 1024;
+pub const MAX_UNAUTHENTICATED_OUTPUT: u64 = 1024;
 
 /// Maximum number of `*` wildcards used in one glob match. Source: Redis 7.0 `stringmatchlen_impl`.
 pub const MAX_STARS: usize = 1000;
@@ -72,7 +66,7 @@ pub const SHORT_BATCH: usize = 16;
 pub const HELD_REPLIES: usize = 8 * 1024;
 
 /// Maximum size in bytes of a script whose source is analyzed to determine whether it accesses only declared keys.
-pub const JUDGED_SCRIPT: usize = 32 * 1024;
+pub const MAX_ANALYZED_SCRIPT: usize = 32 * 1024;
 
 /// Budget in bytes per turn for bulk input, meaning reads that fill a whole receive buffer. Further bulk input is deferred to
 /// the next turn.
@@ -161,7 +155,7 @@ pub const EARLY_INPUT: usize = 256 << 20;
 
 /// Maximum bytes that a replica drains from the connection to its primary when it is promoted. The value is larger than the
 /// send and receive buffers of that connection.
-pub const LAST_WORDS: usize = 64 * 1024 * 1024;
+pub const MAX_PROMOTION_DRAIN: usize = 64 * 1024 * 1024;
 
 /// No more data is queued for a replica's socket once this many bytes are waiting to be sent.
 pub const LINK_OUTPUT: usize = 256 * 1024;
@@ -232,7 +226,7 @@ pub const BALANCED_SLOT_KEYS: usize = 10_000;
 pub const GATED_REPLIES: usize = 64 * 1024 * 1024;
 
 /// A writable replica expires keys itself if their TTL was set locally. Each of its cores tracks at most this many such keys.
-pub const MAX_OWN_DEADLINES: usize = 10_000;
+pub const MAX_LOCAL_TTLS: usize = 10_000;
 
 /// Maximum number of watched keys per client.
 pub const MAX_WATCHES: usize = 65_536;
@@ -244,7 +238,7 @@ pub const MAX_SUBSCRIPTIONS: usize = 1_000_000;
 pub const MAX_PREFIXES: usize = 65_536;
 
 /// Keys evicted from the tracking table per step while it exceeds `tracking-table-max-keys`.
-pub const READERS_FORGOTTEN: usize = 1000;
+pub const TRACKING_EVICTIONS_PER_STEP: usize = 1000;
 
 /// Clients checked per tick. More are checked if needed to cover all clients every second.
 pub const CLIENTS_PER_TICK: usize = 256;
@@ -270,7 +264,7 @@ pub const ROOM_AHEAD: u64 = 256 * 1024;
 pub const EVICT_PER_COMMAND: usize = 64;
 
 /// Maximum number of inbound cluster bus links from unidentified peers.
-pub const MAX_STRANGER_LINKS: usize = 4096;
+pub const MAX_UNIDENTIFIED_LINKS: usize = 4096;
 
 /// Maximum number of concurrent handshakes with other nodes.
 pub const MAX_HANDSHAKES: usize = 1024;
@@ -279,7 +273,7 @@ pub const MAX_HANDSHAKES: usize = 1024;
 pub const MAX_BANS: usize = 4096;
 
 /// Maximum number of suspected (PFAIL) nodes per cluster bus packet, in addition to its regular gossip entries.
-pub const MAX_SUSPECTS_TOLD: usize = 256;
+pub const MAX_PFAIL_PER_PACKET: usize = 256;
 
 /// Maximum size in bytes of a cluster bus packet. Fits a PUBLISH whose channel and message both reach `proto-max-bulk-len`.
 pub const MAX_BUS_PACKET: usize = 1025 * 1024 * 1024;
@@ -407,3 +401,31 @@ pub const LIBRARY_LOAD_NS: u64 = 500_000_000;
 /// taken over. The data core therefore checks with the bus core before it executes more writes. A one-second sleep due to a low
 /// `hz` also triggers the check, which is cheap.
 pub const STOP_NS: u64 = 500_000_000;
+
+#[doc(hidden)]
+#[deprecated = "not enforced"]
+pub const MAX_DATABASES: usize = 16384;
+#[doc(hidden)]
+#[deprecated = "not enforced"]
+pub const MAX_ARGS: usize = 1024 * 1024;
+#[doc(hidden)]
+#[deprecated = "renamed to MAX_PROMOTION_DRAIN"]
+pub const LAST_WORDS: usize = MAX_PROMOTION_DRAIN;
+#[doc(hidden)]
+#[deprecated = "renamed to MAX_ANALYZED_SCRIPT"]
+pub const JUDGED_SCRIPT: usize = MAX_ANALYZED_SCRIPT;
+#[doc(hidden)]
+#[deprecated = "renamed to TRACKING_EVICTIONS_PER_STEP"]
+pub const READERS_FORGOTTEN: usize = TRACKING_EVICTIONS_PER_STEP;
+#[doc(hidden)]
+#[deprecated = "renamed to MAX_UNAUTHENTICATED_OUTPUT"]
+pub const MAX_STRANGER_OUTPUT: u64 = MAX_UNAUTHENTICATED_OUTPUT;
+#[doc(hidden)]
+#[deprecated = "renamed to MAX_UNIDENTIFIED_LINKS"]
+pub const MAX_STRANGER_LINKS: usize = MAX_UNIDENTIFIED_LINKS;
+#[doc(hidden)]
+#[deprecated = "renamed to MAX_PFAIL_PER_PACKET"]
+pub const MAX_SUSPECTS_TOLD: usize = MAX_PFAIL_PER_PACKET;
+#[doc(hidden)]
+#[deprecated = "renamed to MAX_LOCAL_TTLS"]
+pub const MAX_OWN_DEADLINES: usize = MAX_LOCAL_TTLS;

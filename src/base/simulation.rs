@@ -63,7 +63,7 @@ thresholds! {
     /// Even at the minimum, a script makes progress, because it runs until the next clock check.
     ScriptSliceNs: SCRIPT_SLICE_NS >= 1,
     ScriptInstructions: SCRIPT_INSTRUCTIONS >= 1,
-    JudgedScript: JUDGED_SCRIPT >= 1,
+    JudgedScript: MAX_ANALYZED_SCRIPT >= 1,
     PermitTurns: PERMIT_TURNS >= 1,
     LockedPipelineNs: LOCKED_PIPELINE_NS >= 1,
     PauseInput: PAUSE_INPUT >= 1,

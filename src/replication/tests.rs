@@ -548,7 +548,7 @@ fn reconnect_waits_for_received_commands() {
 fn replica_without_snapshot_requests_full_sync() {
     let mut world = World::new(2);
     world.nodes[1].follow(Some(("host".into(), 0)));
-    world.nodes[1].start_anew();
+    world.nodes[1].force_full_sync();
     world.advance(7000);
     assert_eq!(world.syncs(0), [1, 0, 0], "no partial resync was requested");
     // A former primary requests its own position, which the new primary may share.

@@ -136,10 +136,16 @@ impl Replication {
     }
 
     /// Forces a full resynchronization, for a replica that started without a saved position in the stream.
-    pub fn start_anew(&mut self) {
+    pub fn force_full_sync(&mut self) {
         if let Some(upstream) = &mut self.upstream {
             upstream.mark_inconsistent();
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to force_full_sync"]
+    pub fn start_anew(&mut self) {
+        self.force_full_sync()
     }
 
     /// Restores the stream position of the data loaded at startup, which allows partial resynchronizations. `expired` lists the

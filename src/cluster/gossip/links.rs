@@ -7,7 +7,7 @@
 //! ```
 
 use crate::base::hash::RandomState;
-use crate::base::limits::{MAX_STRANGER_LINKS, STALL_TIMEOUT_MS};
+use crate::base::limits::{MAX_UNIDENTIFIED_LINKS, STALL_TIMEOUT_MS};
 use crate::cluster::nodes::{Dialing, Link, Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
@@ -83,7 +83,7 @@ impl Links {
     }
 
     pub fn accept(&mut self, view: &mut View, link: LinkId) {
-        if self.unidentified >= MAX_STRANGER_LINKS {
+        if self.unidentified >= MAX_UNIDENTIFIED_LINKS {
             log::warn!("Too many cluster bus links of unknown nodes: closing one");
             return view.pending.outgoing.push(Action::Close(link));
         }

@@ -3,7 +3,7 @@
 use super::Bus;
 use super::extensions::restrict_extensions;
 use super::ports::add_tls_ports;
-use crate::base::limits::MAX_SUSPECTS_TOLD;
+use crate::base::limits::MAX_PFAIL_PER_PACKET;
 use crate::cluster::nodes::{Node, NodeIx};
 use crate::cluster::now::Now;
 use crate::cluster::view::View;
@@ -139,7 +139,7 @@ impl Bus {
 
     /// Sends gossip about `suspects` only.
     pub(super) fn send_reports(&mut self, view: &mut View, suspects: &[NodeIx], to: &[NodeIx]) {
-        let entries = suspects.iter().take(MAX_SUSPECTS_TOLD).map(|ix| entry_of(view, &view.nodes[*ix])).collect();
+        let entries = suspects.iter().take(MAX_PFAIL_PER_PACKET).map(|ix| entry_of(view, &view.nodes[*ix])).collect();
         let links: Vec<LinkId> = to.iter().filter_map(|ix| Some(view.nodes[*ix].link?.id)).collect();
         self.send(view, &links, self.gossip(view, GossipKind::Pong, entries));
     }
@@ -187,7 +187,8 @@ impl Bus {
                 entries.push(GossipEntry { ping_sent: 0, ..entry_of(view, &view.nodes[ix]) });
             }
         }
-        let suspects = choose(&mut self.random, suspects, MAX_SUSPECTS_TOLD).into_iter().filter(|ix| Some(*ix) != to);
+        let suspects =
+            choose(&mut self.random, suspects, MAX_PFAIL_PER_PACKET).into_iter().filter(|ix| Some(*ix) != to);
         entries.extend(suspects.map(|ix| entry_of(view, &view.nodes[ix])));
         self.send(view, links, self.gossip(view, kind, entries));
     }

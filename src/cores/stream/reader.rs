@@ -256,7 +256,7 @@ impl Source {
     fn read(&mut self, buffer: &mut Vec<u8>, is_draining: bool) -> io::Result<usize> {
         let drain = is_draining.then(|| self.drain.get_or_insert_default());
         // Bound the drain: the peer may never stop sending.
-        if drain.is_some_and(|(read, waited)| *read >= limits::LAST_WORDS || *waited > DRAIN_TIMEOUT) {
+        if drain.is_some_and(|(read, waited)| *read >= limits::MAX_PROMOTION_DRAIN || *waited > DRAIN_TIMEOUT) {
             return Err(io::Error::other(DRAINED));
         }
         if !std::mem::take(&mut self.may_have_input) {

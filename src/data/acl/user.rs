@@ -227,8 +227,14 @@ impl User {
     }
 
     /// Returns whether the user may subscribe to a channel or pattern.
-    pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub fn may_subscribe(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.selectors().any(|selector| selector.allows_channel(channel, is_pattern))
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to may_subscribe"]
+    pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
+        self.may_subscribe(channel, is_pattern)
     }
 }
 

@@ -405,8 +405,14 @@ impl Store {
 
     /// Returns whether any expiries, evictions or tracking invalidations are pending.
     #[inline(always)]
-    pub fn has_news(&self) -> bool {
+    pub fn has_pending_events(&self) -> bool {
         !self.removed.is_empty() | self.has_changes()
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to has_pending_events"]
+    pub fn has_news(&self) -> bool {
+        self.has_pending_events()
     }
 
     /// Returns the keys that expired or were evicted since the last call, oldest first.

@@ -169,11 +169,17 @@ impl Stores {
 
     /// Returns whether any held store has pending expiries, evictions or tracking invalidations.
     #[inline(always)]
-    pub fn has_news(&self) -> bool {
+    pub fn has_pending_events(&self) -> bool {
         if self.locked == 0 {
-            return self.held[self.home.index()].as_ref().is_some_and(|store| store.has_news());
+            return self.held[self.home.index()].as_ref().is_some_and(|store| store.has_pending_events());
         }
-        self.held.iter().flatten().any(|store| store.has_news())
+        self.held.iter().flatten().any(|store| store.has_pending_events())
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to has_pending_events"]
+    pub fn has_news(&self) -> bool {
+        self.has_pending_events()
     }
 
     /// Returns whether any held store is set not to delete its expired keys, as on a replica.

@@ -347,7 +347,7 @@ impl Client {
             return false;
         }
         if !self.session.login.authenticated {
-            limit.hard = limits::MAX_STRANGER_OUTPUT;
+            limit.hard = limits::MAX_UNAUTHENTICATED_OUTPUT;
             if self.backlog.in_flight == 0 {
                 // No send is in flight, so the socket may accept all of the new replies. Do not count them against the limit yet.
                 new_bytes = 0;

@@ -59,8 +59,8 @@ impl Subscriptions {
     /// Returns whether `user` has permission for every subscribed channel and pattern.
     pub fn all_allowed(&self, user: &User) -> bool {
         let mut channels = self.channels.iter().chain(&self.shards);
-        channels.all(|channel| user.may_hear(channel, false))
-            && self.patterns.iter().all(|pattern| user.may_hear(pattern, true))
+        channels.all(|channel| user.may_subscribe(channel, false))
+            && self.patterns.iter().all(|pattern| user.may_subscribe(pattern, true))
     }
 
     /// Returns the subscription count that (un)subscribe replies report. Shard channels are counted separately.

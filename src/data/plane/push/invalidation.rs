@@ -161,7 +161,7 @@ impl Invalidations {
         let total: usize = self.sizes.iter().sum();
         if max > 0 && total > max {
             let excess = self.sizes[index].saturating_sub(max / cores + usize::from(index < max % cores));
-            store.forget_readers(excess.min(total - max).min(limits::READERS_FORGOTTEN));
+            store.forget_readers(excess.min(total - max).min(limits::TRACKING_EVICTIONS_PER_STEP));
             self.sizes[index] = store.read_counts().0;
         }
     }

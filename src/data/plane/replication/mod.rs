@@ -65,7 +65,7 @@ impl Replication {
 
     /// Schedules a key of this core for active expiry on a writable replica, unless too many are tracked already.
     pub(crate) fn track_local_ttl(&mut self, db: Db, key: Box<[u8]>) {
-        if self.local_ttls.len() < limits::MAX_OWN_DEADLINES {
+        if self.local_ttls.len() < limits::MAX_LOCAL_TTLS {
             self.local_ttls.insert((db, key));
         }
     }

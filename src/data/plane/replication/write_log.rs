@@ -23,7 +23,7 @@ impl Plane {
     /// client, if any.
     #[inline(always)]
     pub(crate) fn propagate_effects(&mut self, db: Db, args: &[&[u8]], origin: Option<Origin>) {
-        if self.stores.has_news() {
+        if self.stores.has_pending_events() {
             self.collect_invalidations(origin);
             let removed = self.stores.take_removed();
             if !removed.is_empty() {
@@ -78,7 +78,7 @@ impl Plane {
 
     /// Logs the deletion of keys that expired or were evicted outside of a command, and publishes their keyspace events.
     pub(crate) fn propagate_removed(&mut self) {
-        if self.stores.has_news() {
+        if self.stores.has_pending_events() {
             let removed = self.stores.take_removed();
             if self.replication.log.on {
                 log_removed(&mut self.replication.log, &self.settings, &removed);

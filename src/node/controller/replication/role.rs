@@ -51,7 +51,7 @@ impl Role {
         }
         match resumption.and_then(|(facts, expired)| Some((position_of(&facts)?, expired))) {
             Some((position, expired)) => replication.resume(position, is_replica, &expired),
-            None if is_configured => replication.start_anew(),
+            None if is_configured => replication.force_full_sync(),
             None => {}
         }
     }
