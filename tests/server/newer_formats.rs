@@ -153,7 +153,7 @@ fn loading_refuses_or_skips_keys_of_unknown_types() {
     assert_eq!(file, fs::read(sample("redis-8.0-vector-set.rdb")).expect("the sample"));
     let (node, _folder) = loads("redis-8.0-vector-set", &["--rdb-skip-unsupported-keys", "yes"]);
     assert_eq!(node.connect().run("DBSIZE").int(), 3);
-    eventually("the skipped keys are logged", || node.log().contains("1 keys were left out"));
+    eventually("the skipped keys are logged", || node.log().contains("1 keys were skipped"));
 }
 
 #[test]

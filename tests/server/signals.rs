@@ -35,24 +35,24 @@ fn sigusr1_reloads_only_valid_acls_and_certificates() {
         eventually(expected, || node.log().matches(expected).count() > before);
     };
     fs::write(&users, "user default on nopass ~* &* +@all\nuser alice on >secret ~* +get\n").unwrap();
-    reload("SIGUSR1: the users were read again");
+    reload("SIGUSR1: ACL file reloaded");
     let mut client = node.connect();
     eventually("alice is known", || client.run("AUTH alice secret") == "+OK\r\n");
     fs::write(&users, "user default on nonsense\n").unwrap();
-    reload("SIGUSR1: the users stay as they were: ");
+    reload("SIGUSR1: ACL reload failed; keeping the current users: ");
     assert_eq!(client.run("GET key"), "$-1\r\n");
 
     for kind in ["crt", "key"] {
         fs::copy(files.path(&format!("stranger.{kind}")), files.path(&format!("node.{kind}"))).unwrap();
     }
     assert!(files.handshake(node.tls_port(), Some("client")).is_ok());
-    reload("SIGUSR1: the certificates were read again");
+    reload("SIGUSR1: certificates reloaded");
     assert!(
         files.handshake(node.tls_port(), Some("client")).is_err(),
         "the node now presents the untrusted certificate"
     );
     fs::write(files.path("node.crt"), "nonsense").unwrap();
-    reload("SIGUSR1: the certificates stay as they were: ");
+    reload("SIGUSR1: TLS reload failed; keeping the current certificates: ");
 }
 
 #[test]

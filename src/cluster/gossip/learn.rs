@@ -158,7 +158,7 @@ impl Links {
 
     /// Clears an address at which a different node replies.
     fn clear_address(&mut self, view: &mut View, node: NodeIx) {
-        log::info!("Node {} is no longer at its address: another node answers there.", view.nodes[node]);
+        log::info!("Node {} has lost its address: a node with another ID replies there.", view.nodes[node]);
         self.disconnect(view, node);
         let entry = &mut view.nodes[node];
         entry.set_flag(NodeFlags::NO_ADDRESS, true);

@@ -84,7 +84,7 @@ impl Links {
 
     pub fn accept(&mut self, view: &mut View, link: LinkId) {
         if self.unidentified >= MAX_UNIDENTIFIED_LINKS {
-            log::warn!("Too many cluster bus links of unknown nodes: closing one");
+            log::warn!("Too many cluster bus connections from unidentified peers: closing one");
             return view.pending.outgoing.push(Action::Close(link));
         }
         self.unidentified += 1;

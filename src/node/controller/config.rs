@@ -164,8 +164,8 @@ impl Controller {
     pub(crate) fn reload_files(&mut self, outgoing: &mut Outgoing) {
         if self.config.uses_tls() {
             match self.identity.load(&self.config.tls_options()) {
-                Ok(()) => log::warn!("SIGUSR1: the certificates were read again"),
-                Err(reason) => log::warn!("SIGUSR1: the certificates stay as they were: {reason}"),
+                Ok(()) => log::warn!("SIGUSR1: certificates reloaded"),
+                Err(reason) => log::warn!("SIGUSR1: TLS reload failed; keeping the current certificates: {reason}"),
             }
         }
         if self.config.path(key!("aclfile")).is_some() {
@@ -179,8 +179,8 @@ impl Controller {
                 );
             }
             match users.map(|users| self.set_users(users, None, Then::Nothing, outgoing)) {
-                Ok(()) => log::warn!("SIGUSR1: the users were read again"),
-                Err(error) => log::warn!("SIGUSR1: the users stay as they were: {error}"),
+                Ok(()) => log::warn!("SIGUSR1: ACL file reloaded"),
+                Err(error) => log::warn!("SIGUSR1: ACL reload failed; keeping the current users: {error}"),
             }
         }
     }
@@ -246,7 +246,7 @@ impl Controller {
         let Some(driver) = &mut self.cluster else { return };
         match driver.cluster.reconfigure(options, now()) {
             Ok(actions) => self.queue_actions(actions, Then::Nothing, outgoing),
-            Err(error) => log::warn!("The cluster keeps its old settings: {error}"),
+            Err(error) => log::warn!("Cannot apply the new cluster settings; keeping the current ones: {error}"),
         }
     }
 }

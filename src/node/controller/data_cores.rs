@@ -55,7 +55,7 @@ impl Controller {
             }
         }
         if let Some(cores) = self.resizer.end_halt(&self.owners) {
-            log::info!("The node has {cores} data cores now");
+            log::info!("Now running with {cores} data cores");
             self.reconfigure_cluster(outgoing);
         }
         let router = router(self.registry, self.owners.clone());

@@ -306,7 +306,7 @@ impl Upstream {
             return false;
         }
         if self.promoting {
-            log::info!("The link to the former master is closed: {reason}");
+            log::info!("Closed the link to the former primary: {reason}");
         } else if self.is_up() {
             log::warn!("Connection with master lost: {reason}");
             log::info!("Reconnecting to MASTER {}:{}", self.host, self.port);

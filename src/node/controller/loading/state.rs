@@ -368,7 +368,7 @@ impl LoadState {
             "Done loading RDB, keys loaded: {keys}, keys expired: {expired_count}, empty keys skipped: {empty}."
         );
         if skipped > 0 {
-            log::warn!("{skipped} keys were left out: their types are unsupported.");
+            log::warn!("{skipped} keys were skipped: their types are unsupported.");
             facts.diverged = true;
         }
         let stores = stores.into_iter().map(Box::new).collect();

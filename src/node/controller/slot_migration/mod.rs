@@ -214,10 +214,10 @@ impl SlotMigrations {
         job.message = message.to_owned();
         let direction = if job.is_export { "from" } else { "to" };
         match state {
-            "success" => log::info!("Slots {} have moved {direction} this node (migration {})", job.slots, job.name),
+            "success" => log::info!("Slots {} were migrated {direction} this node (migration {})", job.slots, job.name),
             _ => {
                 log::warn!(
-                    "Slots {} have not moved {direction} this node (migration {}): {message}",
+                    "Slots {} were not migrated {direction} this node (migration {}): {message}",
                     job.slots,
                     job.name
                 )
