@@ -56,7 +56,8 @@ fn anchor(heading: &str) -> String {
 #[test]
 fn links_resolve() {
     let docs = fs::read_dir("docs").unwrap().map(|entry| entry.unwrap().path());
-    let pages = docs.chain(["README.md", "scripts/README.md", "tuning/README.md"].map(PathBuf::from));
+    let pages =
+        docs.chain(["README.md", "scripts/README.md", "benches/README.md", "tuning/README.md"].map(PathBuf::from));
     let mut broken = Vec::new();
     for page in pages.filter(|page| page.extension().is_some_and(|extension| extension == "md")) {
         let text = read(&page);
