@@ -137,9 +137,10 @@ fn group_position_is_replicated() {
     let primary = &mut bench();
     run(primary, "XREADGROUP GROUP a me STREAMS s >");
     let sent = primary.replicated();
-    assert_eq!(sent.len(), 2, "{sent:?}");
+    assert_eq!(sent[2..], ["XGROUP SETID s a 6-0 ENTRIESREAD 6"]);
     replica.now = 0;
-    sent.iter().for_each(|line| drop(run(&mut replica, line)));
+    // Older servers send only the claims.
+    sent[..2].iter().for_each(|line| drop(run(&mut replica, line)));
     assert_eq!(run(&mut replica, "XINFO GROUPS s"), run(primary, "XINFO GROUPS s"));
 }
 
