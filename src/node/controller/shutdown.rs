@@ -33,6 +33,12 @@ impl Controller {
     }
 
     pub(super) fn process_signal(&mut self, outgoing: &mut Outgoing) {
+        if self.shutdown.awaits_rewrite() {
+            match self.aof.is_rewrite_due(&self.config) && !self.replication.is_emptied() {
+                true => self.free_snapshot_for_rewrite(outgoing),
+                false => self.shutdown.retry_signal(),
+            }
+        }
         if let Some(signal) = self.shutdown.take_signal() {
             let directive =
                 if signal == Signal::Interrupt { key!("shutdown-on-sigint") } else { key!("shutdown-on-sigterm") };
@@ -113,7 +119,7 @@ impl Controller {
             }
             ShutdownStep::Exit => self.exit_now(),
             ShutdownStep::Cancel => {
-                let Some(requesters) = self.shutdown.cancel() else { return };
+                let Some(requesters) = self.shutdown.cancel(self.aof.is_rewrite_due(&self.config)) else { return };
                 self.rdb.cancel_exit();
                 self.pause.set(Holder::Shutdown, None, &mut self.cores, outgoing);
                 for requester in requesters {

@@ -118,3 +118,19 @@ fn a_queued_save_precedes_the_next_full_sync() {
         assert!(log.split_once("DB saved on disk").is_some_and(|(_, rest)| rest.contains("Starting BGSAVE for SYNC")));
     });
 }
+
+#[test]
+fn a_signal_takes_effect_after_the_first_aof_rewrite() {
+    with_one_and_three_cores(|cores| {
+        let [mut source, target] = waiting_migration(cores, 100_000);
+        ok(&source, "CONFIG SET repl-timeout 1000");
+        target.signal("STOP");
+        cancel_bgsave(&source);
+        await_reply(&source, MIGRATIONS, "snapshotting");
+        ok(&source, "CONFIG SET appendonly yes");
+        assert!(source.terminate().success());
+        std::fs::remove_file(source.folder().join("dump.rdb")).unwrap();
+        source.restart(&["--appendonly", "yes"]);
+        assert_eq!(source.connect().run("DBSIZE").int(), 300);
+    });
+}

@@ -116,6 +116,11 @@ impl AofState {
         self.must_move(config) && self.facts.failures == 0
     }
 
+    /// Returns whether a restart needs a rewrite first, and that rewrite has not failed.
+    pub fn is_rewrite_due(&self, config: &Config) -> bool {
+        (self.is_waiting() || self.must_move(config)) && self.facts.failures == 0
+    }
+
     /// Returns the AOF's actual location, which may differ from the configured one.
     pub fn location(&self, config: &Config) -> Names {
         self.names.clone().filter(|_| self.state == State::On).unwrap_or_else(|| names(config))

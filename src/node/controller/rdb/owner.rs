@@ -27,7 +27,7 @@ enum Owner {
 pub(super) enum Preemption {
     /// Its disk or receiver has stalled, and client writes are waiting for it.
     Stalled,
-    /// The final save needs the snapshot.
+    /// A shutdown needs the snapshot.
     Shutdown,
 }
 
@@ -47,7 +47,7 @@ impl Controller {
 
     /// Returns whether a snapshot may start for a replica or a slot export.
     pub(crate) fn may_snapshot_for_peer(&self) -> bool {
-        !self.is_snapshotting() && !self.rdb.facts().scheduled
+        !self.is_snapshotting() && !self.rdb.facts().scheduled && !self.shutdown.awaits_rewrite()
     }
 
     /// Tells replication, which starts its own snapshots, whether it may do so.
@@ -60,6 +60,13 @@ impl Controller {
         if !self.shutdown.is_active() {
             self.with_replication(outgoing, Replication::advance);
             self.advance_exports(outgoing);
+        }
+    }
+
+    /// Takes the snapshot from a peer, which may be slow, because a shutdown waits for an AOF rewrite.
+    pub(crate) fn free_snapshot_for_rewrite(&mut self, outgoing: &mut Outgoing) {
+        if matches!(self.snapshot_owner(), Some(Owner::Replicas(_) | Owner::Export)) {
+            self.preempt_snapshot(Preemption::Shutdown, outgoing);
         }
     }
 

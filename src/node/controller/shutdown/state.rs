@@ -72,6 +72,8 @@ pub struct Shutdown {
     attempt: Option<Attempt>,
     signal: Option<Signal>,
     defers_signals: bool,
+    /// The signal that requested the current attempt. Without an attempt, a signal that waits for an AOF rewrite.
+    cause: Option<Signal>,
 }
 
 impl ShutdownOptions {
@@ -137,7 +139,17 @@ impl Shutdown {
     }
 
     pub fn take_signal(&mut self) -> Option<Signal> {
-        self.signal.take_if(|_| !self.defers_signals)
+        self.signal.take_if(|_| !self.defers_signals).inspect(|signal| self.cause = Some(*signal))
+    }
+
+    /// Returns whether a signal waits for an AOF rewrite. A service manager sends its signal only once, so it must not be lost.
+    pub fn awaits_rewrite(&self) -> bool {
+        self.cause.is_some() && self.attempt.is_none()
+    }
+
+    /// Schedules the signal that waited for a rewrite.
+    pub fn retry_signal(&mut self) {
+        self.signal = self.signal.or(self.cause.take());
     }
 
     /// Starts a shutdown. A second request can only speed up the first.
@@ -232,7 +244,7 @@ impl Shutdown {
 
     /// Discards a pending signal, and checks that SHUTDOWN ABORT is possible.
     pub fn prepare_abort(&mut self) -> Result<(), Error> {
-        match (self.signal.take(), self.attempt.as_ref().map(|attempt| attempt.stage)) {
+        match (self.signal.take().or(self.cause.take()), self.attempt.as_ref().map(|attempt| attempt.stage)) {
             (None, None) => Err(Error::new("ERR No shutdown in progress.")),
             (_, Some(Stage::ClosingAof)) => {
                 Err(Error::new("ERR It is too late to abort the shutdown: the files are being closed."))
@@ -241,8 +253,14 @@ impl Shutdown {
         }
     }
 
-    /// Cancels the shutdown in progress, and returns the commands that wait for it.
-    pub fn cancel(&mut self) -> Option<Vec<Requester>> {
+    /// Cancels the shutdown in progress, and returns the commands that wait for it. If it failed only because `is_rewrite_due`,
+    /// its signal stays pending.
+    pub fn cancel(&mut self, is_rewrite_due: bool) -> Option<Vec<Requester>> {
+        let has_checked_aof = self.attempt.as_ref().is_some_and(|attempt| matches!(attempt.stage, Stage::Writes(_)));
+        self.cause = self.cause.filter(|_| is_rewrite_due && has_checked_aof);
+        if self.cause.is_some() {
+            log::warn!("The shutdown will be retried after the AOF rewrite. SHUTDOWN ABORT cancels it.");
+        }
         self.attempt.take().map(|attempt| attempt.commands)
     }
 }
