@@ -68,3 +68,24 @@ fn files_follow_renamed_directory() {
     assert_eq!(node.connect().run("DBSIZE"), ":2\r\n");
     assert_slots(&node, 16383);
 }
+
+#[test]
+fn a_node_does_not_start_where_its_aof_has_not_arrived() {
+    for cores in ["1", "3"] {
+        let args = ["--enable-protected-configs", "yes", "--appendonly", "yes", "--data-cores", cores];
+        let (mut node, new) = (Node::start(&args), tempfile::tempdir().expect("a folder"));
+        node.connect().run_all("MSET {a}1 1 {a}2 2 {a}3 3; CONFIG SET rdb-key-save-delay 100000000");
+        set_dir(&node, new.path());
+        node.signal("KILL");
+        node.wait();
+        let moved = [&args[..], &["--dir", text(new.path())]].concat();
+        let (status, log) = Node::refused(&moved);
+        assert!(!status.success() && log.contains("did not finish") && log.contains(text(node.folder())), "{log}");
+
+        node.restart(&args);
+        set_dir(&node, new.path());
+        assert!(node.terminate().success());
+        node.restart(&moved);
+        assert_eq!(node.connect().run("DBSIZE").int(), 3);
+    }
+}

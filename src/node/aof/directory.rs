@@ -39,7 +39,7 @@ impl Names {
         self.dir.join(&self.file)
     }
 
-    fn manifest(&self) -> String {
+    pub(super) fn manifest(&self) -> String {
         format!("{}.manifest", self.file)
     }
 

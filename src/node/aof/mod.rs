@@ -17,7 +17,7 @@
 
 pub mod directory;
 pub mod manifest;
-mod moving;
+pub(crate) mod moving;
 pub mod reader;
 pub mod scan;
 mod tickets;

@@ -2,9 +2,41 @@
 //! incremental file in the new directory. The old AOF remains authoritative until the new base is installed.
 
 use super::directory::{Directory, Names, Outcome};
-use std::fs::File;
-use std::io::Write;
-use std::path::Path;
+use crate::node::folder;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+/// Returns the path of the file that marks the destination of an unfinished move. It holds the old location on one line, and then
+/// the destination's own manifest, if any. The marker therefore lapses at the moment that the move installs its manifest.
+fn marker(names: &Names) -> PathBuf {
+    names.path(&format!("{}.moving", names.file))
+}
+
+fn read_manifest(names: &Names) -> Vec<u8> {
+    fs::read(names.path(&names.manifest())).unwrap_or_default()
+}
+
+/// Marks `to` as lacking the AOF at `from`. CONFIG REWRITE may record the new `dir` long before the move ends.
+pub(crate) fn announce(from: &Names, to: &Names) -> io::Result<()> {
+    let mut file = File::create(marker(to))?;
+    file.write_all(&[format!("{:?}\n", from.path("")).into_bytes(), read_manifest(to)].concat())?;
+    file.sync_all()?;
+    folder::sync(&to.path(""))
+}
+
+/// Fails if a move to `names` was interrupted, so that a node does not start there with old data or none.
+pub(crate) fn check_finished(names: &Names) -> Outcome<()> {
+    let text = fs::read_to_string(marker(names)).unwrap_or_default();
+    match text.split_once('\n') {
+        Some((from, manifest)) if manifest.as_bytes() == read_manifest(names) => Err(format!(
+            "A move of the AOF by CONFIG SET dir did not finish. Replace {:?} with {from}, or delete {:?} to start without that data",
+            names.path(""),
+            marker(names)
+        )),
+        _ => Ok(()),
+    }
+}
 
 /// A move in progress. Dropping it before `finish` succeeds deletes the new incremental file, and leaves the old AOF intact.
 pub struct Moving {
@@ -48,6 +80,8 @@ impl Moving {
             self.file = Some(file);
             return Err(error);
         }
+        // Ignore errors, because the marker has lapsed.
+        _ = fs::remove_file(marker(&self.directory.names));
         Ok((self.directory.clone(), file, self.size))
     }
 }

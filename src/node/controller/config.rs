@@ -144,6 +144,7 @@ impl Controller {
         }
         if changes.contains(key!("dir")) {
             self.enter_dir().map_err(rejected("dir"))?;
+            self.aof.announce_move(&self.config);
         }
         if changes.contains(key!("data-cores")) {
             self.resizer.resize_cores(&self.config, &self.owners);

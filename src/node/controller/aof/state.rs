@@ -9,6 +9,7 @@ use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::Notice;
 use crate::data::plane::message::stats::LogFacts;
 use crate::node::aof::directory::{Directory, Names};
+use crate::node::aof::moving;
 use crate::node::aof::writer::{Event, LogWriter, Task};
 use crate::node::config::{Config, key};
 use crate::node::controller::rdb::header::empty_snapshot;
@@ -119,6 +120,15 @@ impl AofState {
     /// Returns whether a restart needs a rewrite first, and that rewrite has not failed.
     pub fn is_rewrite_due(&self, config: &Config) -> bool {
         (self.is_waiting() || self.must_move(config)) && self.facts.failures == 0
+    }
+
+    /// Marks a new `dir` as lacking the AOF, until a rewrite has moved it there.
+    pub fn announce_move(&self, config: &Config) {
+        if self.must_move(config)
+            && let Err(error) = moving::announce(&self.location(config), &names(config))
+        {
+            log::warn!("Cannot mark the AOF's new directory: {error}. Do not restart there until the AOF has moved.");
+        }
     }
 
     /// Returns the AOF's actual location, which may differ from the configured one.

@@ -12,6 +12,7 @@ use crate::data::plane::message::stats::LoadFacts;
 use crate::data::plane::registry::Registry;
 use crate::data::rdb::reports_unsupported;
 use crate::node::aof::directory::{Directory, Names};
+use crate::node::aof::moving;
 use crate::node::aof::reader;
 use crate::node::aof::reader::LogReader;
 use crate::node::config::{Config, key};
@@ -274,6 +275,7 @@ impl LoadState {
         let router = Arc::new(router(registry, plan.owners.clone()));
         let source = if reload.map_or(config.flag(key!("appendonly")), |reload| reload == Reload::Aof) {
             if reload.is_none() {
+                moving::check_finished(&names).map_err(io::Error::other)?;
                 seed_aof_from_rdb(config).map_err(io::Error::other)?;
             }
             let router = router.clone();
