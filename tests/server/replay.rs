@@ -107,6 +107,7 @@ fn a_verbatim_script_sees_the_same_random_numbers_and_order() {
     let script = "redis.call('rpush', 'out', math.random(1e6), unpack(redis.call(unpack(ARGV))))";
     let replicas = promoted_after(&primary, || {
         let sha = client.call(&["SCRIPT", "LOAD", script]).strings().remove(0);
+        assert!(client.call(&["EVAL", "redis.call('rpush', 'out', 1) return {err = 'limit'}", "0"]).contains("limit"));
         client.run_all("SADD s z y x w v u; HSET h z c y b x a");
         for read in ["SMEMBERS s", "SUNION s t", "HKEYS h", "HVALS h", "KEYS *", "SINTER s t"] {
             client.run_all(&format!("EVALSHA {sha} 0 {read}"));

@@ -496,7 +496,8 @@ impl Plane {
 fn script_reply(stats: &mut Stats, job: &Job, outcome: engine::Outcome) -> (Vec<u8>, bool) {
     let (text, position, counted) = match outcome {
         engine::Outcome::Reply(reply) => {
-            let failed = reply.first() == Some(&b'-');
+            // A replayed script that chooses to return an error has still had its full effect.
+            let failed = reply.first() == Some(&b'-') && !matches!(job.caller, Caller::Primary);
             if let (true, Some(text)) = (failed, reply.strip_prefix(b"-")) {
                 stats.errors.replied(text);
             }
