@@ -44,13 +44,16 @@ install_for() {
     shell) command -v shellcheck >/dev/null || apt_install shellcheck ;;
     epoll) install_for tests && install_for suite ;;
     deny) cargo deny --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-deny ;;
-    tests | epoll-smoke)
+    quick)
       install_pip
       install_redis
-      command -v chromium >/dev/null || apt_install chromium
       install_nextest
-      install_promtool
       scripts/check/newer-servers >/dev/null
+      ;;
+    tests | slow | epoll-smoke)
+      install_for quick
+      command -v chromium >/dev/null || apt_install chromium
+      install_promtool
       scripts/check/stock-files >/dev/null
       ;;
     unstable) install_for sim && { command -v go >/dev/null || apt_install golang-go; } ;;

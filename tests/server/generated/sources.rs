@@ -93,7 +93,7 @@ impl Trial {
 
     fn is_suitable(&self, call: &Call) -> bool {
         // Malformed calls change nothing, and some crash Redis 6.2. The order of equal weights is unspecified.
-        !call.is_mutated() && !(call.has("BY") && call.has("ALPHA")) && self.is_portable(&call.args)
+        !(call.is_mutated() || call.has("BY") && call.has("ALPHA")) && self.is_portable(&call.args)
     }
 
     /// Runs every write command with each of its options: directly, in a transaction, in a script or blocked. A `stride`
