@@ -36,10 +36,18 @@ fn conflicts(wanted: &str, running: &str) -> bool {
     }
 }
 
-/// Returns whether a subcommand waits for its turn by default. Scripts run these in parallel, one per node or file. The others
-/// fail instead, because their operator has not seen the outcome of the running command.
-fn queues(command: &str) -> bool {
-    ["create", "add", "restore"].contains(&command)
+/// Returns whether `wanted` waits for `running` by default. Scripts run some subcommands in parallel, one per node or file. The
+/// others fail instead, because they could undo a command whose outcome their operator has not seen.
+fn queues(wanted: &str, running: &str) -> bool {
+    let is_per_node = |command| ["create", "add", "remove", "replace"].contains(&command);
+    is_per_node(wanted) || is_per_node(running) || wanted == "restore"
+}
+
+/// A running command whose lock conflicts with ours.
+#[derive(Clone)]
+struct Rival {
+    command: String,
+    description: String,
 }
 
 /// Held until it is dropped.
@@ -50,7 +58,7 @@ pub struct Lock {
 
 impl Lock {
     pub fn arguments() -> [Arg; 2] {
-        let help = "How long to wait for another running command [default: 3600 for create, add and restore, else 0]";
+        let help = "How long to wait for another running command [default: 3600, or 0 if this one could undo it]";
         [seconds("queue", "", help).default_value(None), switch("no-lock", "Ignore other running commands")]
     }
 
@@ -62,14 +70,14 @@ impl Lock {
         let (random, host) = (RandomState::new(), std::fs::read_to_string("/proc/sys/kernel/hostname"));
         let host = host.unwrap_or_default().replace(|c: char| !c.is_ascii_graphic(), "");
         let name = format!("{PREFIX}{command}:{:x}:{}@{host}", random.hash_one(0), std::process::id());
-        let patience = options.get_one("queue").copied().or(queues(command).then_some(DEFAULT_QUEUE));
         let (start, mut progress, mut attempts) = (Instant::now(), Progress::start(), 0);
         loop {
-            let rival = match attempt(command, &name, options, access)? {
+            let Rival { command: running, description: rival } = match attempt(command, &name, options, access)? {
                 Ok(nodes) => return Ok(Some(Lock::hold(nodes, name))),
                 Err(rival) => rival,
             };
             attempts += 1;
+            let patience = options.get_one("queue").copied().or(queues(command, &running).then_some(DEFAULT_QUEUE));
             if attempts >= MIN_ATTEMPTS && start.elapsed() >= patience.unwrap_or_default() {
                 let remedy = "Let it finish or stop it, then run this command again. If it is gone, use --no-lock";
                 return Err(format!("{rival} is changing this cluster, so nothing was done. {remedy}"));
@@ -91,13 +99,13 @@ impl Lock {
     }
 }
 
-/// Tries once to take the lock. Returns the named connections, or a description of the conflicting command.
+/// Tries once to take the lock. Returns the named connections, or the conflicting command.
 fn attempt(
     command: &str,
     name: &str,
     options: &ArgMatches,
     access: &Access,
-) -> Result<std::result::Result<Vec<Member>, String>> {
+) -> Result<std::result::Result<Vec<Member>, Rival>> {
     let listed = |argument| options.try_get_many::<String>(argument).ok().flatten().into_iter().flatten().cloned();
     let mut addresses = IndexSet::<String>::from_iter(["nodes", "NEW", "to"].into_iter().flat_map(listed));
     let witnesses = addresses.len() + WITNESSES;
@@ -147,14 +155,14 @@ fn announce(nodes: &[Member], name: &str) -> bool {
     in_parallel(nodes, |node| Ok(accepts(node))).is_ok_and(|accepted| accepted.contains(&Some(())))
 }
 
-/// Describes a command whose lock on `node` conflicts with `command`.
-fn find_rival(node: &Member, command: &str, own_name: &str) -> Result<Option<String>> {
+/// Finds a command whose lock on `node` conflicts with `command`.
+fn find_rival(node: &Member, command: &str, own_name: &str) -> Result<Option<Rival>> {
     let describe = |line: &str| {
         let field = |name| line.split(' ').find_map(|field| field.strip_prefix(name));
         let (running, rest) = field("name=").filter(|name| *name != own_name)?.strip_prefix(PREFIX)?.split_once(':')?;
         let ((process, host), idle) = (rest.split_once(':')?.1.split_once('@')?, field("idle=")?);
-        conflicts(command, running)
-            .then(|| format!("coreslot cluster {running} (process {process} on {host}, last seen {idle} s ago)"))
+        let description = format!("coreslot cluster {running} (process {process} on {host}, last seen {idle} s ago)");
+        conflicts(command, running).then(|| Rival { command: running.into(), description })
     };
     Ok(node.call("CLIENT LIST TYPE normal")?.text().lines().find_map(describe))
 }

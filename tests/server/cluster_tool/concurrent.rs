@@ -38,7 +38,10 @@ fn a_second_command_is_refused_until_the_first_dies() {
         Running::until(&format!("rebalance {one} --at-once 1 --rest 600 {limited} --without {one}"), "slots moved");
     let remove = format!("remove {other} {other}");
     let holder = format!("coreslot cluster rebalance (process {} on", first.0.id());
-    fails(tool(&remove, &[]), &holder);
+    fails(tool(&format!("rebalance {other}"), &[]), &holder);
+    for command in [&remove, &format!("replace {one} {other} {new}")] {
+        drop(Running::until(command, &holder));
+    }
     for mut client in nodes[..2].iter().map(Node::connect) {
         assert_eq!(client.run("DBSIZE").int(), 0);
         client.run("CLIENT KILL USER limited");
@@ -78,4 +81,15 @@ fn simultaneous_commands_take_turns_on_every_server() {
         prints(loser, "already form a cluster");
     };
     std::thread::scope(|scope| servers.into_iter().for_each(|start| _ = scope.spawn(move || race(start))));
+}
+
+#[test]
+fn scripts_for_different_nodes_run_in_parallel() {
+    let nodes = [(); 6].map(|()| Node::start(&ARGS));
+    tool("create --replicas 3", &nodes[..4]).unwrap();
+    let [entry, a, b, c, new_a, new_b] = nodes.each_ref().map(plain);
+    let commands =
+        [format!("replace {entry} {a} {new_a}"), format!("replace {entry} {b} {new_b}"), format!("remove {entry} {c}")];
+    std::thread::scope(|scope| commands.iter().for_each(|command| _ = scope.spawn(|| tool(command, &[]).unwrap())));
+    assert_eq!(nodes.each_ref().map(is_primary), [true, true, true, true, false, false]);
 }
