@@ -223,9 +223,17 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Skips the slots that would raise the total weight above `room`.
+    /// Takes slots up to a total weight of `room`. A heavy slot that does not fit is skipped. A light one ends the range, because
+    /// picking the even lighter ones after it would fragment the slot map.
     fn fitting(&self, slots: impl Iterator<Item = Slot>, mut room: u64) -> impl Iterator<Item = Slot> {
-        slots.filter(move |slot| room.checked_sub(self.weight(*slot)).inspect(|rest| room = *rest).is_some())
+        let take = move |slot| match room.checked_sub(self.weight(slot)) {
+            Some(rest) => {
+                room = rest;
+                Some(Some(slot))
+            }
+            None => (self.weight(slot) > self.heavy.min(self.share)).then_some(None),
+        };
+        slots.map_while(take).flatten()
     }
 
     /// Each move lowers the sum of the squared loads, so this ends by itself, in practice long before the bound.
@@ -248,15 +256,16 @@ impl<'a> Planner<'a> {
         if gap <= self.slack / 2 {
             return Vec::new();
         }
-        // The lightest slots stay if together they hardly matter. Otherwise, a node with a hot slot would lose all others.
-        let mut slots = self.owned[source].clone();
-        slots.sort_by_key(|slot| self.weight(*slot));
-        let negligible = self.fitting(slots.iter().copied(), self.slack).count();
-        slots.drain(..negligible);
+        // The last slots by rank stay if together they hardly matter. Otherwise, a node with a hot slot would lose all others.
+        let (mut slots, mut kept) = (self.owned[source].clone(), 0);
         slots.sort_by_key(|slot| self.rank(*slot));
+        while let Some(slot) = slots.pop_if(|slot| kept + self.weight(*slot) <= self.slack) {
+            kept += self.weight(slot);
+        }
 
         let wanted = (high - self.ideal).min(self.ideal.saturating_sub(low)).min(gap / 2);
-        let bundle = Vec::from_iter(self.fitting(slots.iter().copied(), wanted));
+        let mut bundle = Vec::from_iter(self.fitting(slots.iter().copied(), wanted));
+        bundle.truncate(bundle.iter().rposition(|slot| self.weight(*slot) > 0).map_or(0, |last| last + 1));
         let moved = sum(self.weights, &bundle);
         // A slot that weighs more than is wanted can still help, unless it merely carries the peak to the target.
         let gain = |slot: &Slot| self.weight(*slot).min(gap.saturating_sub(self.weight(*slot)));

@@ -142,3 +142,15 @@ fn quiet_slots_stay_with_hot_ones() {
         assert_eq!(Vec::from_iter(result.owned.iter().map(Vec::len)), expected);
     }
 }
+
+#[test]
+fn the_slot_map_stays_compact() {
+    for (keys, tagged, empty) in [(30_000, 8000, 0), (30_000, 16_000, 0), (3000, 800, 0), (30_000, 8000, 1)] {
+        let (mut random, mut weights) = (Random::seed_from_u64(1), vec![0; SLOTS]);
+        (0..keys).for_each(|_| weights[random.next_u64() as usize % SLOTS] += 1);
+        weights[5000] += tagged;
+        let result = checked_plan(&layout(3, empty), &Load::exact(weights), &vec![false; 3 + empty], 2.0);
+        let ranges = result.owned.iter().flat_map(|slots| slots.chunk_by(|a, b| a.index() + 1 == b.index())).count();
+        assert!((4..20).contains(&ranges), "{ranges} ranges for {keys} + {tagged} keys and {empty} empty nodes");
+    }
+}
