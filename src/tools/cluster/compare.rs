@@ -4,6 +4,7 @@
 
 pub mod dialect;
 mod digest;
+mod identity;
 mod json;
 pub mod servers;
 

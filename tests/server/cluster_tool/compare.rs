@@ -188,3 +188,27 @@ fn whole_clusters_are_compared() {
         "3 differ\n  differs: a in database 0\n  differs: {a}extra in database 0\n  differs: the functions of";
     fails(run(&one, &two[0], "--clusters"), &format!("{expected} {}", plain(&two[1])));
 }
+
+#[test]
+fn a_proxy_port_stands_for_its_cluster() {
+    let nodes = [Node::start(&ARGS), Node::start(&ARGS), Node::start_cluster(&[])];
+    tool("create", &nodes[..2]).unwrap();
+    let [one, same, other] = nodes.each_ref().map(|node| {
+        run_all(node, &format!("CONFIG SET proxy-port {}", node.spare_port(0)));
+        format!("127.0.0.1:{}", node.spare_port(0))
+    });
+    for copy in [same, plain(&nodes[1])] {
+        fails(tool(&format!("compare {one} {copy}"), &[]), "the same cluster");
+    }
+    nodes[1..].iter().for_each(|node| run_all(node, "SET a 1"));
+    prints(tool(&format!("compare {one} {other}"), &[]), "1 keys were compared");
+}
+
+#[test]
+fn a_core_port_stands_for_its_node() {
+    let args = ["--data-cores", "3", "--core-port-shards", "yes", "--enable-debug-command", "yes"];
+    let nodes = [(); 2].map(|()| Node::start_cluster(&args));
+    nodes.iter().for_each(|node| run_all(node, "DEBUG POPULATE 100"));
+    let [one, other] = nodes.each_ref().map(|node| node.core_port(1));
+    prints(tool(&format!("compare 127.0.0.1:{one} 127.0.0.1:{other}"), &[]), "100 keys were compared");
+}

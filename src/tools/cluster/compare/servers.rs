@@ -1,5 +1,6 @@
 //! `coreslot cluster compare`: compares the data of two servers or clusters. It changes nothing.
 
+use super::identity::{check_distinct, whole_node};
 use super::{Comparison, Difference};
 use crate::base::escape;
 use crate::slot::set::SlotSet;
@@ -46,7 +47,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let connect = |access: &Access, name| access.unidentified(&value::<String>(options, name).replace(['[', ']'], ""));
     let (original, copy) = (connect(own_access.as_ref().unwrap_or(access), "original")?, connect(access, "copy")?);
     let is_whole = options.get_flag("clusters");
-    let side = |node| if is_whole { stable_cluster(node) } else { Ok(Router::single(node)) };
+    let side = |node| if is_whole { stable_cluster(node) } else { whole_node(node).map(|node| Router::single(&node)) };
     let sides = [side(&original)?, side(&copy)?];
     let selection = Selection { db: options.get_one("db").copied(), ..Selection::default() };
     check_distinct(&sides)?;
@@ -96,18 +97,6 @@ fn stable_cluster(entry: &Member) -> Result<Router> {
 
 fn layout(side: &Router) -> Vec<(String, SlotSet)> {
     side.shards().map(|(node, slots)| (node.id.clone(), slots)).collect()
-}
-
-/// Fails if one process is on both sides, under any of its addresses.
-fn check_distinct([original, copy]: &[Router; 2]) -> Result {
-    let identity =
-        |node: &Member| node.field("INFO server", "run_id").map(|id| if id.is_empty() { node.to_string() } else { id });
-    let originals = original.primaries().iter().map(|node| Ok((identity(node)?, node)));
-    let originals = originals.collect::<Result<BTreeMap<_, _>>>()?;
-    copy.primaries().iter().try_for_each(|node| match originals.get(&identity(node)?) {
-        Some(same) => Err(format!("{same} and {node} are the same server: name an original and its copy")),
-        None => Ok(()),
-    })
 }
 
 /// Fails if a database exists on only one side. The router would retry the failed SELECT until it times out.
