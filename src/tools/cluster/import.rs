@@ -30,7 +30,7 @@ use clap::{ArgMatches, Command};
 use copier::{Copier, MAX_KEYS_PER_COPY, Origin};
 use feed::Feed;
 use follower::Follower;
-use handover::{Lockouts, wait_for_replicas};
+use handover::{Lockouts, Stage, wait_for_replicas};
 use live::Live;
 
 pub fn command() -> Command {
@@ -43,6 +43,7 @@ pub fn command() -> Command {
         .arg(switch("yes", "Do not ask before erasing the target"))
         .arg(switch("scan", "Copy by SCAN and DUMP even if PSYNC is allowed. Writes to the source must stop first"))
         .arg(switch("no-compare", "Do not read and compare all keys"))
+        .arg(switch("ignore-users", "Do not check that the target has the users of the source"))
         .args(Selection::arguments())
         .arg(force())
         .args(Access::source_arguments().map(|argument| argument.help_heading("Connection options for the source")))
@@ -170,16 +171,19 @@ impl Import<'_> {
 
     /// Returns the lockouts that must be fixed, and warns of the others.
     fn user_problems(&self, target: &Survey) -> Vec<String> {
+        if self.options.get_flag("ignore-users") {
+            return Vec::new();
+        }
         let lockouts = Lockouts::find(self.source.primaries(), &target.members(), self.options.get_one("from-user"));
         lockouts.warnings.iter().for_each(|warning| print(format!("warning: {warning}")));
-        lockouts.problems
+        lockouts.problems.iter().map(|problem| format!("{problem}, or use --ignore-users")).collect()
     }
 
     /// Fails unless the clients can switch. The users are compared again, because an import can take hours.
     fn check_handover(&self) -> Result {
         let target = Survey::take(&self.target.primaries()[0])?;
         let mut problems = self.user_problems(&target);
-        problems.extend(wait_for_replicas(&target).err());
+        problems.extend(wait_for_replicas(&target, Stage::Cutover).err());
         refuse(self.options, problems)
     }
 
@@ -245,6 +249,7 @@ impl Import<'_> {
         };
         check_idle()?;
         let suspects = comparison.as_mut().map(|comparison| live.compare_all(comparison)).transpose()?;
+        wait_for_replicas(&Survey::take(&target.primaries()[0])?, Stage::Copied)?;
         if is_live {
             live.catch_up()?;
             live.wait_for_idle(options.get_one("until-idle").copied())?;

@@ -12,6 +12,10 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 const SAMPLE_TIME: Duration = Duration::from_secs(1);
+/// Fewer reads than this during the sample may come from monitoring.
+const MIN_CLIENT_READS: u64 = 5;
+/// A target with this many times the source's keys is unlikely to be an earlier copy.
+const MUCH_LARGER: u64 = 10;
 pub const SWAP_HINT: &str = "The addresses may be swapped: the first is the new cluster, and --from is the one to copy";
 
 /// The size and activity of one side.
@@ -36,6 +40,10 @@ impl Usage {
 
     fn is_written(&self) -> bool {
         self.calls.is_some_and(|[_, writes]| writes > 0)
+    }
+
+    fn has_clients(&self) -> Option<bool> {
+        self.calls.map(|[reads, writes]| reads >= MIN_CLIENT_READS || writes > 0)
     }
 
     fn describe(&self, side: &Router) -> String {
@@ -72,7 +80,14 @@ pub fn authorize(options: &ArgMatches, source: &Router, target: &Router) -> Resu
         print(format!("ALL {} KEYS of the cluster of {} will be deleted", to.keys, target.primaries()[0]));
         return confirm();
     }
-    // A script may replace many keys with few. But no import is correct while clients write to its target.
-    let problem = || "clients are writing to the target: check the addresses, and stop those clients".into();
-    refuse(options, Vec::from_iter(to.is_written().then(problem)))
+    // A script may replace many keys with few, or refresh a copy that is being read. Neither is enough to stop it.
+    let is_only_target_used = (from.has_clients(), to.has_clients()) == (Some(false), Some(true));
+    let problem = if to.is_written() {
+        "clients are writing to the target: check the addresses, and stop those clients"
+    } else if is_only_target_used && to.keys > MUCH_LARGER * from.keys {
+        "clients are reading the target, and the source is small and idle: check the addresses, or use --yes"
+    } else {
+        return Ok(());
+    };
+    refuse(options, vec![problem.into()])
 }

@@ -6,6 +6,10 @@ use crate::tools::cluster::member::{Info, Member};
 use crate::tools::cluster::survey::Survey;
 use crate::tools::progress::{in_parallel, print, wait_while};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+/// How long a disconnected replica gets to start a sync. This exceeds the default `repl-diskless-sync-delay`.
+const RECONNECT_TIME: Duration = Duration::from_secs(6);
 
 /// The reasons why clients of the source could be locked out of the target.
 #[derive(Default)]
@@ -33,7 +37,7 @@ impl Lockouts {
             for &(name, rules) in &expected {
                 let Some((loss, is_certain)) = lost_access(rules, found.get(name)) else { continue };
                 // A new cluster often has its own default password, and the import's user may have no other purpose.
-                let is_problem = is_certain && name != "default" && Some(name) != own_user;
+                let is_problem = is_certain && name != "default" && Some(name) != own_user && is_application(rules);
                 add((
                     is_problem,
                     format!("user {name} of the source {loss}"),
@@ -55,6 +59,18 @@ impl Lockouts {
     }
 }
 
+/// Returns whether a user can work with keys or channels, unlike one for replication or monitoring.
+fn is_application(rules: &BTreeSet<String>) -> bool {
+    let rules = || rules.iter().map(|rule| rule.trim_matches(['(', ')']));
+    let grants = || rules().filter_map(|rule| rule.strip_prefix('+'));
+    let is_for_replicas = |grant| ["psync", "sync", "replconf", "ping", "info"].contains(&grant);
+    let is_for_channels = |grant: &str| {
+        ["@all", "@pubsub", "@fast", "@slow", "publish", "subscribe"].iter().any(|end| grant.ends_with(end))
+    };
+    rules().any(|rule| rule.starts_with(['~', '%'])) && !grants().all(is_for_replicas)
+        || rules().any(|rule| rule.starts_with('&')) && grants().any(is_for_channels)
+}
+
 /// Returns a node's users, and whether it accepts only local clients.
 fn logins(node: &Member) -> Result<(Users, bool)> {
     let users = users(node)?;
@@ -62,22 +78,45 @@ fn logins(node: &Member) -> Result<(Users, bool)> {
     Ok((users, is_protected))
 }
 
-/// Waits until the replicas have the imported data. Otherwise a failover just after the switch would lose it.
-pub fn wait_for_replicas(target: &Survey) -> Result {
-    let replication = |node: &Member| node.call("INFO replication").map(Info::from);
+/// When the import waits for the target's replicas.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Stage {
+    /// The bulk of the data is copied, which may have forced the replicas into a full sync.
+    Copied,
+    /// The clients are stopped, so there is no time for a full sync.
+    Cutover,
+}
+
+/// Waits until the replicas have the imported data, which a failover would otherwise lose. Warns of those that do not get it.
+pub fn wait_for_replicas(target: &Survey, stage: Stage) -> Result {
     let replicas = target.nodes().iter().filter(|node| node.row.primary.is_some());
     let pairs = Vec::from_iter(replicas.filter_map(|node| Some((node, target.primary_of(node)?))));
     let waits = in_parallel(&pairs, |(replica, primary)| {
-        let Some(replica) = &replica.member else {
-            print(format!("warning: the replica {} is unreachable, and may lack the data", replica.row.name()));
-            return Ok(());
-        };
         let goal = replication(primary.live()?)?.number("master_repl_offset");
-        replica.wait_for_sync()?;
-        wait_while(|| {
-            let lag = goal.saturating_sub(replication(replica)?.number("slave_repl_offset"));
-            Ok((lag > 0).then(|| format!("the replica {replica} is {lag} bytes behind")))
-        })
+        if let Err(reason) = replica.live().and_then(|replica| wait_for_offset(replica, goal, stage)) {
+            print(format!("warning: the replica {} may lack the data: {reason}", replica.row.name()));
+        }
+        Ok(())
     });
     waits.map(drop)
+}
+
+fn replication(node: &Member) -> Result<Info> {
+    node.call("INFO replication").map(Info::from)
+}
+
+fn wait_for_offset(replica: &Member, goal: u64, stage: Stage) -> Result {
+    let start = Instant::now();
+    wait_while(|| {
+        let info = replication(replica)?;
+        if info.text("master_link_status") == "up" {
+            let lag = goal.saturating_sub(info.number("slave_repl_offset"));
+            return Ok((lag > 0).then(|| format!("the replica {replica} is {lag} bytes behind")));
+        }
+        let may_sync = info.number("master_sync_in_progress") > 0 || start.elapsed() < RECONNECT_TIME;
+        if stage == Stage::Cutover || !may_sync {
+            return Err("its link to the primary is down. Check its log".into());
+        }
+        Ok(Some(format!("waiting for {replica} to sync: {} MiB", info.number("master_sync_read_bytes") >> 20)))
+    })
 }

@@ -132,7 +132,7 @@ fn every_node_of_the_target_needs_the_users() {
         assert_eq!((keys(&nodes[0]), admin(node).run(user).text()), (0, "+OK\r\n".into()));
     }
     prints(fleet.run(&format!("import {arguments} --dry-run")), "allkeys-lru");
-    let result = import(&fleet, &arguments, |_| run_all(&source, "ACL SETUSER late on >pass"));
+    let result = import(&fleet, &arguments, |_| run_all(&source, "ACL SETUSER late on >pass ~* +get"));
     fails(result.clone(), "user late of the source is missing");
     fails(result, "All data was copied");
 }
@@ -151,4 +151,55 @@ fn the_replicas_have_the_data_before_the_switch() {
     run_all(&nodes[1], "AUTH ops secret,CONFIG SET masterauth secret");
     assert!(tool.wait().unwrap().success());
     assert_eq!(keys(&nodes[1]), 1);
+}
+
+#[test]
+fn a_broken_replica_is_reported_before_the_writes_stop() {
+    let (fleet, source) = (Fleet::new(), Node::redis(&SOURCE));
+    let nodes = fleet.cluster(1, 1, &[]);
+    run_all(&source, "SET k 1");
+    run_all(&nodes[1], "AUTH ops secret,CONFIG SET masterauth wrong,CLIENT KILL TYPE master");
+    let output = fleet.run(&format!("import {} --from {} --until-idle 0", at(&nodes[0]), plain(&source))).unwrap();
+    let (before, after) = output.split_once("Stop all writes").unwrap();
+    assert!(
+        [before, after].iter().all(|it| it.contains("may lack the data")) && !after.contains("to sync"),
+        "{output}"
+    );
+}
+
+#[test]
+fn only_the_users_of_applications_are_required() {
+    let target = Node::start_cluster(&[]);
+    for source in [Node::redis(&[]), Node::redis_6_2(&[])] {
+        let check = |rules: &str, options: &str| {
+            run_all(&source, &format!("ACL SETUSER other reset on >pass {rules}"));
+            run(&target, &source, &format!("--dry-run {options}"))
+        };
+        for rules in ["+psync +replconf +ping", "~* +psync +replconf", "+info +config|get"] {
+            prints(check(rules, ""), "warning: user other");
+        }
+        for rules in ["~app:* +get", "allchannels +subscribe"] {
+            fails(check(rules, ""), "--ignore-users");
+            prints(check(rules, "--ignore-users"), "would copy");
+        }
+    }
+}
+
+#[test]
+fn a_script_does_not_replace_a_cluster_in_use_with_a_small_idle_one() {
+    let [production, test] = production_and_test();
+    let run_while_reading = || {
+        std::thread::scope(|scope| {
+            let mut reader = production.connect();
+            let tool = scope.spawn(|| run(&production, &test, "--erase-target --until-idle 0"));
+            while !tool.is_finished() {
+                reader.run("GET key:1");
+            }
+            tool.join().unwrap()
+        })
+    };
+    fails(run_while_reading(), "clients are reading the target");
+    assert_eq!(keys(&production), 100);
+    run_all(&test, "DEBUG POPULATE 20");
+    prints(run_while_reading(), "complete, with 21 keys");
 }
