@@ -205,12 +205,13 @@ fn backups_are_local_and_private() {
     let run = |tool: &str, path: &str| {
         outcome(fleet.command(&format!("{tool} {} {path}", at(&nodes[0]))).current_dir(&folder))
     };
-    for path in ["s3://bucket/night", "me@host:/backups", "remote:bucket", "s3:2027/night", "-"] {
+    for path in ["s3://bucket/night", "me@host:backups", "host:/backups", "-"] {
         [run("backup", path), run("restore", path), check(path)]
             .into_iter()
             .for_each(|it| fails(it, "not a local path"));
     }
     assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+    prints(run("backup", "prod:2027-01-01"), "so prod:2027-01-01 means /");
     for path in ["2027-01-01T06:00:00", "node:6379/night", "./remote:bucket"] {
         prints(run("backup", path), "the backup is complete");
         for name in ["", "backup.json", "backup-0001.rdb"] {
