@@ -44,7 +44,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         }
         let mut inspection = Inspection::start(path);
         inspection.add_path(path, &renames);
-        inspection.is_whole &= inspection.lines.len() > 1;
+        inspection.is_whole &= inspection.has_data || (!path.is_dir() && inspection.lines.len() > 1);
         if !inspection.is_whole {
             status = ExitCode::FAILURE;
         }
@@ -61,6 +61,8 @@ pub struct Inspection {
     /// Whether all files are valid, so that a node could start and load them.
     pub is_whole: bool,
     is_damaged: bool,
+    /// Whether there is more than a valid nodes.conf and empty files without a manifest.
+    has_data: bool,
     /// The files and directories in which no data was recognized.
     unchecked: Vec<String>,
 }
@@ -92,7 +94,7 @@ impl Inspection {
     fn finish(mut self) -> Inspection {
         let verdict = match self.is_whole {
             true if self.lines.len() == 1 => "  no data files: a node would start empty",
-            false if self.lines.len() == 1 => {
+            false if !self.has_data => {
                 "Found no data files, so a node would start empty. Check the path, and unpack any archive first."
             }
             true => "All files are valid.",
@@ -174,6 +176,7 @@ impl Inspection {
             self.report(root, manifest, Err(error));
             Vec::new()
         });
+        self.has_data |= !files.is_empty();
         for (index, path) in files.iter().enumerate() {
             let is_base = path.to_string_lossy().ends_with(".base.aof");
             let is_last =
@@ -195,6 +198,7 @@ impl Inspection {
 
     fn add_line(&mut self, name: &str, size: u64, finding: Finding) {
         self.is_whole &= finding.is_ok();
+        self.has_data |= finding.is_err() || (size > 0 && !has_extension(Path::new(name), "conf"));
         let text = finding.unwrap_or_else(|error| {
             let is_damaged = !reports_unsupported(&error);
             self.is_damaged |= is_damaged;
@@ -313,6 +317,7 @@ fn log_file(path: &Path, is_last: bool, renames: &Renames) -> Finding {
         units += u64::from(matches!(unit, Unit::Commands(_)));
         Ok(ControlFlow::Continue(()))
     })?;
+    let tail = tail.damage.map_or(Ok(tail.size), Err)?;
     let note = format!("; an incomplete tail of {tail} bytes is removed at startup (aof-load-truncated)");
     Ok(format!("{preamble}{units} commands and transactions{}", if tail > 0 { &note } else { "" }))
 }

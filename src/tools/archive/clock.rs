@@ -73,19 +73,24 @@ impl Clock {
         }
     }
 
-    /// Returns why the replayed state may be that of another time. `is_current` returns whether the AOF's node has logged nothing
-    /// since the copy was made.
-    pub fn doubt(&self, is_current: impl FnOnce() -> bool) -> Option<String> {
+    /// Returns the timestamps around the requested time, if seconds are missing between them.
+    pub fn gap(&self) -> Option<(u64, u64)> {
+        self.last.zip(self.next).filter(|(last, next)| next - last > 1 && !self.has_untimed)
+    }
+
+    /// Returns why the replayed state may be that of another time. `was_idle` returns whether the AOF's node is known to have
+    /// logged nothing more until the requested time.
+    pub fn doubt(&self, was_idle: impl FnOnce() -> bool) -> Option<String> {
         let (until, last) = (time(self.until?), self.last.or(self.created).map_or("its start".into(), time));
         if self.has_untimed {
             return Some(format!(
                 "its timestamps stop at {last}, so writes after {until} may be included: choose an earlier time"
             ));
         }
-        (!self.has_passed() && !is_current()).then(|| {
+        (!self.has_passed() && !was_idle()).then(|| {
             format!(
-                "it has no timestamp after {last}. Unless the shard was idle until {until}, the copy ends too early or its \
-                 timestamps stopped: use a newer copy, or choose an earlier time"
+                "it has no timestamp after {last}, so the copy may end too early: use a newer copy, or choose an earlier time. \
+                 If the shard had no more writes until {until}, add --allow-idle"
             )
         })
     }

@@ -26,6 +26,8 @@ pub struct Aof {
     pub databases: BTreeSet<u32>,
     pub clock: Clock,
     pub flushes: Flushes,
+    /// Why the incomplete command at its end may be damage.
+    pub damage: Option<String>,
     /// The slots that received keys through MIGRATE.
     pub migrated_by_key: SlotSet,
     /// Groups of slots that are linked by multi-key commands, as a union-find forest.
@@ -36,7 +38,7 @@ pub struct Aof {
 }
 
 impl Aof {
-    /// Reads the AOF up to and including the second `until`. With `db`, flushes of other databases are ignored.
+    /// Reads the AOF up to and including the second `until`. With `db`, flushes are undone only in that database.
     pub fn verify(mut files: Vec<DataFile>, until: Option<u64>, db: Option<u32>, renames: &Renames) -> Result<Aof> {
         let mut aof = Aof {
             files: Vec::new(),
@@ -45,6 +47,7 @@ impl Aof {
             databases: BTreeSet::from([0]),
             clock: Clock::new(until),
             flushes: Flushes::new(db),
+            damage: None,
             migrated_by_key: SlotSet::default(),
             groups: (0..SLOTS).collect(),
             selected: None,
@@ -63,7 +66,10 @@ impl Aof {
                 position = (index, start);
                 aof.read_unit(unit, position)
             });
-            if let tail @ 1.. = tail.map_err(|error| file.explain(error))? {
+            let tail = tail.map_err(|error| file.explain(error))?;
+            if let Some(damage) = tail.damage {
+                aof.damage = Some(file.explain(damage));
+            } else if let tail @ 1.. = tail.size {
                 print(format!("warning: {}: ignoring an incomplete command in the last {tail} bytes", file.name()));
             }
             if aof.clock.has_passed() {
@@ -117,10 +123,12 @@ impl Aof {
                 Entry::Key(key) => {
                     self.weights[Slot::of_key(key.name).index()] += key.memory();
                     self.databases.insert(key.db);
-                    self.flushes.on_write(key.db, 1);
+                    self.flushes.on_write(key.db, key.name);
                 }
                 Entry::Other(Item::Aux(name, value)) if name == b"ctime" => {
-                    self.clock.on_snapshot(String::from_utf8_lossy(&value).parse().unwrap_or(0))?
+                    let created = String::from_utf8_lossy(&value).parse().unwrap_or(0);
+                    self.flushes.on_snapshot(created);
+                    self.clock.on_snapshot(created)?
                 }
                 Entry::Other(Item::Skipped(_, key, what)) => {
                     let key = key.escape_ascii();
@@ -172,19 +180,19 @@ impl Aof {
             }
             ("select", [db]) => self.selected = Some(*db),
             ("swapdb", [one, other]) => self.flushes.on_swap(*one, *other, position),
-            (_, [destination]) => self.flushes.on_write(*destination, 1),
+            (_, [destination]) => self.flushes.on_write(*destination, command.bytes),
             _ => {}
         }
     }
 
     fn track_slots(&mut self, command: &Logged<'_>) {
-        let slots = Vec::from_iter(command.keys().into_iter().map(Slot::of_key));
+        let (keys, db) = (command.keys(), self.selected.unwrap_or(0));
+        keys.iter().for_each(|key| self.flushes.on_write(db, key));
+        let slots = Vec::from_iter(keys.into_iter().map(Slot::of_key));
         slots.iter().for_each(|slot| self.weights[slot.index()] += (command.bytes.len() / slots.len()) as u64);
         if command.has_hidden_keys() {
             self.groups.fill(0);
-        }
-        if !slots.is_empty() || command.has_hidden_keys() {
-            self.flushes.on_write(self.selected.unwrap_or(0), slots.len().max(1));
+            self.flushes.on_write(db, command.bytes);
         }
         if command.name() == "restore-asking" {
             self.migrated_by_key.extend(slots.iter().copied());

@@ -1,15 +1,19 @@
 //! Records the flushes of an AOF, and decides which of them to undo.
+//!
+//! Flushes are numbered from the end of their AOF, starting at 1. Every FLUSHALL and FLUSHDB counts.
 
+use super::distinct::Distinct;
 use crate::slot::set::SlotSet;
 use crate::tools::Result;
 use crate::tools::progress::time;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::rc::Rc;
 
 /// A flush may be a repetition if the one before it removed this many times as much.
 const REPETITION_RATIO: u64 = 8;
-/// Flushes of different shards count as unrelated if they are further apart than this, in seconds.
+/// Flushes count as unrelated if they are further apart than this, in seconds.
 const MAX_SPREAD: u64 = 600;
 
 /// A point of an AOF whose state is restored.
@@ -28,8 +32,23 @@ pub struct Flush {
     /// The database of a FLUSHDB.
     db: Option<u32>,
     time: Option<u64>,
-    /// The number of writes that it discarded, by database.
-    writes: BTreeMap<u32, u64>,
+    /// For each selected database that it emptied, the number of keys written since the flush before.
+    keys: BTreeMap<u32, u64>,
+}
+
+impl Flush {
+    fn size(&self) -> u64 {
+        self.keys.values().sum()
+    }
+
+    fn shares_database(&self, other: &Flush) -> bool {
+        self.db.zip(other.db).is_none_or(|(one, other)| one == other)
+    }
+
+    fn is_related(&self, newest: &Flush) -> bool {
+        self.shares_database(newest)
+            && self.time.zip(newest.time).is_none_or(|(old, new)| new.saturating_sub(old) <= MAX_SPREAD)
+    }
 }
 
 impl fmt::Display for Flush {
@@ -41,14 +60,14 @@ impl fmt::Display for Flush {
 
 #[derive(Default)]
 pub struct Flushes {
-    /// If set, only the flushes that affect this database count.
+    /// If set, only this database is restored.
     only: Option<u32>,
     /// The most recent flushes, newest first.
     list: VecDeque<Flush>,
-    /// The number of flushes that were not listed, because they only repeated the one before.
-    repetitions: usize,
-    /// The number of writes to each database since its last flush.
-    writes: BTreeMap<u32, u64>,
+    /// When the AOF was rewritten, which dropped all earlier flushes.
+    rewritten: Option<u64>,
+    /// The keys written to each database since its last flush.
+    writes: BTreeMap<u32, Distinct>,
     /// The position of each database's last SWAPDB.
     swaps: BTreeMap<u32, (usize, u64)>,
 }
@@ -58,8 +77,12 @@ impl Flushes {
         Flushes { only, ..Flushes::default() }
     }
 
-    pub fn on_write(&mut self, db: u32, keys: usize) {
-        *self.writes.entry(db).or_default() += keys as u64;
+    pub fn on_snapshot(&mut self, created: u64) {
+        self.rewritten = Some(created);
+    }
+
+    pub fn on_write(&mut self, db: u32, key: &[u8]) {
+        self.writes.entry(db).or_default().insert(key);
     }
 
     pub fn on_swap(&mut self, one: u32, other: u32, position: (usize, u64)) {
@@ -72,75 +95,99 @@ impl Flushes {
     pub fn on_flush(&mut self, db: Option<u32>, time: Option<u64>, cut: Cut) {
         let is_selected = |db: u32| self.only.is_none_or(|only| only == db);
         let flushed = self.writes.extract_if(.., |written, _| db.is_none_or(|db| db == *written));
-        let writes = BTreeMap::from_iter(flushed.filter(|(db, _)| is_selected(*db)));
-        if writes.is_empty() && self.list.front().is_some_and(|last| last.db == db || self.writes.is_empty()) {
-            self.repetitions += 1;
-        } else if db.is_none_or(is_selected) {
-            self.list.push_front(Flush { cut, db, time, writes });
-            self.list.truncate(u16::MAX.into());
-        }
+        let keys = flushed.filter(|(db, _)| is_selected(*db)).map(|(db, keys)| (db, keys.count())).collect();
+        self.list.push_front(Flush { cut, db, time, keys });
+        self.list.truncate(u16::MAX.into());
     }
 
     pub fn count(&self) -> usize {
         self.list.len()
     }
 
-    /// Returns flush `number` from the end. 1 is the last one.
     pub fn get(&self, number: usize) -> Result<&Flush> {
-        match self.list.get(number - 1) {
-            Some(flush) => Ok(flush),
-            // A number that includes the repetitions is unambiguous if there is only one flush.
-            None if self.count() == 1 && number <= 1 + self.repetitions => Ok(&self.list[0]),
-            None => Err(format!("use --before-flush={} or less, or list one number per AOF", self.count())),
-        }
+        let flush = self.list.get(number - 1);
+        flush.ok_or_else(|| format!("use --before-flush={} or less, or list one number per AOF", self.count()))
     }
 
-    /// Returns the cuts that undo the last `number` flushes. Each database gets its state before the first that emptied it.
+    /// Returns the cuts that undo the last `number` flushes. Each database gets its state before the first that applied to it.
     pub fn cuts(&self, number: usize) -> Vec<Cut> {
-        let mut seen = BTreeSet::new();
-        let cut = |flush: &Flush| {
-            let databases = BTreeSet::from_iter(flush.writes.keys().copied().filter(|db| seen.insert(*db)));
-            (!databases.is_empty()).then(|| Cut { databases: Some(databases), ..flush.cut.clone() })
-        };
-        self.list.iter().take(number).rev().filter_map(cut).collect()
+        let (mut cuts, mut seen) = (Vec::new(), BTreeSet::new());
+        for flush in self.list.iter().take(number).rev() {
+            let databases = BTreeSet::from_iter(flush.keys.keys().copied().filter(|db| !seen.contains(db)));
+            if !databases.is_empty() {
+                cuts.push(Cut { databases: Some(databases), ..flush.cut.clone() });
+            }
+            let Some(db) = flush.db else { break };
+            seen.insert(db);
+        }
+        cuts
     }
 
     /// Returns a database of `cut` that SWAPDB has replaced since.
     pub fn swapped_after(&self, cut: &Cut) -> Option<u32> {
         cut.databases.iter().flatten().copied().find(|db| self.swaps.get(db).is_some_and(|at| *at >= cut.position))
     }
+}
 
-    /// Returns the number of writes that each of the latest flushes of the same data discarded, newest first.
-    fn series(&self) -> impl Iterator<Item = u64> {
-        let is_related =
-            |flush: &&Flush| flush.db == self.list[0].db || flush.writes.keys().eq(self.list[0].writes.keys());
-        self.list.iter().take_while(is_related).map(|flush| flush.writes.values().sum()).take_while(|sum| *sum > 0)
+/// One flush of each shard.
+pub struct Choice {
+    pub numbers: Vec<usize>,
+    /// An estimate of the keys that these flushes removed.
+    keys: u64,
+}
+
+impl Choice {
+    fn new(shards: &[&Flushes], numbers: Vec<usize>) -> Choice {
+        let flushes = shards.iter().zip(&numbers).filter_map(|(shard, number)| shard.list.get(number - 1));
+        Choice { keys: flushes.map(Flush::size).sum(), numbers }
+    }
+
+    /// Chooses the last flush, but skips repetitions that removed nothing from any shard.
+    pub fn last(shards: &[&Flushes]) -> Choice {
+        let effective = shards.iter().filter_map(|shard| {
+            let index = shard.list.iter().position(|flush| flush.size() > 0)?;
+            Some((index + 1, shard.only.is_none() && !shard.list[index].shares_database(&shard.list[0])))
+        });
+        let number = effective.min().map_or(1, |(number, is_other_db)| if is_other_db { 1 } else { number });
+        Choice::new(shards, shards.iter().map(|shard| shard.count().clamp(1, number)).collect())
+    }
+
+    /// Returns earlier flushes that these may only have repeated. The AOFs cannot prove that, so the user has to decide.
+    pub fn earlier(&self, shards: &[&Flushes]) -> Option<Choice> {
+        let chosen = || shards.iter().zip(self.numbers.iter().copied());
+        let flushes = chosen().filter_map(|(shard, number)| shard.list.get(number - 1));
+        let newest = flushes.filter(|flush| flush.size() > 0).max_by_key(|flush| flush.time)?;
+        // Some AOF lacks the flushes before this time, so those are no sign that a shard was flushed more often.
+        let rewritten = shards.iter().filter_map(|shard| shard.rewritten).max();
+        let is_candidate = |flush: &Flush| {
+            flush.is_related(newest)
+                && (flush.time.is_none() || flush.time >= rewritten || flush.size() > REPETITION_RATIO * self.keys)
+        };
+        let candidates = Vec::from_iter(chosen().map(|(shard, first)| {
+            let all = shard.list.iter().zip(1..).skip(first - 1);
+            let related = all.filter(|(flush, number)| *number == first || is_candidate(flush));
+            Vec::from_iter(related.map(|(flush, number)| (Reverse(flush.size()), number)))
+        }));
+        // In each round, every shard was flushed. A shard with surplus flushes has several that could be in it: take the largest.
+        let rounds = candidates.iter().map(Vec::len).filter(|count| *count > 0).min()?;
+        let choices = (0..rounds).map(|round| {
+            let largest = candidates.iter().map(|list| list.iter().skip(round).rev().skip(rounds - round - 1).min());
+            Choice::new(shards, largest.map(|flush| flush.map_or(1, |(_, number)| *number)).collect())
+        });
+        let likely = choices.reduce(|best, next| if next.keys > REPETITION_RATIO * best.keys { next } else { best });
+        likely.filter(|likely| likely.numbers != self.numbers)
     }
 }
 
-/// Returns, for each shard, how many flushes probably belong to the last incident. That is more than one if the last flushes
-/// removed little, or if the shard was flushed more often than the others.
-pub fn likely_numbers(shards: &[&Flushes]) -> Vec<usize> {
-    let fewest = shards.iter().map(|shard| shard.series().count()).filter(|count| *count > 0).min().unwrap_or(1);
-    let number = |shard: &&Flushes| {
-        let (mut number, mut later) = (1 + shard.series().count().saturating_sub(fewest), 0);
-        for (writes, index) in shard.series().zip(1..) {
-            if writes > REPETITION_RATIO * later {
-                number = number.max(index);
-            }
-            later += writes;
-        }
-        number
-    };
-    shards.iter().map(number).collect()
+impl fmt::Display for Choice {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let numbers = Vec::from_iter(self.numbers.iter().map(usize::to_string)).join(",");
+        write!(out, "--before-flush={numbers} (about {} keys)", self.keys)
+    }
 }
 
 /// Returns two of the shards' chosen flushes that seem to belong to different incidents.
 pub fn mismatch<'a>(chosen: &[&'a Flush]) -> Option<(&'a Flush, &'a Flush)> {
     let newest = *chosen.iter().max_by_key(|flush| flush.time)?;
-    let differs = |flush: &&Flush| {
-        flush.db.zip(newest.db).is_some_and(|(one, other)| one != other)
-            || flush.time.zip(newest.time).is_some_and(|(old, new)| new - old > MAX_SPREAD)
-    };
-    chosen.iter().copied().filter(|flush| !flush.writes.is_empty()).find(differs).map(|other| (other, newest))
+    chosen.iter().copied().find(|flush| flush.size() > 0 && !flush.is_related(newest)).map(|other| (other, newest))
 }

@@ -2,6 +2,7 @@
 
 mod clock;
 pub mod cut;
+mod distinct;
 pub mod file;
 pub mod flushes;
 pub mod location;

@@ -23,40 +23,50 @@ pub enum Unit<'a> {
     Imports(&'a str),
 }
 
-/// Calls `visit` with each unit from offset `start`, and with the unit's offset. Returns the size of an incomplete unit at the
-/// end of the file, or 0. An incomplete one is an error unless this is the AOF's last file (`is_last`).
+/// The incomplete unit at the end of a file, if any.
+#[derive(Default)]
+pub struct Tail {
+    pub size: u64,
+    /// Why it looks like damage instead of an interrupted write.
+    pub damage: Option<String>,
+}
+
+/// Calls `visit` with each unit from offset `start`, and with the unit's offset. An incomplete unit at the end of the file is an
+/// error unless this is the AOF's last file (`is_last`).
 pub fn read(
     file: &DataFile,
     mut start: u64,
     is_last: bool,
     renames: &Renames,
     mut visit: impl FnMut(Unit<'_>, u64) -> Result<ControlFlow<()>>,
-) -> Result<u64> {
+) -> Result<Tail> {
     let (mut input, mut bytes, mut progress) = (file.reader(start)?, Vec::new(), Progress::start());
     loop {
         bytes.clear();
         let (end, inner_time) = match next(&mut input, start, renames, &mut bytes) {
             Ok(Some(found)) => found,
-            Ok(None) => return Ok(0),
-            Err(Fault::Short) if hides_commands(&bytes) => {
-                return Err(format!(
-                    "a length after byte {start} exceeds the file, although more commands follow. A server would discard the \
-                     last {} bytes: use another copy, or correct the length",
-                    file.size() - start
-                ));
+            Ok(None) => return Ok(Tail::default()),
+            Err(fault @ (Fault::Short | Fault::Unfinished)) if is_last => {
+                let size = file.size() - start;
+                let damage = (matches!(fault, Fault::Short) && hides_commands(&bytes)).then(|| {
+                    format!(
+                        "a length after byte {start} exceeds the file, although more commands follow. A server would discard the \
+                         last {size} bytes. Unless they are one value that contains commands, use another copy or correct the length"
+                    )
+                });
+                return Ok(Tail { size, damage });
             }
-            Err(Fault::Short | Fault::Unfinished) if is_last => return Ok(file.size() - start),
             Err(fault) => return Err(explain(fault, start)),
         };
         if inner_time.is_some() && visit(Unit::Time(inner_time), start)?.is_break() {
-            return Ok(0);
+            return Ok(Tail::default());
         }
         let flow = match bytes[0] {
             b'#' => annotation(&bytes).map_or(Ok(ControlFlow::Continue(())), |unit| visit(unit, start))?,
             _ => visit(Unit::Commands(&renames.undo(&bytes)?), start)?,
         };
         if flow.is_break() {
-            return Ok(0);
+            return Ok(Tail::default());
         }
         if start >> 20 != end >> 20 {
             progress.report(&format!("reading {}: {} of {}", file.name(), size(start), size(file.size())));

@@ -9,8 +9,8 @@ use super::recover::confirm;
 use super::router::Router;
 use super::upload::upload;
 use super::{Result, any_node, force, option, refuse, switch, value};
-use crate::slot::Slot;
 use crate::slot::set::SlotSet;
+use crate::slot::{Slot, hash_tag};
 use crate::tools::archive::cut::Aof;
 use crate::tools::archive::file::DataFile;
 use crate::tools::archive::location::require_local;
@@ -48,7 +48,11 @@ pub fn command() -> Command {
         )
         .arg(option("until", "TIME", "Replay AOFs up to and including this second").value_parser(parse_time))
         .arg(
-            option("before-flush", "N", "Undo the last FLUSHALL or FLUSHDB, or the last N. Also one N per AOF: 2,1,1")
+            switch("allow-idle", "Accept AOFs that end before --until, because their shards had no writes")
+                .requires("until"),
+        )
+        .arg(
+            option("before-flush", "N", "Undo the last FLUSHALL or FLUSHDB, or the last N. Also one N per AOF: 2,1,0")
                 .num_args(0..=1)
                 .require_equals(true)
                 .default_missing_value("last")
@@ -66,9 +70,11 @@ pub fn command() -> Command {
 }
 
 fn parse_flushes(text: &str) -> Result<Vec<usize>> {
-    let parse = |number: &str| number.parse::<u16>().ok().filter(|number| *number > 0).map(usize::from);
+    let parse = |number: &str| number.parse::<u16>().ok().map(usize::from);
     let numbers = if text == "last" { Some(Vec::new()) } else { text.split(',').map(parse).collect() };
-    numbers.ok_or_else(|| "expected a number from 1 to 65535, or a list such as 2,1,1".into())
+    numbers
+        .filter(|numbers| numbers[..] != [0])
+        .ok_or_else(|| "expected a number from 1 to 65535, or a list such as 2,1,0".into())
 }
 
 fn parse_time(text: &str) -> Result<u64> {
@@ -94,14 +100,15 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         || !selection.patterns.is_empty()
         || selection.db.is_some()
         || options.contains_id("before-flush");
-    let ((files, rewind), replaces) = (open(options, &target)?, options.get_flag("replace"));
+    let ignored = ignored_slots(&selection);
+    let ((files, rewind), replaces) = (open(options, &target, &ignored)?, options.get_flag("replace"));
     let mut census = Census::take(&files, &selection)?;
     if census.keys() == 0 && (is_partial || census.libraries().next().is_none()) {
         return Err("there are no keys to restore: check the source and the options".into());
     }
-    let ignored = selection.slots.as_ref().map(|slots| SlotSet::from_iter(Slot::all()).without(slots));
-    let doubts = rewind.check_slots(census.populated(), &ignored.unwrap_or_default());
+    let doubts = rewind.check_slots(census.populated(), &ignored);
     if rewinds(options) {
+        rewind.report_uncovered(&target, &ignored);
         refuse(options, doubts)?;
     } else {
         // The sources may be unrelated servers that are being merged.
@@ -142,8 +149,18 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     Ok(())
 }
 
+/// Returns the slots that cannot have selected keys.
+fn ignored_slots(selection: &Selection) -> SlotSet {
+    let matched = Option::<SlotSet>::from_iter(selection.patterns.iter().map(|pattern| {
+        let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
+        (literal.len() == pattern.len() || hash_tag(literal) != literal).then(|| Slot::of_key(literal))
+    }));
+    let limits = [selection.slots.as_ref(), matched.as_ref().filter(|slots| !slots.is_empty())];
+    Slot::all().filter(|slot| limits.iter().flatten().any(|slots| !slots.has(*slot))).collect()
+}
+
 /// Opens the sources as snapshots. Snapshots converted from AOFs come first.
-fn open(options: &ArgMatches, target: &Router) -> Result<(Vec<DataFile>, Rewind)> {
+fn open(options: &ArgMatches, target: &Router, ignored: &SlotSet) -> Result<(Vec<DataFile>, Rewind)> {
     let node = target.primaries()[0].clone();
     let renames = Renames::from_options(options).or_ask(move |name| {
         let reply = node.pipeline(&[keyed("COMMAND INFO", name, "")]).ok()?.pop()?;
@@ -162,8 +179,9 @@ fn open(options: &ArgMatches, target: &Router) -> Result<(Vec<DataFile>, Rewind)
             }
         }
     }
+    let mut doubts = Vec::from_iter(aofs.iter().filter_map(|aof| aof.damage.clone()));
     let mut rewind = Rewind::new(aofs);
-    let mut doubts = rewind.check_times(target);
+    doubts.extend(rewind.check_times(target, ignored, options.get_flag("allow-idle")));
     if let Some(numbers) = options.get_one::<Vec<usize>>("before-flush") {
         doubts.extend(rewind.undo_flushes(numbers)?);
     }

@@ -148,17 +148,83 @@ fn repeated_flushes_are_undone_together() {
     let (expected, restore) = (contents(&nodes, "*"), |options| restore_from(&fleet, &nodes[0], &nodes, options));
     run_all(&nodes[0], "FLUSHALL,FLUSHALL,FLUSHDB");
     run_all(&nodes[1], "FLUSHALL");
+    fails(restore("--before-flush"), "--before-flush=3,1 (about 300 keys)");
+    run_all(&nodes[1], "FLUSHALL,FLUSHALL");
     prints(restore("--before-flush --dry-run"), "would restore 300 keys");
     run_all(&nodes[0], "SET b 1,FLUSHALL");
-    fails(restore("--before-flush"), "--before-flush=2,1 ");
+    fails(restore("--before-flush"), "--before-flush=4,3 ");
     run_all(&nodes[1], "SET a 1,FLUSHALL,SET a 1,FLUSHALL");
-    fails(restore("--before-flush"), "--before-flush=2,3 ");
+    fails(restore("--before-flush"), "--before-flush=4,5 ");
     fails(restore("--before-flush=1,1,1"), "each of the 2 AOFs");
     assert!(contents(&nodes, "*").is_empty());
-    prints(restore("--before-flush=2,3"), "restored 300 keys");
+    prints(restore("--before-flush=4,5"), "restored 300 keys");
     assert!(contents(&nodes, "*") == expected);
     let aofs = ["#TS:10,SET a 1,FLUSHALL", "#TS:9000,SET b 1,FLUSHALL"];
     fails(restore_texts(&fleet, &nodes[0], &aofs, "--before-flush"), "seem unrelated");
+    prints(restore_texts(&fleet, &nodes[0], &aofs, "--before-flush=1 --dry-run"), "would restore 2 keys");
+    prints(restore_texts(&fleet, &nodes[0], &aofs, "--before-flush=0,1"), "restored 1 keys");
+}
+
+#[test]
+fn older_flushes_are_told_from_repetitions() {
+    let fleet = Fleet::new();
+    let nodes = fleet.cluster(1, 0, &["--cluster-databases 2"]);
+    // A number stands for that many new keys and a FLUSHALL.
+    let restore = |shards: &[&str], number: &str| {
+        let aofs = Vec::from_iter(shards.iter().enumerate().map(|(tag, steps)| {
+            let expand = |step: &str| match step.parse::<u32>() {
+                Ok(keys) => String::from_iter((0..keys).map(|key| format!("SET {{{tag}}}{key} 1,"))) + "FLUSHALL",
+                Err(_) => step.into(),
+            };
+            Vec::from_iter(steps.split(',').map(expand)).join(",")
+        }));
+        let aofs = Vec::from_iter(aofs.iter().map(String::as_str));
+        restore_texts(&fleet, &nodes[0], &aofs, &format!("--dry-run --before-flush{number}"))
+    };
+    for (shards, number, keys) in [
+        (&["30", "1,30"][..], "", 60),
+        (&["10,0", "10,30"], "", 30),
+        (&["10,0", "10,30"], "=1", 30),
+        (&["0,5", "10,30"], "=2", 10),
+        (&["5,30,0"], "=2", 30),
+        (&["#TS:10,90,#TS:9000,2"], "", 2),
+        (&["SET a 1,FLUSHDB,SELECT 1,FLUSHDB", "SET b 1,FLUSHDB,SELECT 1,SET b 1,FLUSHDB"], "", 1),
+    ] {
+        prints(restore(shards, number), &format!("would restore {keys} keys"));
+    }
+    fails(restore(&[&format!("3000,{}0", "INCR hits,".repeat(400))], ""), "--before-flush=2 ");
+    fails(restore(&["50,10,0", "50,10"], ""), "--before-flush=2,1 (about 20 keys)");
+    fails(restore(&["30,0", "30,1"], ""), "--before-flush=2,2 (about 60 keys)");
+}
+
+#[test]
+fn quiet_and_missing_shards_matter_only_if_selected() {
+    let fleet = Fleet::new();
+    let nodes = fleet.cluster(2, 0, &[]);
+    let aofs = ["#TS:10,SET b 1,SET {b}2 1,#TS:30,DEL b", "#TS:10,SET a 1"];
+    let restore = |aofs, options| restore_texts(&fleet, &nodes[0], aofs, &format!("--dry-run --until 20 {options}"));
+    for (options, keys) in [("--match b", 1), ("--match {b}*", 1), ("--slots 0-4000", 2), ("--allow-idle", 3)] {
+        prints(restore(&aofs[..], options), &format!("would restore {keys} keys"));
+    }
+    for options in ["", "--match b*", "--match b --match d"] {
+        fails(restore(&aofs[..], options), "add --allow-idle");
+    }
+    prints(restore(&aofs[..1], ""), &format!("no AOF has keys for {}", at(&nodes[1])));
+    let output = restore(&aofs[..1], "--match b").unwrap();
+    assert!(!output.contains("no AOF has keys") && output.contains("no timestamps between"), "{output}");
+}
+
+#[test]
+fn check_needs_a_data_file_in_a_directory() {
+    let (node, folder) = (Node::start_cluster(&[]), tempfile::tempdir().unwrap());
+    let (conf, aof) = (folder.path().join("nodes.conf"), folder.path().join("appendonly.aof"));
+    node.connect().run("CLUSTER SAVECONFIG");
+    std::fs::copy(node.folder().join("nodes.conf"), &conf).unwrap();
+    std::fs::write(&aof, "").unwrap();
+    fails(check(&folder), "Found no data files");
+    prints(check(&conf), "All files are valid");
+    std::fs::write(&aof, aof_of("SET a 1")).unwrap();
+    prints(check(&folder), "All files are valid");
 }
 
 #[test]
@@ -257,6 +323,7 @@ fn a_damaged_length_is_not_an_incomplete_tail() {
     std::fs::write(&file, aof.replace("$100", "$900")).unwrap();
     fails(check(&file), "DAMAGED: a length after byte 27");
     fails(fleet.run(&format!("restore {} {}", at(&nodes[0]), file.path().display())), "a length after byte 27");
+    prints(fleet.run(&format!("restore {} {} --force", at(&nodes[0]), file.path().display())), "restored 1 keys");
     for end in [100, aof.len() - 14, aof.len() - 3] {
         std::fs::write(&file, &aof[..end]).unwrap();
         prints(check(&file), "an incomplete tail");

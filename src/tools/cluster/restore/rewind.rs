@@ -4,7 +4,7 @@ use crate::slot::set::SlotSet;
 use crate::tools::Result;
 use crate::tools::archive::cut::Aof;
 use crate::tools::archive::file::DataFile;
-use crate::tools::archive::flushes::{Cut, likely_numbers, mismatch};
+use crate::tools::archive::flushes::{Choice, Cut, mismatch};
 use crate::tools::archive::renames::Renames;
 use crate::tools::archive::replay::Replayer;
 use crate::tools::cluster::router::Router;
@@ -26,21 +26,50 @@ impl Rewind {
         Rewind(aofs.into_iter().map(|aof| Shard { cuts: vec![aof.end()], aof, snapshots: 0..0 }).collect())
     }
 
-    /// Prints the time that each AOF reaches, and returns the doubts about it.
-    pub fn check_times(&self, target: &Router) -> Vec<String> {
+    /// Prints the time that each AOF reaches, and returns the doubts about it. The `ignored` slots are not restored.
+    pub fn check_times(&self, target: &Router, ignored: &SlotSet, allows_idle: bool) -> Vec<String> {
         let (mut doubts, mut live) = (Vec::new(), None);
-        for Shard { aof, .. } in &self.0 {
+        // An AOF may end before the first write to a selected slot, so all slots of that slot's shard count.
+        let selected = target.shards().map(|(_, slots)| slots).filter(|slots| !slots.without(ignored).is_empty());
+        let relevant = SlotSet::from_iter(selected.flat_map(|slots| Vec::from_iter(slots.iter())));
+        let needs_all = ignored.is_empty() || !self.uncovered(target, ignored).is_empty();
+        for Shard { aof, .. } in self.0.iter().filter(|shard| needs_all || shard.aof.used_slots().overlaps(&relevant)) {
             if let Some(reached) = aof.clock.reached() {
                 print(format!("{}: reached {}", aof.name(), time(reached)));
             }
-            let is_current = || {
+            if let Some((last, next)) = aof.clock.gap() {
+                let (name, last, next) = (aof.name(), time(last), time(next));
+                print(format!(
+                    "warning: {name} has no timestamps between {last} and {next}. If they were turned off on coreslot 0.2.0 or \
+                     another server, the writes of that whole period are restored"
+                ));
+            }
+            let mut is_current = || {
                 let (size, used) = (aof.files.iter().map(DataFile::size).sum::<u64>(), aof.used_slots());
                 let live = live.get_or_insert_with(|| live_aofs(target));
                 live.iter().any(|(bytes, slots)| *bytes == size && (used.is_empty() || used.overlaps(slots)))
             };
-            doubts.extend(aof.clock.doubt(is_current).map(|doubt| format!("{}: {doubt}", aof.name())));
+            doubts.extend(
+                aof.clock.doubt(|| allows_idle || is_current()).map(|doubt| format!("{}: {doubt}", aof.name())),
+            );
         }
         doubts
+    }
+
+    /// Returns the primaries that own selected slots, but none for which an AOF has had keys.
+    fn uncovered(&self, target: &Router, ignored: &SlotSet) -> Vec<String> {
+        let mut used = SlotSet::default();
+        self.0.iter().for_each(|shard| used.extend(shard.aof.used_slots().iter()));
+        let shards = target.shards().filter(|(_, slots)| !slots.overlaps(&used) && !slots.without(ignored).is_empty());
+        shards.map(|(node, _)| node.to_string()).collect()
+    }
+
+    /// Warns about shards whose AOF may have been forgotten.
+    pub fn report_uncovered(&self, target: &Router, ignored: &SlotSet) {
+        let nodes = self.uncovered(target, ignored).join(", ");
+        if !nodes.is_empty() {
+            print(format!("warning: no AOF has keys for {nodes}. If these shards lost data too, list their AOFs"));
+        }
     }
 
     /// Limits the restore to what the last flushes removed. `numbers` counts them, for all AOFs or for each. If it is empty, only
@@ -53,18 +82,23 @@ impl Rewind {
             return Err(format!("--before-flush needs one number, or one for each of the {} AOFs", self.0.len()));
         }
         let (mut doubts, mut chosen) = (Vec::new(), Vec::new());
-        let likely = likely_numbers(&Vec::from_iter(self.0.iter().map(|shard| &shard.aof.flushes)));
-        if numbers.is_empty() && likely.iter().any(|number| *number > 1) {
+        let shards = Vec::from_iter(self.0.iter().map(|shard| &shard.aof.flushes));
+        let guess = numbers.is_empty().then(|| Choice::last(&shards));
+        if let Some(last) = &guess
+            && let Some(earlier) = last.earlier(&shards)
+        {
             doubts.push(format!(
-                "there were several flushes with writes between them, so undoing the last may restore only part of the data. \
-                 Use --before-flush={} to undo the earlier ones too, or --before-flush=1 for only the last",
-                Vec::from_iter(likely.iter().map(usize::to_string)).join(",")
+                "the last flush may have repeated an earlier one. If so, use {earlier}, which leaves out what was written \
+                 between them. To undo only the last flush, use {last}"
             ));
         }
+        let numbers = guess.as_ref().map_or(numbers, |last| &last.numbers);
         for (index, Shard { aof, cuts, .. }) in self.0.iter_mut().enumerate() {
-            let (name, flushes, number) =
-                (aof.name(), &aof.flushes, *numbers.get(index).or(numbers.first()).unwrap_or(&1));
+            let (name, flushes, number) = (aof.name(), &aof.flushes, *numbers.get(index).unwrap_or(&numbers[0]));
             *cuts = flushes.cuts(number);
+            if number == 0 {
+                continue;
+            }
             if flushes.count() == 0 {
                 let remedy = "If it was rewritten since, use a replica's. If its shard was not flushed, omit it";
                 doubts.push(format!("{name}: its AOF has no flush. {remedy}"));
@@ -80,9 +114,15 @@ impl Rewind {
             }
             chosen.push(flush);
         }
-        doubts.extend(mismatch(&chosen).map(|(one, other)| {
-            format!("the {one} and the {other} seem unrelated: omit the shards that were not flushed, or list one number per AOF")
-        }));
+        if let Some((one, other)) = mismatch(&chosen) {
+            let doubt = format!("the {one} and the {other} seem unrelated");
+            match guess {
+                Some(_) => {
+                    doubts.push(format!("{doubt}: list one number per AOF, with 0 if its shard was not flushed"))
+                }
+                None => print(format!("warning: {doubt}")),
+            }
+        }
         Ok(doubts)
     }
 
