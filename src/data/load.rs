@@ -63,7 +63,7 @@ pub struct Loaded {
     pub stores: Vec<Store>,
     /// The source code of the function libraries.
     pub functions: Vec<Vec<u8>>,
-    /// The cached scripts, which Redis saved until 6.2.
+    /// The cached scripts, which Redis saved until 6.2. Only a full sync uses them.
     pub scripts: Vec<Arc<[u8]>>,
     /// The snapshot's metadata.
     pub facts: Facts,

@@ -5,7 +5,7 @@ use crate::base::ids::{CoreId, QueryId};
 use crate::contract::log::Share;
 use crate::cores::bus::driver::Outgoing;
 use crate::data::plane::message::replication::ApplyBatch;
-use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
+use crate::data::plane::message::{GlobalOp, Message, ThreadId};
 use crate::data::plane::registry::Registry;
 use crate::data::plane::request::Run;
 use crate::replication::router::{Part, Router, Target, Window};
@@ -99,11 +99,6 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
         // position.
         _ => Target::Several,
     }
-}
-
-/// Caches the scripts of a snapshot, which the following windows may call with EVALSHA. Core 0 runs those windows.
-pub(crate) fn cache_scripts(scripts: Vec<Arc<[u8]>>, outgoing: &mut Outgoing) {
-    scripts.into_iter().for_each(|body| outgoing.notify(ThreadId(0), Notice::Script(body)));
 }
 
 /// Splits a window into one message for each core that executes a part of it.

@@ -16,7 +16,7 @@ use crate::node::aof::moving;
 use crate::node::aof::reader;
 use crate::node::aof::reader::LogReader;
 use crate::node::config::{Config, key};
-use crate::node::controller::windows::{FROM_DISK, cache_scripts, router};
+use crate::node::controller::windows::{FROM_DISK, router};
 use crate::node::controller::{FanOut, Handled, Requester, Then, log_names, seconds, snapshot_path};
 use crate::node::folder;
 use crate::node::progress::ProgressLog;
@@ -363,8 +363,7 @@ impl LoadState {
 
     /// Sends the loaded stores to the data cores.
     pub fn install(&mut self, loaded: Loaded, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
-        let Loaded { keys, expired, empty, skipped, functions, scripts, stores, mut facts } = loaded;
-        cache_scripts(scripts, outgoing);
+        let Loaded { keys, expired, empty, skipped, functions, scripts: _, stores, mut facts } = loaded;
         let expired_count = expired.len();
         log::info!(
             "Done loading RDB, keys loaded: {keys}, keys expired: {expired_count}, empty keys skipped: {empty}."

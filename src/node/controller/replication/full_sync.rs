@@ -5,10 +5,9 @@ use crate::cores::bus::driver::Outgoing;
 use crate::cores::clock;
 use crate::cores::wake::Waker;
 use crate::data::load::{Loaded, Plan};
-use crate::data::plane::message::GlobalOp;
+use crate::data::plane::message::{GlobalOp, Notice, ThreadId};
 use crate::node::config::{Config, key};
 use crate::node::controller::rdb::state::has_save_points;
-use crate::node::controller::windows::cache_scripts;
 use crate::node::controller::{FanOut, RdbState, Then, snapshot_path};
 use crate::node::loader::{Event, SnapshotLoader, Spool};
 use crate::replication::upstream::LoadedSnapshot;
@@ -78,7 +77,8 @@ impl FullSync {
         rdb.record_load(&loaded);
         let db = loaded.facts.replication_db.and_then(|db| u32::try_from(db).ok()).map_or(Db::default(), Db);
         let snapshot = LoadedSnapshot { db, skipped: loaded.skipped, diverged: loaded.facts.diverged };
-        cache_scripts(loaded.scripts, outgoing);
+        // The stream may call these with EVALSHA, which core 0 runs.
+        loaded.scripts.into_iter().for_each(|body| outgoing.notify(ThreadId(0), Notice::Script(body)));
         let op = GlobalOp::Replace(loaded.stores.into_iter().map(Box::new).collect(), loaded.functions);
         self.replacing = Some(Replacing { number: cores.run_global(op, outgoing), snapshot, saved, is_wanted: true });
     }
