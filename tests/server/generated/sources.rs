@@ -118,7 +118,12 @@ impl Trial {
                         if mode.wakers().iter().chain([&*call]).all(|it| self.is_suitable(it)) =>
                     {
                         calls += 1;
-                        errors += usize::from(server.run(call, mode, false, &call.possible_keys()).is_error());
+                        let reply = server.run(call, mode, false, &call.possible_keys());
+                        errors += usize::from(reply.is_error());
+                        // Redis and Valkey grow the key for a write that overflows, but do not propagate that.
+                        if call.name() == "bitfield" && reply.items().iter().any(|item| item.kind() == '_') {
+                            server.control().call(&["DEL", &call.args[1]]);
+                        }
                     }
                     Step::Run { .. } => continue,
                 }
