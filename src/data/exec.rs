@@ -241,6 +241,8 @@ pub struct Effects {
     pub logged: bool,
     /// Whether the batch that is being applied comes from Valkey.
     pub from_valkey: bool,
+    /// Whether the batch that is being applied comes from the AOF.
+    pub from_aof: bool,
     /// The number of changes; 0 if the command only read.
     pub changed: u64,
     /// Keyspace events, in order.

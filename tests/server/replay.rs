@@ -153,3 +153,17 @@ fn a_replica_keeps_its_data_if_it_cannot_load_its_new_primary() {
         assert_eq!(node.connect().run("GET own"), "$1\r\n1\r\n", "{lines}");
     }
 }
+
+#[test]
+fn json_paths_in_an_aof_keep_their_meaning_from_0_2_0() {
+    let aof = [
+        encode(&["JSON.SET", "d", "$", r#"{"a":1,"t":["old","x","y"]}"#]),
+        encode(&["JSON.DEL", "d", r#"$.t[?(@ in ["old"] || @ == "x")]"#]),
+        encode(&["JSON.DEL", "d", r#"$.t[?($.a~ || @ == "y")]"#]),
+    ];
+    for node in loaded_from(&aof.concat()) {
+        assert_eq!(node.connect().run("JSON.GET d .t").strings(), [r#"["old"]"#]);
+        assert!(node.connect().call(&["JSON.DEL", "d", "$.t[?(@ in [1])]"]).contains("not supported"));
+        eventually("the warning is logged", || node.log().contains("was read as a name"));
+    }
+}

@@ -22,6 +22,7 @@ const SMALL_DOCUMENT: usize = 1024;
 pub struct Rules {
     dialect: Dialect,
     is_applying: bool,
+    is_from_aof: bool,
     maxmemory: u64,
 }
 
@@ -30,6 +31,7 @@ impl Rules {
         Rules {
             dialect: if exec.is_from_valkey() { Dialect::Valkey } else { Dialect::Redis },
             is_applying: exec.is_applying(),
+            is_from_aof: exec.is_applying() && exec.effects.from_aof,
             maxmemory: exec.settings.maxmemory,
         }
     }
@@ -58,7 +60,23 @@ impl Rules {
         }
         // Valkey has no `~` operator.
         let document = document.filter(|_| !self.is_valkey());
-        Ok(Context { document, is_replayed: self.is_applying, is_valkey: self.is_valkey() }.steps(path)?)
+        let context = Context {
+            document,
+            is_replayed: self.is_applying,
+            is_valkey: self.is_valkey(),
+            has_no_word_operators: false,
+        };
+        match context.steps(path) {
+            // 0.2.0 logged such writes if another condition matched. Unlike a replica, an AOF load cannot recover by resynchronizing.
+            Err(_) if self.is_from_aof => {
+                let steps = Context { document: None, has_no_word_operators: true, ..context }.steps(path)?;
+                log::warn!(
+                    "An operator in a JSON path of the AOF was read as a name. If Redis 8.10 wrote it, load its RDB file instead."
+                );
+                Ok(steps)
+            }
+            steps => Ok(steps?),
+        }
     }
 
     /// Returns the addresses of the matches.

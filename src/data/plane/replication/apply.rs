@@ -77,6 +77,7 @@ impl Plane {
         }
         self.replication.applying = true;
         self.effects.from_valkey = batch.from_valkey;
+        self.effects.from_aof = self.role.state().disk.loading;
         let (mut spans, mut number, mut first) = (batch.spans.as_slice(), 0, 0);
         let mut arena = Bump::with_capacity(ARENA_BYTES);
         for commands in batch.commands.chunks(PREFETCH_COMMANDS) {

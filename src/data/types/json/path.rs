@@ -126,6 +126,8 @@ pub(crate) struct Context<'d> {
     pub is_replayed: bool,
     /// Whether the path comes from Valkey.
     pub is_valkey: bool,
+    /// Whether `WORD_OPERATORS` are read as member names.
+    pub has_no_word_operators: bool,
 }
 
 impl Context<'_> {
@@ -137,7 +139,8 @@ impl Context<'_> {
             return Err(SyntaxError(0, "at most 16 MiB of UTF-8"));
         }
         if !is_root(path) {
-            let mut parser = Parser { path, at: 0, nesting: 0, is_valkey: self.is_valkey, tildes: Vec::new() };
+            let Context { is_valkey, has_no_word_operators, .. } = self;
+            let mut parser = Parser { path, at: 0, nesting: 0, is_valkey, has_no_word_operators, tildes: Vec::new() };
             parser.path(&mut steps)?;
             if let Some(document) = self.document.filter(|_| !parser.tildes.is_empty()) {
                 reject_keys_operator(&parser.tildes, document)?;
@@ -177,6 +180,7 @@ struct Parser<'a> {
     at: usize,
     nesting: usize,
     is_valkey: bool,
+    has_no_word_operators: bool,
     /// The unquoted names that end a path or an operand with `~`, and their positions.
     tildes: Vec<(&'a [u8], usize)>,
 }
@@ -374,7 +378,7 @@ impl<'a> Parser<'a> {
             Some(origin @ (b'@' | b'$')) => {
                 let mut steps = Steps::new();
                 self.at += 1;
-                if self.is_at_word_operator() {
+                if !self.has_no_word_operators && self.is_at_word_operator() {
                     return self.expected("a comparison such as '=='; operators such as 'in' are not supported");
                 }
                 // Redis allows the first dot to be left out.
