@@ -62,3 +62,6 @@ pub mod ring;
 pub mod slot;
 pub mod tls;
 pub mod tools;
+
+#[cfg(test)]
+before_main!(base::simulation::install_for_unit_tests());

@@ -54,8 +54,8 @@ pub const PROXY_WINDOW: usize = 4 << 20;
 pub const PROXY_REPLY: usize = 2 << 30;
 
 /// When the replies to a batch from another core reach this many bytes, the batch is sent back with its remaining commands
-/// unexecuted. Small in tests, to exercise that path.
-pub const HOP_REPLIES: usize = if cfg!(test) { 16 } else { 8 << 20 };
+/// unexecuted.
+pub const HOP_REPLIES: usize = 8 << 20;
 
 /// A batch of up to this many forwarded commands is considered short: if the receiving core is awake, it replies within a few
 /// microseconds.
@@ -173,8 +173,8 @@ pub const SNAPSHOT_PART: usize = 64 * 1024;
 pub const SMALL_SNAPSHOT_PART: usize = 16 * 1024;
 
 /// Maximum heap size in bytes of a value that a snapshot serializes in one step. Also the maximum length of a string that a
-/// snapshot compresses. Lower in tests, because they use small values.
-pub const WRITTEN_AT_ONCE: usize = if cfg!(test) { 600 } else { 128 * 1024 };
+/// snapshot compresses.
+pub const WRITTEN_AT_ONCE: usize = 128 * 1024;
 
 /// Bytes of a large allocation that are returned to the OS per step.
 pub const FREED_AT_ONCE: usize = 1 << 20;
@@ -347,11 +347,21 @@ pub const SCRIPT_MEMORY: usize = 1 << 30;
 const _: () = assert!(SCRIPT_MEMORY < i32::MAX as usize);
 
 /// Maximum bytes that a script can produce outside the Lua heap, as command arguments or encoder output. `SCRIPT_MEMORY` does
-/// not bound this output, because a single Lua value may be copied many times. Lower in tests, because they use small values.
-pub const SCRIPT_OUTPUT: usize = if cfg!(test) { 1 << 20 } else { 1 << 30 };
+/// not bound this output, because a single Lua value may be copied many times.
+pub const SCRIPT_OUTPUT: usize = 1 << 30;
 
 /// Size in bytes at which a script's reply stops growing.
-pub const SCRIPT_REPLY: usize = if cfg!(test) { 1 << 20 } else { 512 << 20 };
+pub const SCRIPT_REPLY: usize = 512 << 20;
+
+/// Maximum entries in a node of a [`SharedVec`](super::shared_vec::SharedVec).
+pub const SHARED_VEC_FANOUT: usize = 32;
+
+/// The number of keys at which a slot's hash table is split.
+pub const TABLE_SPLIT: usize = 2176;
+
+/// Maximum nodes that a list keeps in a plain slice. Cloning the slice copies only a reference to each node's data, which is
+/// cheap relative to the size of that data.
+pub const LIST_SLICE_NODES: usize = 32;
 
 /// Maximum nesting depth for JSON encoding and decoding.
 pub const SCRIPT_NESTING: usize = 1000;

@@ -1,5 +1,6 @@
 //! Basic types, limits and utilities. They depend on no other module of the crate and are not tied to a thread.
 
+mod before_main;
 pub mod bytes;
 pub mod certificate;
 pub mod checksum;

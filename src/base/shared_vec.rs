@@ -1,13 +1,12 @@
 //! A copy-on-write sequence: cloning is O(1), and indexing, insertion and removal are O(log n).
 //!
 //! It is a B-tree whose nodes count their elements and are shared between clones. Invariants: all leaves have the same depth,
-//! only the root can be empty, and no node has more than `FANOUT` entries.
+//! only the root can be empty, and no node has more than `SHARED_VEC_FANOUT` entries.
 
 use super::heap::Relocator;
+use super::simulation::Threshold;
 use std::ops::Range;
 use std::sync::Arc;
-
-const FANOUT: usize = if cfg!(test) { 4 } else { 32 };
 
 /// A sequence with O(1) copy-on-write clones.
 #[derive(Clone, Debug)]
@@ -46,11 +45,12 @@ fn locate<T>(children: &[SharedVec<T>], len: usize, mut index: usize) -> (usize,
 /// Inserts an entry. If `entries` is full, splits it and returns the upper part. An append splits at the end instead of the
 /// middle, so that repeated appends produce full nodes.
 fn insert_or_split<E>(entries: &mut Vec<E>, index: usize, entry: E) -> Option<Vec<E>> {
-    if entries.len() < FANOUT {
+    let fanout = Threshold::SharedVecFanout.get();
+    if entries.len() < fanout {
         entries.insert(index, entry);
         return None;
     }
-    let middle = if index == FANOUT { FANOUT } else { FANOUT / 2 };
+    let middle = if index == fanout { fanout } else { fanout / 2 };
     let mut upper = entries.split_off(middle);
     match index.checked_sub(middle) {
         Some(index) => upper.insert(index, entry),
@@ -188,7 +188,8 @@ impl<T: Clone> SharedVec<T> {
         };
         let (child, inside) = locate(children, self.len + 1, index);
         let item = children[child].remove_below(inside);
-        let is_sparse = |left: &usize| children[*left].width() + children[left + 1].width() <= FANOUT * 3 / 4;
+        let limit = Threshold::SharedVecFanout.get() * 3 / 4;
+        let is_sparse = |left: &usize| children[*left].width() + children[left + 1].width() <= limit;
         if children[child].is_empty() {
             children.remove(child);
         } else if let Some(left) = (child.saturating_sub(1)..(child + 1).min(children.len() - 1)).find(is_sparse) {

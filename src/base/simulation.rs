@@ -22,6 +22,19 @@ pub fn install(hooks: Hooks) {
     HOOKS.get_or_init(|| hooks);
 }
 
+/// Lowers the thresholds that unit tests must cross with small data sets. A crate's test binary calls it before `main`, because
+/// `cfg(test)` does not apply to the crates that it depends on.
+#[doc(hidden)]
+pub fn install_for_unit_tests() {
+    use Threshold::*;
+    let threshold = |threshold: Threshold| match threshold {
+        HopReplies | SharedVecFanout | TableSplit | ListSliceNodes | ScriptOutput | ScriptReply => threshold.minimum(),
+        WrittenAtOnce => 600,
+        _ => threshold.standard(),
+    };
+    install(Hooks { threshold, reached: |_| {} });
+}
+
 #[inline(always)]
 fn installed() -> Option<&'static Hooks> {
     if cfg!(debug_assertions) { HOOKS.get() } else { None }
@@ -127,6 +140,14 @@ thresholds! {
     LoadQueue: LOAD_QUEUE >= 2,
     /// A lower value would limit throughput too much.
     DirectBlock: DIRECT_BLOCK >= 512,
+    HopReplies: HOP_REPLIES >= 16,
+    SharedVecFanout: SHARED_VEC_FANOUT >= 4,
+    TableSplit: TABLE_SPLIT >= 200,
+    ListSliceNodes: LIST_SLICE_NODES >= 6,
+    /// Scripts that exceed this limit fail, so the minimum is above what a workload produces.
+    ScriptOutput: SCRIPT_OUTPUT >= 1_048_576,
+    /// As for `ScriptOutput`.
+    ScriptReply: SCRIPT_REPLY >= 1_048_576,
 }
 
 impl Threshold {

@@ -6,7 +6,7 @@
 use super::bridge::{Bridge, Lent, Resume, Suspend};
 use super::convert;
 use super::stack::{IsNative, Kind, Native, Stack};
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::script::native::COUNTED;
 use crate::resp::double;
 use mlua::{Lua, Result, Table};
@@ -106,7 +106,7 @@ fn take_arguments(stack: &Stack, bridge: &Bridge) -> std::result::Result<(), &'s
         match stack.kind(index) {
             Kind::Text => {
                 let text = stack.bytes(index);
-                if arguments.length() + text.len() > limits::SCRIPT_OUTPUT {
+                if arguments.length() + text.len() > Threshold::ScriptOutput.get() {
                     return Err("ERR Lua redis lib command arguments are too long");
                 }
                 arguments.push(text);

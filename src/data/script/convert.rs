@@ -2,8 +2,8 @@
 //! is a table with one named field.
 
 use super::stack::{Kind, Stack};
-use crate::base::limits;
 use crate::base::number::parse_i64;
+use crate::base::simulation::Threshold;
 use crate::resp::{Error, Proto, Reply};
 use std::ffi::c_int;
 
@@ -125,7 +125,7 @@ pub fn write(stack: &Stack, resp3: bool, reply: &mut Reply<'_>) {
 fn write_value(stack: &Stack, resp3: bool, reply: &mut Reply<'_>, depth: usize) {
     match stack.kind(-1) {
         // Limit the size, because tables that reference each other repeatedly can expand to an exponentially large reply.
-        _ if reply.position() > limits::SCRIPT_REPLY => {
+        _ if reply.position() > Threshold::ScriptReply.get() => {
             stack.push(b"the reply of the script is too long");
             stack.raise();
         }

@@ -4,7 +4,7 @@
 //! pick a random key without visiting every table.
 
 use super::expiry_index::ExpiryIndex;
-use super::table::{ENTRIES_PER_LINE, FULL, Place, SlotTable};
+use super::table::{ENTRIES_PER_LINE, Place, SlotTable, split_len};
 use crate::base::chunks::Chunks;
 use crate::base::limits::SLOTS;
 use crate::base::random::Random;
@@ -109,7 +109,7 @@ impl Database {
     ) {
         self.make_tables();
         let table = &mut self.tables[slot];
-        if table.len() < FULL && table.parts().is_none() {
+        if table.len() < split_len() && table.parts().is_none() {
             table.insert(arena, hash, handle, rehash);
         } else {
             let number = table.parts().unwrap_or_else(|| self.divided.insert(Parts::of(*table)));

@@ -10,15 +10,17 @@
 //! and its entries stay within that range. SCAN cursors and snapshots rely on this. They detect moved entries by a change in the
 //! table's *generation* counter, so a new part has a higher generation than any previous part that started at the same share.
 //!
-//! Parts have different capacities, so that they do not all split at once: a growing slot has about one split per [`FULL`]
+//! Parts have different capacities, so that they do not all split at once: a growing slot has about one split per [`split_len`]
 //! inserts. Only the core that holds the store accesses the parts.
 
 use crate::data::store::cells::arena::Arena;
-use crate::data::store::table::{FULL, Place, SlotTable};
+use crate::data::store::table::{Place, SlotTable, split_len};
 
 /// Two *siblings* (the halves of one split) are merged when they have fewer entries than this in total. No part splits at such a
 /// small size.
-const MERGE_THRESHOLD: usize = FULL / 4;
+fn merge_len() -> usize {
+    split_len() / 4
+}
 
 /// The number of distinct shares.
 const SHARES: u32 = 1 << 16;
@@ -95,7 +97,7 @@ impl Parts {
         let part = self.index(share(hash));
         self.tables[part].remove(arena, hash, place, &rehash);
         if let Some(first) = self.sibling(part).map(|other| part.min(other))
-            && self.tables[first].len() + self.tables[first + 1].len() < MERGE_THRESHOLD
+            && self.tables[first].len() + self.tables[first + 1].len() < merge_len()
         {
             self.merge(first, arena, rehash);
         }
@@ -104,7 +106,7 @@ impl Parts {
     /// Returns a single table with all `len` entries, if the slot no longer needs to be split.
     pub fn whole(&self, len: usize) -> Option<SlotTable> {
         match self.tables.as_slice() {
-            [table] => (len < MERGE_THRESHOLD).then_some(*table),
+            [table] => (len < merge_len()).then_some(*table),
             _ if len == 0 => Some(self.successor()),
             _ => None,
         }
@@ -150,7 +152,7 @@ impl Parts {
     /// Merges a part with the next one.
     #[cold]
     fn merge(&mut self, part: usize, arena: &mut Arena, rehash: impl Fn(&[u8], u32) -> u64) {
-        let mut entries = Vec::with_capacity(MERGE_THRESHOLD);
+        let mut entries = Vec::with_capacity(merge_len());
         self.starts.remove(part + 1);
         let mut second = self.tables.remove(part + 1);
         self.tables[part].drain(arena, &rehash, &mut entries);
@@ -160,9 +162,9 @@ impl Parts {
     }
 }
 
-/// Returns the capacity of the part that begins at `start`. Capacities are spread evenly between `FULL / 2` and `FULL`.
+/// Returns the capacity of the part that begins at `start`. Capacities are spread evenly between `split_len() / 2` and `split_len()`.
 fn part_capacity(start: u16) -> usize {
-    FULL - ((FULL / 2 * start.reverse_bits() as usize) >> 16)
+    split_len() - ((split_len() / 2 * start.reverse_bits() as usize) >> 16)
 }
 
 #[cfg(test)]
@@ -271,7 +273,7 @@ mod tests {
     fn parts_stay_small_and_splits_are_staggered() {
         let mut checked = Checked::new(Alike::Not);
         let (mut before, mut last, mut runs) = (1, 0, 0);
-        for handle in 1..if cfg!(miri) { 500 } else { 64 * FULL as u32 } {
+        for handle in 1..if cfg!(miri) { 500 } else { 64 * split_len() as u32 } {
             checked.set(handle, true);
             let parts = checked.parts().len();
             assert!(parts <= before + 1, "one insert splits one part");
@@ -282,14 +284,14 @@ mod tests {
                 (before, last) = (parts, handle);
             }
         }
-        assert!(checked.parts().iter().all(|(_, table)| table.len() <= FULL));
+        assert!(checked.parts().iter().all(|(_, table)| table.len() <= split_len()));
         checked.check();
     }
 
     #[test]
     fn random_reaches_every_entry_of_split_slot() {
         let mut checked = Checked::new(Alike::Not);
-        let keys = 2 * FULL as u32;
+        let keys = 2 * split_len() as u32;
         (1..=keys).for_each(|handle| checked.set(handle, true));
         let mut random = Random::new(1);
         let mut drawn = HashSet::new();
@@ -302,10 +304,10 @@ mod tests {
     #[test]
     fn take_tables_returns_all_and_advances_generation() {
         let mut checked = Checked::new(Alike::Not);
-        (1..=4 * FULL as u32).for_each(|handle| checked.set(handle, true));
+        (1..=4 * split_len() as u32).for_each(|handle| checked.set(handle, true));
         let newest = checked.parts().iter().map(|(_, table)| table.generation()).max();
         let tables = checked.database.take_tables(SLOT);
-        assert_eq!(tables.iter().map(SlotTable::len).sum::<usize>(), 4 * FULL);
+        assert_eq!(tables.iter().map(SlotTable::len).sum::<usize>(), 4 * split_len());
         checked.model.clear();
         checked.set(1, true);
         assert!(checked.parts()[0].1.generation() > newest.unwrap());

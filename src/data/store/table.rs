@@ -19,6 +19,7 @@
 //! that holds the store accesses its tables.
 
 use crate::base::prefetch::prefetch;
+use crate::base::simulation::Threshold;
 use crate::data::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of, offset};
 use wide::{CmpEq, i16x16};
 
@@ -40,9 +41,12 @@ const MAX_OVERFLOW: u32 = 255;
 /// most 8 of the tag's 16 bits, so the other 8 still distinguish the entries of a line.
 pub const TAGGED: usize = RUN / LINE;
 
-/// The number of entries at which a table is [split](crate::data::store::split_table): the capacity of `TAGGED` lines. It is
-/// lower in tests, so that small data sets cause splits too.
-pub const FULL: usize = if cfg!(test) { 200 } else { capacity(TAGGED) };
+/// Returns the number of entries at which a table is [split](crate::data::store::split_table): the capacity of `TAGGED` lines.
+#[inline(always)]
+pub fn split_len() -> usize {
+    const { assert!(Threshold::TableSplit.standard() as usize == capacity(TAGGED)) };
+    Threshold::TableSplit.get()
+}
 
 /// An insertion moves a table out of a sparse run only if the table has at least this many lines. Tables outgrow their cells at
 /// different times, so without these moves a few remaining tables would keep mostly empty runs allocated.

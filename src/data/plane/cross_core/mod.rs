@@ -22,7 +22,7 @@ mod quiesce_tests;
 
 use crate::base::gate::{Gate, Pass};
 use crate::base::ids::{ClientSlot, CoreId, QueryId};
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::command::spec::Spec;
 use crate::data::plane::client::awaited::AwaitedSlots;
 use crate::data::plane::cross_core::migrate::Migrations;
@@ -102,7 +102,7 @@ impl CrossCore {
     /// Creates the idle state.
     pub fn new(awaited: AwaitedSlots) -> CrossCore {
         let blocked = blocking::clients::BlockedClients::new(awaited);
-        CrossCore { max_reply_bytes: limits::HOP_REPLIES, blocked, ..CrossCore::default() }
+        CrossCore { max_reply_bytes: Threshold::HopReplies.get(), blocked, ..CrossCore::default() }
     }
 
     /// Returns whether a query is in flight or this core's shard is locked.

@@ -5,7 +5,7 @@ pub mod cjson;
 pub mod cmsgpack;
 pub mod structs;
 
-use crate::base::limits;
+use crate::base::simulation::Threshold;
 use crate::data::script::native;
 use mlua::{Lua, Result, Table};
 
@@ -22,5 +22,5 @@ pub fn add(lua: &Lua, functions: &Table, values: &Table) -> Result<()> {
 /// Fails if an encoder's output has grown too large. Tables that reference each other repeatedly can expand exponentially, and
 /// Lua's memory limit does not apply to the output until it is complete.
 fn check_output(out: &[u8]) -> Result<()> {
-    if out.len() > limits::SCRIPT_OUTPUT { native::failure("not enough memory") } else { Ok(()) }
+    if out.len() > Threshold::ScriptOutput.get() { native::failure("not enough memory") } else { Ok(()) }
 }

@@ -5,18 +5,15 @@
 
 use super::node::Node;
 use crate::base::shared_vec::SharedVec;
+use crate::base::simulation::Threshold;
 use std::ops::Range;
-
-/// Maximum number of nodes in a slice. Cloning the slice copies only a reference to each node's data, which is cheap relative to
-/// the size of that data.
-const MAX_SLICE_NODES: usize = if cfg!(test) { 6 } else { 32 };
 
 /// A sequence of nodes that is cheap to clone.
 #[derive(Clone, Debug)]
 pub enum Nodes {
-    /// A slice of at most [`MAX_SLICE_NODES`] nodes.
+    /// A slice of at most `LIST_SLICE_NODES` nodes.
     Few(Box<[Node]>),
-    /// A persistent vector of more than `MAX_SLICE_NODES / 2` nodes.
+    /// A persistent vector of more than `LIST_SLICE_NODES / 2` nodes.
     Many(Box<SharedVec<Node>>),
 }
 
@@ -73,7 +70,7 @@ impl Nodes {
     /// Inserts a node at index `at`, which may equal the length.
     pub fn insert(&mut self, at: usize, node: Node) {
         if let Nodes::Few(nodes) = self
-            && nodes.len() == MAX_SLICE_NODES
+            && nodes.len() == Threshold::ListSliceNodes.get()
         {
             *self = Nodes::Many(Box::new(std::mem::take(nodes).into_iter().collect()));
         }
@@ -129,7 +126,7 @@ impl Nodes {
 
     fn convert_to_slice_if_short(&mut self) {
         if let Nodes::Many(nodes) = self
-            && nodes.len() <= MAX_SLICE_NODES / 2
+            && nodes.len() <= Threshold::ListSliceNodes.get() / 2
         {
             *self = Nodes::Few(nodes.range(0..nodes.len()).cloned().collect());
         }
