@@ -65,3 +65,4 @@ pub mod tools;
 
 #[cfg(test)]
 before_main!(base::simulation::install_for_unit_tests());
+before_main!(base::version::set_commit(env!("CORESLOT_BUILD_COMMIT")));

@@ -1,17 +1,21 @@
-//! Identifies this build. The build script provides the commit.
-//!
-//! The commit hash is read through a function that is never inlined, so that after a new commit an incremental build recompiles
-//! only this module.
+//! Identifies this build. The root crate provides the commit, so that a new commit recompiles no other crate.
+
+use std::sync::OnceLock;
 
 /// The package version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-const UNKNOWN: &str = "unknown";
+static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// Sets the commit, which is empty if it is unknown. Later calls have no effect.
+#[doc(hidden)]
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
+}
 
 /// Returns the abbreviated commit, with `-dirty` if the sources were modified, or `unknown`.
-#[inline(never)]
 pub fn commit() -> &'static str {
-    option_env!("CORESLOT_BUILD_COMMIT").filter(|commit| !commit.is_empty()).unwrap_or(UNKNOWN)
+    COMMIT.get().copied().filter(|commit| !commit.is_empty()).unwrap_or("unknown")
 }
 
 /// Returns the commit in Redis's format: eight hex digits, which are zero if it is unknown.
