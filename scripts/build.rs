@@ -1,10 +1,8 @@
-//! The build script. It runs again after every commit or source change, so its steps must be cheap when repeated.
+//! Passes the commit to the root crate. Runs again after every commit or source change.
 
 mod build_commit;
-mod build_lua;
 
 fn main() {
-    build_lua::link();
     println!("cargo:rerun-if-env-changed=CORESLOT_COMMIT");
     let commit = match std::env::var("CORESLOT_COMMIT").unwrap_or_default() {
         given if given.is_empty() => {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The binary's inputs. Only changes to these mark the build as dirty.
-const SOURCES: &[&str] = &["src", "Cargo.toml", "Cargo.lock", "scripts/build.rs", "scripts/build_lua.rs"];
+const SOURCES: &[&str] = &["src", "Cargo.toml", "Cargo.lock", "scripts/build.rs"];
 
 /// Runs git in `directory`. Returns its output if it succeeds.
 pub fn git(directory: &Path, args: &[&str]) -> Option<String> {

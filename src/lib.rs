@@ -7,6 +7,8 @@
 //! base <- slot, resp, ring, mesh, tls <- contract <- data | cluster | replication <- cores <- node <- tools <- main
 //! ```
 //!
+//! Each layer below `tools` is a crate, which this one re-exports. [`data`] has four.
+//!
 //! Imports only go left. Only `ring` uses io_uring, only `mesh` atomics, only `cores` glommio and only `tls` OpenSSL. Sockets
 //! belong to `ring`, `cores` and `node`. `tests/tidy` enforces this.
 //!
@@ -49,20 +51,16 @@
 //! - `unsafe` is denied, except in the modules that `git grep 'allow(unsafe_code'` lists, each with its reason.
 #![warn(missing_docs)]
 
-pub mod base;
-pub mod cluster;
-pub mod contract;
-pub mod cores;
 pub mod data;
-pub mod mesh;
-pub mod node;
-pub mod replication;
-pub mod resp;
-pub mod ring;
-pub mod slot;
-pub mod tls;
 pub mod tools;
 
+#[doc(inline)]
+pub use {
+    coreslot_base as base, coreslot_cluster as cluster, coreslot_contract as contract, coreslot_cores as cores,
+    coreslot_mesh as mesh, coreslot_node as node, coreslot_node::config_key, coreslot_replication as replication,
+    coreslot_resp as resp, coreslot_ring as ring, coreslot_slot as slot, coreslot_tls as tls,
+};
+
 #[cfg(test)]
-before_main!(base::simulation::install_for_unit_tests());
-before_main!(base::version::set_commit(env!("CORESLOT_BUILD_COMMIT")));
+base::before_main!(base::simulation::install_for_unit_tests());
+base::before_main!(base::version::set_commit(env!("CORESLOT_BUILD_COMMIT")));

@@ -3,7 +3,7 @@
 //! `*` matches any bytes, `?` matches one byte, and `[abc]`, `[a-z]` and `[^a]` match one byte of a class. `\` escapes the next
 //! byte. Two quirks come from Redis: an unclosed class extends to the end of the pattern, and ranges compare bytes as signed.
 
-use crate::base::limits;
+use crate::limits;
 
 /// Whether letters match regardless of their (ASCII) case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

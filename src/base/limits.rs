@@ -338,7 +338,7 @@ pub const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Bytes per read from a cluster bus link, and the buffer capacity retained between reads.
 pub const LINK_READ: usize = 16 * 1024;
 
-const _: () = assert!(MAX_CORES <= 1 << crate::base::ids::ClientId::CORE_BITS);
+const _: () = assert!(MAX_CORES <= 1 << crate::ids::ClientId::CORE_BITS);
 
 /// Memory limit in bytes for all scripts of one core. It also bounds source length, which prevents an integer overflow in Lua
 /// 5.1's parser (CVE-2025-46819).

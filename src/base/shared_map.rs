@@ -1,7 +1,7 @@
 //! A copy-on-write ordered map: a [`SharedVec`] that is sorted by key.
 
 use super::shared_vec::SharedVec;
-use crate::base::heap::{Defrag, Relocator};
+use crate::heap::{Defrag, Relocator};
 use std::borrow::Borrow;
 use std::ops::{Bound, RangeBounds};
 

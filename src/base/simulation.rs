@@ -162,7 +162,8 @@ impl Threshold {
 
     /// Scales a dependent limit, so that it keeps its ratio to this threshold. Rounds up.
     #[inline(always)]
-    pub(crate) fn scale(self, limit: usize) -> usize {
+    #[doc(hidden)]
+    pub fn scale(self, limit: usize) -> usize {
         (limit * self.get()).div_ceil(self.standard() as usize)
     }
 }
@@ -302,7 +303,8 @@ impl RarePath {
 
     /// Reports that this path was taken, if `condition` holds.
     #[inline(always)]
-    pub(crate) fn reached_if(self, condition: bool) {
+    #[doc(hidden)]
+    pub fn reached_if(self, condition: bool) {
         if condition {
             self.reached();
         }

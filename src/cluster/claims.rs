@@ -13,8 +13,8 @@ use super::now::Now;
 use super::slots::{bits_of, has_slot, overlap, slots_in};
 use super::view::View;
 use super::wire::{Body, Header, SlotBits};
-use crate::contract::topology::Direction;
-use crate::slot::Slot;
+use coreslot_contract::topology::Direction;
+use coreslot_slot::Slot;
 
 /// A primary's claim to slots.
 pub struct Claim {
@@ -276,7 +276,7 @@ fn is_imported_from_other(view: &View, slot: Slot, claimer: NodeIx) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::testing::view_of;
+    use crate::testing::view_of;
 
     /// Applies node 3's claim to slot 0, the only slot of node 0.
     fn apply(view: &mut View, epoch: u64, succeeds: Option<NodeIx>) -> Option<NodeIx> {

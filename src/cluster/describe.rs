@@ -4,8 +4,8 @@ use super::nodes::{Node, NodeIx};
 use super::now::Now;
 use super::slots::Run;
 use super::view::View;
-use crate::contract::topology::{Direction, NodeFlags, Transport};
-use crate::slot::Slot;
+use coreslot_contract::topology::{Direction, NodeFlags, Transport};
+use coreslot_slot::Slot;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 

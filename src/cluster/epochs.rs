@@ -59,7 +59,7 @@ impl Epochs {
 mod tests {
     use super::super::nodes::Node;
     use super::*;
-    use crate::contract::topology::{NodeFlags, NodeId};
+    use coreslot_contract::topology::{NodeFlags, NodeId};
 
     #[test]
     fn bump_yields_greatest_epoch() {

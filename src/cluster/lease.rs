@@ -26,7 +26,7 @@ use super::LinkId;
 use super::nodes::{Node, NodeIx};
 use super::now::Now;
 use super::view::View;
-use crate::contract::topology::NodeId;
+use coreslot_contract::topology::NodeId;
 
 /// Renewals per lease time.
 const RENEWALS: u64 = 6;
@@ -270,7 +270,7 @@ fn become_strict(view: &mut View) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::testing::{at, view_of};
+    use crate::testing::{at, view_of};
 
     #[test]
     fn a_lease_needs_a_quorum_and_ends_on_expiry_or_a_clock_jump() {

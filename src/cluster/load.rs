@@ -10,9 +10,9 @@ use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::{Phase, SlotMap, slots_in};
 use super::view::View;
-use crate::contract::topology::{Direction, NodeFlags, NodeId};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use rand_xoshiro::Xoshiro256PlusPlus;
 
 /// Why a node cannot start from its nodes.conf.

@@ -11,9 +11,9 @@
 
 use super::describe::FLAG_NAMES;
 use super::options::{BUS_PORT_OFFSET, MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
-use crate::contract::topology::{Direction, NodeFlags, NodeId};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 
 /// The variable for the *handover offer*: the target and slots of an atomic migration from this node.
 pub const HANDOVER: &str = "handover";

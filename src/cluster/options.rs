@@ -1,8 +1,8 @@
 //! Configuration of the control plane.
 
 use super::attributes::Attributes;
-use crate::base::limits::STALL_TIMEOUT_MS;
-use crate::slot::owner::{CorePorts, OwnerMap};
+use coreslot_base::limits::STALL_TIMEOUT_MS;
+use coreslot_slot::owner::{CorePorts, OwnerMap};
 
 /// How far the bus port is above the client port. Source: the cluster specification.
 pub const BUS_PORT_OFFSET: u16 = 10000;

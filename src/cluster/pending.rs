@@ -1,7 +1,7 @@
 //! Side effects accumulated during one call into the control plane, and the order in which they execute.
 
 use super::Action;
-use crate::contract::topology::Topology;
+use coreslot_contract::topology::Topology;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use super::now::Now;
 use super::stats::MessageKind;
 use super::wire::{Body, Extensions, GossipEntry, GossipKind, Header, Packet, SlotBits};
 use super::{Action, Cluster, LinkId};
-use crate::contract::publications::Published;
+use coreslot_contract::publications::Published;
 
 impl Cluster {
     /// Handles a packet from the remote address `ip`.

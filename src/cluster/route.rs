@@ -11,11 +11,11 @@ use super::now::Now;
 use super::slots::Phase;
 use super::wire::GossipKind;
 use super::{Action, Cluster, LinkEnd, LinkId, Replication};
-use crate::contract::publications::Publications;
-use crate::contract::topology::NodeId;
-use crate::resp::Error;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use coreslot_contract::publications::Publications;
+use coreslot_contract::topology::NodeId;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 
 impl Cluster {
     pub(super) fn gossip_tick(&mut self, now: Now) {

@@ -4,7 +4,7 @@
 use super::Cluster;
 use super::nodes::NodeIx;
 use super::view::View;
-use crate::contract::topology::DownReason;
+use coreslot_contract::topology::DownReason;
 
 /// Suppresses topology snapshots unless this node's primary or the cluster state has changed.
 #[derive(Default)]

@@ -2,10 +2,10 @@
 
 use super::nodes::NodeIx;
 use super::wire::SlotBits;
-use crate::base::limits::SLOTS;
-use crate::contract::topology::{Direction, NO_NODE};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use coreslot_base::limits::SLOTS;
+use coreslot_contract::topology::{Direction, NO_NODE};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,9 +4,9 @@ use super::migration::Migration;
 use super::nodes::{Node, NodeIx};
 use super::view::View;
 use super::wire::Dialect;
-use crate::base::limits::SLOTS;
-use crate::contract::topology::{Direction, NO_NODE, NodeView, Topology};
-use crate::slot::Slot;
+use coreslot_base::limits::SLOTS;
+use coreslot_contract::topology::{Direction, NO_NODE, NodeView, Topology};
+use coreslot_slot::Slot;
 
 impl View {
     pub fn topology(&self, migration: &Migration) -> Topology {

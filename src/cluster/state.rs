@@ -16,8 +16,8 @@ use super::nodes::{Node, NodeTable};
 use super::now::Now;
 use super::options::Options;
 use super::slots::SlotMap;
-use crate::base::limits::SLOTS;
-use crate::contract::topology::DownReason;
+use coreslot_base::limits::SLOTS;
+use coreslot_contract::topology::DownReason;
 
 /// A primary's startup delay. Source: Redis 7.0 `CLUSTER_WRITABLE_DELAY`.
 const WRITABLE_DELAY_MS: u64 = 2000;
@@ -170,8 +170,8 @@ mod tests {
     use super::super::LinkId;
     use super::super::nodes::{Link, NodeIx};
     use super::*;
-    use crate::contract::topology::{NodeFlags, NodeId};
-    use crate::slot::Slot;
+    use coreslot_contract::topology::{NodeFlags, NodeId};
+    use coreslot_slot::Slot;
 
     struct World {
         nodes: NodeTable,

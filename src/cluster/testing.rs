@@ -4,7 +4,7 @@ use super::command::Facts;
 use super::migration::replica_sync::{CONFIRMED_WITHIN_MS, awaits_replica_sync};
 use super::nodes::{Node, NodeIx};
 use super::*;
-use crate::resp::{Proto, Reply};
+use coreslot_resp::{Proto, Reply};
 use rand_xoshiro::rand_core::SeedableRng;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -310,7 +310,7 @@ impl Network {
     }
 }
 
-const SLOTS: usize = crate::base::limits::SLOTS;
+const SLOTS: usize = coreslot_base::limits::SLOTS;
 
 pub fn bus_of(view: &View) -> Bus {
     Bus::new(view, Xoshiro256PlusPlus::seed_from_u64(1))

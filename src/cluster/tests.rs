@@ -3,10 +3,10 @@
 use super::command::Facts;
 use super::options::EndpointType;
 use super::*;
-use crate::contract::topology::DownReason;
-use crate::contract::topology::Transport;
-use crate::resp::{Proto, Reply};
-use crate::slot::owner::OwnerMap;
+use coreslot_contract::topology::DownReason;
+use coreslot_contract::topology::Transport;
+use coreslot_resp::{Proto, Reply};
+use coreslot_slot::owner::OwnerMap;
 use proptest::prelude::*;
 use rand_xoshiro::rand_core::SeedableRng;
 

@@ -10,9 +10,9 @@ use super::slots::{SlotMap, slots_in};
 use super::state::State;
 use super::wire::Header;
 use super::{Action, Replication};
-use crate::contract::topology::{Direction, NodeFlags, NodeId};
-use crate::slot::Slot;
-use crate::slot::owner::CorePorts;
+use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
+use coreslot_slot::Slot;
+use coreslot_slot::owner::CorePorts;
 use std::collections::BTreeSet;
 
 #[derive(Default)]

@@ -4,14 +4,16 @@
 //! [`after`](LogBatch::after) lists the batches of other cores that must come first. With several cores, each command also has a
 //! [`Place`] in the node-wide order.
 
-use crate::base::ids::{CoreId, Db};
+use coreslot_base::ids::{CoreId, Db};
 
 /// The prefix of the AOF annotation that records a replication offset.
 pub const OFFSET_ANNOTATION: &str = "#OFFSET:";
 /// The prefix of the AOF annotation that adds a range of slots to those being imported. Without a range, it empties that set.
-pub(crate) const IMPORTS_ANNOTATION: &str = "#IMPORTING:";
+#[doc(hidden)]
+pub const IMPORTS_ANNOTATION: &str = "#IMPORTING:";
 /// The AOF annotation after which the last timestamp no longer applies.
-pub(crate) const UNTIMED_ANNOTATION: &str = "#UNTIMED";
+#[doc(hidden)]
+pub const UNTIMED_ANNOTATION: &str = "#UNTIMED";
 
 /// The writes that one core logged in one turn.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! The part of the settings snapshot that covers authentication, diagnostics and data import.
 
-use crate::base::certificate::NameField;
+use coreslot_base::certificate::NameField;
 
 /// Options of authentication, diagnostics and data import.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -6,7 +6,7 @@
 
 use super::ack_policy::AckPolicy;
 use super::server_settings::ServerSettings;
-use crate::base::notify::Class;
+use coreslot_base::notify::Class;
 
 /// Selects the keys to evict when memory is full. Source: redis.conf, `maxmemory-policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,10 +7,10 @@
 //! Invariants: every node index stored here is either [`NO_NODE`] or valid in `nodes`; `nodes[me]` is this node;
 //! `migrating` and `importing` are sorted by slot.
 
-use crate::base::limits::SLOTS;
-use crate::slot::Slot;
-use crate::slot::owner::CorePorts;
-use crate::slot::set::SlotSet;
+use coreslot_base::limits::SLOTS;
+use coreslot_slot::Slot;
+use coreslot_slot::owner::CorePorts;
+use coreslot_slot::set::SlotSet;
 use std::fmt;
 
 /// The node index that means "no node".

@@ -4,7 +4,7 @@
 //! killed process, so a listener that the ring polled directly would stay bound and keep accepting connections. Epoll does not
 //! keep its sockets alive.
 
-use crate::data::plane::message::{ClientListener, ListenerKind};
+use coreslot_plane::message::{ClientListener, ListenerKind};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};

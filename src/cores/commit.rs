@@ -1,4 +1,4 @@
-//! Group commit: locks the [commit log](crate::replication::commit), changes it, and does the resulting work outside the lock.
+//! Group commit: locks the [commit log](coreslot_replication::commit), changes it, and does the resulting work outside the lock.
 //!
 //! At the end of its turn, a data core submits its log batch. If that batch is the last one of a round, the core also
 //! *interleaves* the round: it sorts the commands from all cores back into input order. The AOF and each replica have a writer
@@ -7,10 +7,10 @@
 //! replicas.
 
 use super::wake::Waker;
-use crate::base::lock::lock;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::mesh::watermark::Watermark;
-use crate::replication::commit::{CommitLog, Effort, Progress, SharedLog, Work};
+use coreslot_base::lock::lock;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_mesh::watermark::Watermark;
+use coreslot_replication::commit::{CommitLog, Effort, Progress, SharedLog, Work};
 use smallvec::SmallVec;
 use std::sync::{Arc, Mutex};
 

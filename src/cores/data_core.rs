@@ -1,24 +1,24 @@
 //! The event loop of a data core.
 //!
-//! Each iteration, or *turn*, handles mesh messages and then client input ([`mesh`](crate::mesh) explains this order), runs
+//! Each iteration, or *turn*, handles mesh messages and then client input ([`mesh`](coreslot_mesh) explains this order), runs
 //! background work, and flushes outgoing messages. At most one `io_uring_enter` then sends all replies and waits for events.
 //! The thread sleeps only when idle, and first marks itself parked in the mesh so that senders wake it.
 
 use super::clock;
 use super::sockets::{Sockets, client_of, socket_of};
 use super::wake::{WakeSocket, Waker};
-use crate::base::limits;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::cores::acceptor::Acceptor;
-use crate::cores::commit::GroupCommit;
-use crate::cores::log_barrier;
-use crate::data::plane::Plane;
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::output::Action;
-use crate::mesh::Endpoint;
-use crate::ring::{Completion, Ring, SendBuffer, Socket, Wait};
-use crate::tls::Identity;
+use crate::acceptor::Acceptor;
+use crate::commit::GroupCommit;
+use crate::log_barrier;
 use bumpalo::Bump;
+use coreslot_base::limits;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_mesh::Endpoint;
+use coreslot_plane::Plane;
+use coreslot_plane::message::{Message, Notice, ThreadId};
+use coreslot_plane::output::Action;
+use coreslot_ring::{Completion, Ring, SendBuffer, Socket, Wait};
+use coreslot_tls::Identity;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::io;
@@ -492,9 +492,9 @@ mod secure;
 mod wait_policy;
 mod waiting;
 
-use crate::cores::data_core::replica_handoff::ReplicaHandoffs;
-use crate::cores::data_core::reply_gate::ReplyGate;
-use crate::cores::data_core::wait_policy::WaitPolicy;
+use crate::data_core::replica_handoff::ReplicaHandoffs;
+use crate::data_core::reply_gate::ReplyGate;
+use crate::data_core::wait_policy::WaitPolicy;
 use secure::TlsSessions;
 
 /// Passes received bytes to the plane or to a pending replica handoff.

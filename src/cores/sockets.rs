@@ -4,9 +4,9 @@
 //! send* (an asynchronous send that owns its buffer) must complete first. Its slot in the file table is reused only after the
 //! close has been submitted.
 
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::base::parcel::Parcel;
-use crate::ring::{Ring, Socket};
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_base::parcel::Parcel;
+use coreslot_ring::{Ring, Socket};
 
 #[derive(Clone, Copy, Debug, Default)]
 struct State {

@@ -1,6 +1,6 @@
 //! Sets the CPU affinity of background threads. They would otherwise inherit the bus core's CPU, and compete with gossip.
 
-use crate::base::lock::lock;
+use coreslot_base::lock::lock;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use std::io;
 use std::sync::Mutex;

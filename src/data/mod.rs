@@ -1,19 +1,10 @@
-//! The data plane: client handling, command execution and storage on a data core.
+//! The data plane: client handling, command execution and storage on a data core. Its crates form a chain:
+//! `storage <- command <- script <- plane`.
 
-pub mod acl;
-pub(crate) mod codec;
-pub mod command;
-pub mod exec;
-pub mod key;
-pub mod load;
-pub mod origin;
-pub mod plane;
-pub mod rdb;
-pub mod rewritten;
-pub mod route;
-pub mod script;
-pub mod store;
-pub mod subscribers;
-pub mod types;
-pub mod waiter;
-pub mod write_log;
+#[doc(inline)]
+pub use {
+    coreslot_command::{self as command, acl, exec, rewritten, route},
+    coreslot_plane::{self as plane, subscribers, write_log},
+    coreslot_script as script,
+    coreslot_storage::{key, load, origin, rdb, store, types, waiter},
+};

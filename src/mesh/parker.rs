@@ -24,7 +24,7 @@
 //! A sleeper with a short timer can announce that it is *polling*. Producers then skip P3 for messages that are not urgent.
 //! When the sleeper stops polling, it issues a fence and rechecks its queues, as in S2 and S3, so it misses no message.
 
-use crate::mesh::sync::{Arc, AtomicBool, Ordering, Padded, fence};
+use crate::sync::{Arc, AtomicBool, Ordering, Padded, fence};
 
 /// Creates a node's parker, and the unparker that other nodes use to wake it.
 pub fn pair() -> (Parker, Unparker) {
@@ -97,7 +97,7 @@ impl Published {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::sync::model;
+    use crate::sync::model;
 
     #[test]
     fn a_message_is_not_missed_when_polling_stops() {
@@ -105,7 +105,7 @@ mod tests {
             let ((mut parker, unparker), tail) = (pair(), Arc::new(AtomicBool::new(false)));
             parker.set_polling(true);
             let sent = tail.clone();
-            let producer = crate::mesh::sync::thread::spawn(move || {
+            let producer = crate::sync::thread::spawn(move || {
                 sent.store(true, Ordering::Relaxed);
                 !unparker.is_polling(&Published::now())
             });

@@ -3,7 +3,7 @@
 //!
 //! These types do not order other memory accesses. A node that must act on a change is sent a message.
 
-use crate::mesh::sync::{Arc, AtomicU64, Ordering, Padded};
+use crate::sync::{Arc, AtomicU64, Ordering, Padded};
 
 /// A generator of unique numbers across nodes. For infrequent use, because each call contends for one cache line.
 #[derive(Clone)]
@@ -121,7 +121,7 @@ impl Quota {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::sync::{model, thread};
+    use crate::sync::{model, thread};
 
     #[test]
     fn two_nodes_are_never_given_the_same_number() {

@@ -4,10 +4,10 @@
 //! Only the start of the file therefore goes through the page cache. The rest is copied into aligned buffers, which a background
 //! thread writes with `O_DIRECT` if the file system supports it.
 
-use crate::base::pages::Pages;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::cores::unpinned;
-use crate::node::config::memory::usable_memory;
+use crate::config::memory::usable_memory;
+use coreslot_base::pages::Pages;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_cores::unpinned;
 use rustix::fs::{OFlags, fcntl_setfl};
 use std::fs::File;
 use std::io::{self, ErrorKind, Write};

@@ -2,8 +2,8 @@
 //! settings, so that an operator notices problems early.
 
 use super::config::{Config, key};
-use crate::base::{limits, version};
-use crate::data::acl::Users;
+use coreslot_base::{limits, version};
+use coreslot_command::acl::Users;
 use std::path::PathBuf;
 
 /// Logs the startup banner once the ports are bound. Redis's test suite waits for `PID:` in these lines.

@@ -9,9 +9,9 @@
 //! addresses. If binding fails, the old ones resume. In either case, every core is sent its current listeners.
 
 use super::config::{Config, key};
-use crate::cores::bus::socket;
-use crate::data::plane::message::{ClientListener, ListenerKind};
-use crate::node::start_error::StartError;
+use crate::start_error::StartError;
+use coreslot_cores::bus::socket;
+use coreslot_plane::message::{ClientListener, ListenerKind};
 use std::io;
 use std::net::{Shutdown, SocketAddr, TcpListener, ToSocketAddrs};
 use std::ops::Range;
@@ -201,7 +201,7 @@ fn bind_core_ports(config: &Config, cores: Range<usize>, retry_timeout: Duration
 /// Sets the configured socket options on a listener. Accepted connections inherit them.
 fn set_options(listener: &TcpListener, config: &Config) -> Result<(), StartError> {
     if config.flag(key!("debug-tiny-io")) {
-        crate::cores::sockets::shrink_buffers(listener)?;
+        coreslot_cores::sockets::shrink_buffers(listener)?;
     }
     let mark: u32 = config.number(key!("socket-mark-id"));
     if mark == 0 {

@@ -1,12 +1,12 @@
-//! The threads that read and [load](crate::data::load) an RDB snapshot.
+//! The threads that read and [load](coreslot_storage::load) an RDB snapshot.
 
 mod blocks;
 mod pool;
 
-use crate::base::simulation::Threshold;
-use crate::contract::settings::Settings;
-use crate::data::load::{Loaded, Plan};
 use blocks::Blocks;
+use coreslot_base::simulation::Threshold;
+use coreslot_contract::settings::Settings;
+use coreslot_storage::load::{Loaded, Plan};
 pub(super) use pool::Pool;
 use std::fs::File;
 use std::time::{Duration, Instant};

@@ -19,10 +19,10 @@ mod line;
 use self::line::LineForm;
 use super::config::{Config, key};
 use super::syslog::Syslog;
-use crate::base::escape;
-use crate::base::user_data;
-use crate::cores::log_barrier;
-use crate::cores::wake::Waker;
+use coreslot_base::escape;
+use coreslot_base::user_data;
+use coreslot_cores::log_barrier;
+use coreslot_cores::wake::Waker;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use log::{Level, LevelFilter, Log, Metadata, Record, SetLoggerError};
@@ -42,7 +42,7 @@ const QUEUE_CAPACITY: usize = 4096;
 const MAX_RECENT: usize = 40;
 /// The modules whose records are kept for `recent`.
 const CLUSTER_MODULES: [&str; 3] =
-    ["coreslot::cluster", "coreslot::node::controller::slot_migration", "coreslot::replication"];
+    ["coreslot_cluster", "coreslot_node::controller::slot_migration", "coreslot_replication"];
 
 thread_local! {
     /// Records that this thread has dropped since it last queued one.

@@ -3,9 +3,9 @@
 //!
 //! Both operations take the allocator's locks and can last milliseconds, which neither a data core nor the bus core can afford.
 
-use crate::base::{heap, pages};
-use crate::cores::unpinned;
-use crate::data::plane::memory_limit::defragmenter::HeapGauge;
+use coreslot_base::{heap, pages};
+use coreslot_cores::unpinned;
+use coreslot_plane::memory_limit::defragmenter::HeapGauge;
 use std::io;
 use std::time::{Duration, Instant};
 

@@ -17,7 +17,7 @@
 //! process can replace the file just before it is locked, so `open` verifies that the path still refers to the locked file.
 
 use super::folder;
-use crate::base::text_file;
+use coreslot_base::text_file;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};

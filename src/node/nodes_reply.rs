@@ -1,6 +1,6 @@
 //! Parses the reply to CLUSTER NODES from a coreslot, Redis or Valkey node.
 
-use crate::slot::set::SlotSet;
+use coreslot_slot::set::SlotSet;
 
 /// A line of CLUSTER NODES.
 #[derive(Clone)]
@@ -19,6 +19,18 @@ pub struct Row {
 }
 
 impl Row {
+    /// Fails if the node is down, or has a slot in the migrating or importing state.
+    pub fn check(&self) -> Result<(), String> {
+        if self.is_down() {
+            let remedy = if self.slots.is_empty() { "remove" } else { "recover" };
+            return Err(format!("{} is unreachable: repair it, or use coreslot cluster {remedy}", self.name()));
+        }
+        if !self.open.is_empty() {
+            return Err(format!("{} is migrating a slot: finish that first (redis-cli --cluster fix)", self.address));
+        }
+        Ok(())
+    }
+
     /// Parses a line. An empty host is replaced by `default_host`, because a node does not know its own address until it has a
     /// peer.
     pub fn parse(line: &str, default_host: &str) -> Option<Row> {

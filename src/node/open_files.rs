@@ -4,7 +4,7 @@
 //! It also raises the limit on locked memory, which io_uring needs.
 
 use super::config::{Caller, Config, key};
-use crate::cores::acceptor::SPARE_DESCRIPTORS;
+use coreslot_cores::acceptor::SPARE_DESCRIPTORS;
 use std::io;
 use std::num::NonZero;
 use std::sync::LazyLock;

@@ -10,8 +10,8 @@
 mod topology;
 
 use super::config::{Config, key};
-use crate::cores::unpinned;
 use core_affinity::CoreId;
+use coreslot_cores::unpinned;
 use std::io::ErrorKind;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};

@@ -1,6 +1,6 @@
 //! Logs the progress of a long operation, and the time left.
 
-use crate::cores::clock;
+use coreslot_cores::clock;
 
 const INTERVAL_MS: u64 = 5000;
 

@@ -1,8 +1,8 @@
 //! Resolves host names for MIGRATE. Each lookup has its own thread, because DNS could block the bus core for seconds.
 
-use crate::base::limits;
-use crate::cores::wake::Waker;
-use crate::data::plane::message::{Message, ThreadId};
+use coreslot_base::limits;
+use coreslot_cores::wake::Waker;
+use coreslot_plane::message::{Message, ThreadId};
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::{Receiver, Sender, channel};

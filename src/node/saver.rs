@@ -7,7 +7,7 @@
 //! than waking the saver thread ([`Saver::overwrite`]).
 
 use super::nodes_file::NodesFile;
-use crate::cores::wake::Waker;
+use coreslot_cores::wake::Waker;
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};

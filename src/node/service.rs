@@ -3,7 +3,7 @@
 //! Used by the thread that starts the node, and then by the bus core.
 
 use super::config::{Config, key};
-use crate::node::start_error::StartError;
+use crate::start_error::StartError;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -31,7 +31,7 @@ pub fn outlive_terminal() -> io::Result<()> {
 /// If the process cannot fork.
 pub fn go_to_background(config: &Config) -> Result<(), StartError> {
     if is_background(config) {
-        crate::base::daemon::detach()?;
+        coreslot_base::daemon::detach()?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! A blocking RESP2 client, for the HTTP endpoint and the command-line tools.
 
-use crate::resp;
-use crate::tls::ClientOptions;
+use coreslot_resp as resp;
+use coreslot_tls::ClientOptions;
 use socket2::Socket;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpStream, ToSocketAddrs};
@@ -108,7 +108,8 @@ impl SimpleClient {
     }
 
     /// Connects to a Unix socket.
-    pub(crate) fn connect_unix(path: &std::path::Path, call_timeout: Duration) -> io::Result<SimpleClient> {
+    #[doc(hidden)]
+    pub fn connect_unix(path: &std::path::Path, call_timeout: Duration) -> io::Result<SimpleClient> {
         Ok(SimpleClient::new(std::os::unix::net::UnixStream::connect(path)?.into(), call_timeout))
     }
 
@@ -167,19 +168,22 @@ impl SimpleClient {
     }
 
     /// Sends encoded commands.
-    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.socket.set_write_timeout(Some(self.call_timeout))?;
         self.stream.get_mut().write_all(bytes)
     }
 
     /// Reads the next reply.
-    pub(crate) fn receive(&mut self) -> io::Result<Reply> {
+    #[doc(hidden)]
+    pub fn receive(&mut self) -> io::Result<Reply> {
         self.deadline = Instant::now() + self.call_timeout;
         self.read_reply(0)
     }
 
     /// Returns the unconsumed input, which is empty if none arrives within `timeout`. End of file is an error.
-    pub(crate) fn peek(&mut self, timeout: Duration) -> io::Result<&[u8]> {
+    #[doc(hidden)]
+    pub fn peek(&mut self, timeout: Duration) -> io::Result<&[u8]> {
         self.socket.set_read_timeout(Some(timeout))?;
         match self.stream.fill_buf() {
             Ok([]) => Err(closed()),
@@ -189,7 +193,8 @@ impl SimpleClient {
     }
 
     /// Discards the first `count` bytes of the input that [`peek`](Self::peek) returned.
-    pub(crate) fn consume(&mut self, count: usize) {
+    #[doc(hidden)]
+    pub fn consume(&mut self, count: usize) {
         self.stream.consume(count);
     }
 
@@ -232,7 +237,8 @@ impl SimpleClient {
     }
 
     /// Reads one raw line, without parsing it as RESP.
-    pub(crate) fn receive_line(&mut self) -> io::Result<String> {
+    #[doc(hidden)]
+    pub fn receive_line(&mut self) -> io::Result<String> {
         self.deadline = Instant::now() + self.call_timeout;
         self.read_line()
     }
@@ -267,7 +273,8 @@ fn closed() -> io::Error {
 }
 
 /// Appends a command in RESP.
-pub(crate) fn write_command(bytes: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
+#[doc(hidden)]
+pub fn write_command(bytes: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     let mut encoder = resp::Reply::new(bytes, resp::Proto::Resp2);
     encoder.array(args.len());
     args.iter().for_each(|arg| encoder.bulk(arg.as_ref()));

@@ -3,18 +3,18 @@
 //! A file is written under a temporary name and renamed after its fsync, so a crash leaves either the old snapshot or the new
 //! one.
 
-use crate::contract::settings::Settings;
-use crate::cores::unpinned;
-use crate::cores::wake::Waker;
-use crate::data::key::KeyHasher;
-use crate::data::load::{Loaded, Plan};
-use crate::data::rdb::checksum::Checksum;
-use crate::data::rdb::rewrite::Rewriter;
-use crate::data::rdb::write;
-use crate::node::bulk_file::{BulkFile, Policy};
-use crate::node::folder;
-use crate::node::load::load_file;
-pub use crate::node::load::microseconds;
+use crate::bulk_file::{BulkFile, Policy};
+use crate::folder;
+use crate::load::load_file;
+pub use crate::load::microseconds;
+use coreslot_contract::settings::Settings;
+use coreslot_cores::unpinned;
+use coreslot_cores::wake::Waker;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::load::{Loaded, Plan};
+use coreslot_storage::rdb::checksum::Checksum;
+use coreslot_storage::rdb::rewrite::Rewriter;
+use coreslot_storage::rdb::write;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

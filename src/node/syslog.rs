@@ -3,7 +3,7 @@
 //! Runs on the thread that writes the log, and never blocks: a record that syslog does not accept immediately is dropped.
 
 use super::config::{Config, key};
-use crate::base::escape;
+use coreslot_base::escape;
 use jiff::Zoned;
 use std::io;
 use std::os::unix::net::UnixDatagram;

@@ -7,7 +7,7 @@
 //! Owned by the bus core's thread.
 
 use super::config::{Config, key};
-use crate::base::environment;
+use coreslot_base::environment;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -8,8 +8,8 @@
 
 use super::framer::Frame;
 use super::router::{Cursor, Router, Window};
-use crate::base::lock::lock;
-use crate::base::simulation::{RarePath, Threshold};
+use coreslot_base::lock::lock;
+use coreslot_base::simulation::{RarePath, Threshold};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! All threads share the log under one mutex, so its methods do no I/O, and share payloads instead of copying them. Expensive
-//! operations are returned as [`Work`], which [`cores::commit`](crate::cores::commit) performs after unlocking.
+//! operations are returned as [`Work`], which `cores::commit` performs after unlocking.
 //!
 //! A *position* is a batch's number in submission order. A position is *sequenced* once its commands have offsets, and
 //! *committed* once they are written to the AOF and to the sockets of all non-lagging replicas. A replica whose socket is full is
@@ -26,12 +26,12 @@ use super::sequencer::assembly::{Assembly, ExportFilter};
 use super::sequencer::batch::Prepared;
 use super::sequencer::{Piece, Sequencer};
 use super::stream::Stream;
-use crate::base::ids::Db;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::log::{Audience, Share, select};
 use acks::AckRequests;
 pub use acks::ConfirmRequest;
 use bytes::Bytes;
+use coreslot_base::ids::Db;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_contract::log::{Audience, Share, select};
 use disk::DiskFeed;
 use followers::Followers;
 use smallvec::SmallVec;

@@ -3,9 +3,9 @@
 //! Framing runs on the thread that reads the stream. It is the only step of applying a stream that must scan all commands
 //! sequentially, so it is kept cheap and stores nothing per command.
 
-use crate::base::ids::Db;
-use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use bytes::Bytes;
+use coreslot_base::ids::Db;
+use coreslot_resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 
 /// The maximum capacity that the input buffer retains after a frame is removed from it, in bytes.
 const MAX_RETAINED: usize = 64 * 1024;

@@ -4,7 +4,7 @@
 //! by time T, the write is in a batch that was created by time T. Batches that have been evicted from the timeline are treated as
 //! older than any queried time. This can make a client wait longer than necessary, but never ends its wait too early.
 
-use crate::base::limits;
+use coreslot_base::limits;
 use std::collections::VecDeque;
 
 /// Batches created within this many nanoseconds share one entry, with the earliest timestamp.

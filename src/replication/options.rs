@@ -1,6 +1,6 @@
 //! Replication settings.
 
-use crate::contract::settings::OutputLimit;
+use coreslot_contract::settings::OutputLimit;
 
 /// `repl-diskless-load`: how the primary's snapshot replaces the old data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use super::Replication;
 use super::upstream::Upstream;
-use crate::base::escape;
-use crate::resp::Reply;
+use coreslot_base::escape;
+use coreslot_resp::Reply;
 use std::fmt::Write;
 
 /// Clients split an INFO value into subfields at these characters.

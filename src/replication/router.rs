@@ -6,11 +6,11 @@
 //! costs as much as hundreds of commands, so nearby cross-core commands share a window, along with the commands between them.
 
 use super::framer::{Context, Frame};
-use crate::base::ids::{CoreId, Db};
-use crate::base::limits;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::resp::parse::{self, Limits, ParseState, Parsed, Span};
 use bytes::Bytes;
+use coreslot_base::ids::{CoreId, Db};
+use coreslot_base::limits;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_resp::parse::{self, Limits, ParseState, Parsed, Span};
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 

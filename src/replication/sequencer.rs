@@ -27,12 +27,12 @@
 pub mod assembly;
 pub mod batch;
 
-use crate::base::ids::Db;
-use crate::base::limits;
-use crate::contract::log::{Audience, Place, Share};
 use assembly::{Assembly, Group};
 use batch::{Content, Prepared, Run, Step};
 use bytes::Bytes;
+use coreslot_base::ids::Db;
+use coreslot_base::limits;
+use coreslot_contract::log::{Audience, Place, Share};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 

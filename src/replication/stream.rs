@@ -5,8 +5,8 @@
 //!
 //! Offsets count from 0, so `end` is also the offset of the next byte. PSYNC counts from 1.
 
-use crate::base::simulation::Threshold;
 use bytes::Bytes;
+use coreslot_base::simulation::Threshold;
 use std::collections::VecDeque;
 
 /// If the backlog needs less than a quarter of a buffer larger than this, it copies the needed part and drops the buffer.

@@ -6,17 +6,17 @@ mod reconnect;
 mod refusal;
 
 use super::*;
-use crate::contract::log::{Audience, LogBatch, LogPart};
-use crate::contract::replica_info::ReplicaInfo;
 use apply_queue::QueuedFrame;
 use commit::tests::TestSink;
+use coreslot_contract::log::{Audience, LogBatch, LogPart};
+use coreslot_contract::replica_info::ReplicaInfo;
 use framer::Framer;
 use rand_xoshiro::rand_core::SeedableRng;
 use router::Target;
 use sequencer::batch::Prepared;
 use std::collections::{HashMap, VecDeque};
 
-const FIRST_SNAPSHOT: u64 = 1 | crate::contract::replica_info::snapshot_kind::CHECKSUMMED;
+const FIRST_SNAPSHOT: u64 = 1 | coreslot_contract::replica_info::snapshot_kind::CHECKSUMMED;
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n";
 
 fn primary(sync_delay: u64) -> Replication {
@@ -43,7 +43,7 @@ fn primary(sync_delay: u64) -> Replication {
         stall_timeout: None,
         read_delay: std::time::Duration::ZERO,
         standby_delay: std::time::Duration::ZERO,
-        output_limit: crate::contract::settings::Settings::default().output_limit_replica,
+        output_limit: coreslot_contract::settings::Settings::default().output_limit_replica,
     };
     let random = Xoshiro256PlusPlus::seed_from_u64(1);
     let router = Router::new(1, Box::new(|_| Target::Core(CoreId(0))));

@@ -26,9 +26,9 @@ use super::apply_queue::{Framing, QueuedFrame};
 use super::divergence::Cause;
 use super::router::Router;
 use super::{Action, LinkId, Replication, SnapshotFacts};
-use crate::base::ids::Db;
-use crate::contract::topology::NodeId;
 use bytes::Bytes;
+use coreslot_base::ids::Db;
+use coreslot_contract::topology::NodeId;
 use disk_ack::AfterFsync;
 use handshake::PsyncReply;
 use link::Event;
@@ -356,7 +356,8 @@ impl Replication {
     }
 
     /// Stops reading from the primary while the snapshot loader's queue is full.
-    pub(crate) fn set_loader_full(&mut self, is_full: bool) {
+    #[doc(hidden)]
+    pub fn set_loader_full(&mut self, is_full: bool) {
         if let Some(upstream) = &mut self.upstream
             && upstream.applier_mut().set_loader_full(is_full)
         {

@@ -1,6 +1,6 @@
 //! Formats doubles like C's `%.17g`, for scores, RESP3 doubles and numbers in scripts.
 
-use crate::base::double;
+use coreslot_base::double;
 
 /// Formats `number` with at most `precision` significant digits, like `%.{precision}g`. Infinities are `inf` and `-inf`.
 pub fn general(number: f64, precision: usize) -> String {

@@ -13,8 +13,8 @@
 //! - As in Redis, the two bytes after an argument are skipped unchecked, and a line ends at CR plus any one byte.
 
 use super::{Error, inline};
-use crate::base::limits::MAX_INLINE;
-use crate::base::simulation::Threshold;
+use coreslot_base::limits::MAX_INLINE;
+use coreslot_base::simulation::Threshold;
 
 /// The maximum argument count for an unauthenticated client. Source: Redis 7.0 `processMultibulkBuffer`.
 const UNAUTHENTICATED_ARGS: i64 = 10;

@@ -28,7 +28,7 @@ pub fn quote_if_needed(text: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::inline::split_args;
+    use crate::inline::split_args;
     use proptest::prelude::*;
 
     #[test]

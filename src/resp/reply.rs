@@ -4,7 +4,7 @@
 //! double, null), and the writer chooses the RESP2 or RESP3 encoding.
 
 use super::Error;
-use crate::base::double;
+use coreslot_base::double;
 
 /// The protocol version a connection speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]

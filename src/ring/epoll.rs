@@ -6,7 +6,7 @@
 
 use super::landing::Landings;
 use super::{BufferId, Completion, Overflows, RingOptions, SendBuffer, Socket, Wait, make_header};
-use crate::base::parcel::Parcel;
+use coreslot_base::parcel::Parcel;
 use memmap2::MmapMut;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};

@@ -1,7 +1,7 @@
 //! Direct receives: the kernel writes a large value into the caller's buffer, which avoids a copy in user space.
 
 use super::make_header;
-use crate::base::hash::HashMap;
+use coreslot_base::hash::HashMap;
 
 /// The maximum number of bytes to receive beyond the requested length. They hold the rest of the command, such as its options.
 const TAIL: usize = 128;

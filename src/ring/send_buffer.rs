@@ -1,7 +1,7 @@
 //! The output of one turn: ranges of a shared buffer, interleaved with long strings that are not copied into it.
 
 use super::Socket;
-use crate::base::parcel::{Parcel, interleave};
+use coreslot_base::parcel::{Parcel, interleave};
 use std::io::IoSlice;
 
 /// The replies of one turn, and their destination sockets.

@@ -90,7 +90,7 @@ const COMPLETIONS: u32 = 4;
 
 /// Returns a ring's locked bytes: its queues, one page for their heads and tails, and one for the buffer ring.
 fn locked_bytes(entries: u32) -> usize {
-    let page = crate::base::pages::page_size();
+    let page = coreslot_base::pages::page_size();
     (entries as usize * (64 + 4 + COMPLETIONS as usize * 16)).max(page) + 2 * page
 }
 

@@ -13,7 +13,7 @@
 use super::buffers::BufferPool;
 use super::landing::Landings;
 use super::{BufferId, Completion, Overflows, RingOptions, SendBuffer, Socket, Unavailable, Wait, make_header, setup};
-use crate::base::parcel::Parcel;
+use coreslot_base::parcel::Parcel;
 use io_uring::squeue::Flags;
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
 use std::io;

@@ -5,8 +5,8 @@
 //! of hash tables, one stripe's elements fit in one cache line.
 
 use super::Slot;
-use crate::base::ids::CoreId;
-use crate::base::limits::{MAX_CORES, SLOTS};
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits::{MAX_CORES, SLOTS};
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! A set of slots, and the ranges it consists of.
 
-use crate::base::limits::SLOTS;
-use crate::slot::Slot;
+use crate::Slot;
+use coreslot_base::limits::SLOTS;
 use std::fmt;
 
 /// A set of slots, stored as a bitmap.

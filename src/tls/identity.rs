@@ -5,7 +5,8 @@
 
 use super::native;
 use super::session::{Error, Session, format_error};
-use crate::base::certificate::CertificateInfo;
+use crate::certificate;
+use coreslot_base::certificate::CertificateInfo;
 use openssl::dh::Dh;
 use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};
@@ -183,9 +184,9 @@ impl Contexts {
         let has_client_pair = options.client.cert_file.is_some() && options.client.key_file.is_some();
         let client = if has_client_pair { context(options, &options.client)?.build() } else { server.clone() };
         let certificates = [
-            server.certificate().and_then(CertificateInfo::of),
-            client.certificate().filter(|_| has_client_pair).and_then(CertificateInfo::of),
-            options.ca_files().iter().filter_map(|path| CertificateInfo::earliest_in(path)).min(),
+            server.certificate().and_then(certificate::describe),
+            client.certificate().filter(|_| has_client_pair).and_then(certificate::describe),
+            options.ca_files().iter().filter_map(|path| certificate::earliest_in(path)).min(),
         ];
         let files = Arc::new(LoadedFiles { versions, certificates });
         Ok(Contexts { server, bus: incoming(options, false)?, client, client_auth: options.client_auth, files })

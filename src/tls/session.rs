@@ -3,7 +3,7 @@
 //! A session is owned by the connection's thread. OpenSSL reads and writes an in-memory [`Wire`] instead of a socket. Invariant:
 //! between calls, the `Wire` holds no unread input, and it keeps the output until the caller takes it.
 
-use crate::base::certificate::NameField;
+use coreslot_base::certificate::NameField;
 use openssl::error::ErrorStack;
 use openssl::ssl::{ErrorCode, Ssl, SslStream};
 use openssl::x509::X509VerifyResult;
@@ -123,7 +123,7 @@ impl Session {
     pub fn peer_names(&self, field: NameField) -> Vec<Vec<u8>> {
         let ssl = self.stream.ssl();
         let trusted = ssl.peer_certificate().filter(|_| ssl.verify_result() == X509VerifyResult::OK);
-        trusted.map(|certificate| field.read(&certificate)).unwrap_or_default()
+        trusted.map(|certificate| crate::certificate::names(field, &certificate)).unwrap_or_default()
     }
 
     fn advance_handshake(&mut self) -> Result<(), Error> {

@@ -4,7 +4,7 @@
 use super::{Source, blank, without_tests};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A module's path relative to the crate root, such as `["data", "plane"]`.
+/// A module's path relative to `src`, such as `["data", "plane"]`.
 type Path = Vec<String>;
 
 /// The import graph of the modules in each directory.
@@ -30,9 +30,11 @@ fn imports_by_folder(sources: &[Source]) -> Edges {
         .filter(|(path, _)| !path.iter().any(|name| is_for_tests(name)))
         .collect();
     let known: BTreeSet<&Path> = files.iter().map(|(path, _)| path).collect();
+    let roots = || files.iter().filter(|(_, source)| source.path.ends_with("/lib.rs")).map(|(path, _)| path);
     let mut edges = Edges::new();
     for (from, source) in &files {
-        for target in named_paths(without_tests(&source.code), from, &known) {
+        let root = roots().filter(|root| from.starts_with(root)).max().expect("a crate root");
+        for target in named_paths(without_tests(&source.code), root, from, &known) {
             let target = (1..=target.len()).rev().map(|end| &target[..end]).find(|path| known.contains(&path.to_vec()));
             let Some(target) = target else { continue };
             let common = from.iter().zip(target).take_while(|(a, b)| a == b).count();
@@ -61,8 +63,8 @@ fn is_for_tests(module: &str) -> bool {
     module.ends_with("tests") || matches!(module, "testing" | "exploits" | "arbitrary" | "any_command" | "any_payload")
 }
 
-/// Returns every crate-internal path in `code`, resolved from the crate root.
-fn named_paths(code: &str, here: &Path, known: &BTreeSet<&Path>) -> Vec<Path> {
+/// Returns every crate-internal path in `code`, which is the module `here` of the crate at `root`.
+fn named_paths(code: &str, root: &Path, here: &Path, known: &BTreeSet<&Path>) -> Vec<Path> {
     let mut found = Vec::new();
     for (at, _) in code.match_indices("::") {
         let head = identifier_before(code, at);
@@ -71,7 +73,7 @@ fn named_paths(code: &str, here: &Path, known: &BTreeSet<&Path>) -> Vec<Path> {
             continue;
         }
         let (base, rest) = match head {
-            "crate" => (Vec::new(), &code[at + 2..]),
+            "crate" => (root.clone(), &code[at + 2..]),
             "self" => (here.clone(), &code[at + 2..]),
             "super" => {
                 let (mut base, mut rest) = (here.clone(), &code[at + 2..]);
@@ -164,9 +166,13 @@ fn detects_indirect_cycles() {
         source("src/a/deep.rs", "use super::Y; // use crate::c"),
         source("src/b.rs", "fn f() { super::c::g() }"),
         source("src/c.rs", "use crate::a::deep::Z;"),
+        source("src/e/lib.rs", "mod a; mod b;"),
+        source("src/e/a.rs", "use crate::b;"),
+        source("src/e/b.rs", "use crate::a;"),
         source("src/d.rs", "use crate::a; #[cfg(test)]\nmod tests {\nuse crate::d; }"),
     ];
     let edges = imports_by_folder(&sources);
     assert_eq!(find_cycles(&edges[&Path::new()]), [["a", "b", "c"]]);
-    assert_eq!(edges.len(), 1, "a module and its children may import from each other");
+    assert_eq!(find_cycles(&edges[&vec!["e".to_string()]]), [["a", "b"]]);
+    assert_eq!(edges.len(), 2, "a module and its children may import from each other");
 }

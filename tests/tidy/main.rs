@@ -103,7 +103,10 @@ fn check_imports(source: &Source, violations: &mut Vec<String>) {
         }
         return;
     };
-    for (line, import) in imports(&source.code) {
+    // Only `tools` is in the root crate, where a path can name a layer. The other layers name each other's crates.
+    let paths = if module == "tools" { imports(&source.code) } else { Vec::new() };
+    let crates = identifiers(&source.code).filter_map(|(line, word)| Some((line, layer_of(word)?.to_string())));
+    for (line, import) in crates.chain(paths) {
         let ours = LAYERS.iter().any(|(name, _)| *name == import);
         if ours && import != module && !allowed.contains(&import.as_str()) {
             violations.push(format!(
@@ -113,6 +116,12 @@ fn check_imports(source: &Source, violations: &mut Vec<String>) {
             ));
         }
     }
+}
+
+/// Returns the layer of a workspace crate, such as `data` for `coreslot_plane`.
+fn layer_of(name: &str) -> Option<&str> {
+    let name = name.strip_prefix("coreslot_")?;
+    Some(if matches!(name, "storage" | "command" | "script" | "plane") { "data" } else { name })
 }
 
 fn check_restricted_identifiers(source: &Source, violations: &mut Vec<String>) {
@@ -170,7 +179,8 @@ fn check_descriptions(source: &Source, violations: &mut Vec<String>) {
 /// Reports files under `src` that are not reachable through `mod` declarations.
 fn check_dead_files(sources: &[Source], violations: &mut Vec<String>) {
     let mut reached = BTreeSet::new();
-    let mut waiting = vec!["src/lib.rs".to_string(), "src/main.rs".to_string()];
+    let is_root = |path: &String| ["/lib.rs", "/main.rs", "/build.rs"].iter().any(|name| path.ends_with(name));
+    let mut waiting: Vec<_> = sources.iter().map(|source| source.path.clone()).filter(is_root).collect();
     while let Some(path) = waiting.pop() {
         let Some(source) = sources.iter().find(|source| source.path == path) else { continue };
         if reached.insert(path.clone()) {
@@ -368,7 +378,9 @@ mod rule_tests {
         let text = "use crate::cluster::x;\nuse crate::{base::y, node::{a, b}};\nfn f() { crate::ring::g() }\nuse super::super::cores::z;";
         let names: Vec<_> = imports(text).into_iter().map(|(line, name)| format!("{line} {name}")).collect();
         assert_eq!(names, ["1 cluster", "2 base", "2 node", "3 ring", "4 cores"]);
-        assert_eq!(violations(check_imports, "src/data/key.rs", text), 4);
+        assert_eq!(violations(check_imports, "src/tools/top.rs", text), 2);
+        let text = "use coreslot_base::x; use coreslot_plane::y; use coreslot_ring::z; use crate::node;";
+        assert_eq!(violations(check_imports, "src/cluster/view.rs", text), 2);
     }
 
     #[test]

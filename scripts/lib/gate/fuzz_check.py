@@ -1,7 +1,7 @@
 """Type-checks the fuzz targets. Run by `scripts/test lints`, after clippy.
 
 Checking the fuzz package as a whole would compile jemalloc, libFuzzer and most dependencies again, because its features and
-flags differ. So only this crate is checked again, with `--cfg fuzzing`, and rustc is called directly for each target.
+flags differ. So only the workspace is checked again, with `--cfg fuzzing`, and rustc is called directly for each target.
 """
 
 import json

@@ -1,12 +1,12 @@
 //! Subcommands that change this node's epoch, ID or nodes.conf.
 
 use super::{Call, Refusal, format_arg_truncated};
-use crate::base::number::parse_i64;
-use crate::cluster::Cluster;
-use crate::cluster::nodes::random_id;
-use crate::cluster::view::View;
-use crate::contract::topology::NodeId;
-use crate::resp::{Error, Reply};
+use crate::Cluster;
+use crate::nodes::random_id;
+use crate::view::View;
+use coreslot_base::number::parse_i64;
+use coreslot_contract::topology::NodeId;
+use coreslot_resp::{Error, Reply};
 
 /// CLUSTER BUMPEPOCH
 pub(super) fn bump_epoch(view: &mut View, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {

@@ -1,8 +1,8 @@
 //! CLUSTER HELP.
 
 use super::Call;
-use crate::cluster::view::View;
-use crate::resp::{Error, Reply};
+use crate::view::View;
+use coreslot_resp::{Error, Reply};
 
 /// The help text, based on Redis 7.0's.
 const LINES: &[&str] = &[

@@ -1,12 +1,12 @@
 //! Subcommands that change membership and replication roles.
 
 use super::{Call, Refusal, arity, find_node, format_arg, format_arg_truncated};
-use crate::base::number::parse_i64;
-use crate::cluster::Cluster;
-use crate::cluster::failover::manual::Mode;
-use crate::cluster::options::BUS_PORT_OFFSET;
-use crate::contract::topology::NodeId;
-use crate::resp::Error;
+use crate::Cluster;
+use crate::failover::manual::Mode;
+use crate::options::BUS_PORT_OFFSET;
+use coreslot_base::number::parse_i64;
+use coreslot_contract::topology::NodeId;
+use coreslot_resp::Error;
 use std::net::IpAddr;
 
 /// CLUSTER MEET ip port [bus-port]

@@ -1,6 +1,6 @@
 //! CLUSTER command errors. Messages match Redis 7.0 where it has an equivalent.
 
-use crate::resp::Error;
+use coreslot_resp::Error;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
@@ -76,7 +76,7 @@ pub(super) enum Refusal {
     ResetWithKeys,
 }
 
-/// Returns whether a command that failed with `error` should be retried after [`Action::Confirmed`](crate::cluster::Action).
+/// Returns whether a command that failed with `error` should be retried after [`Action::Confirmed`](crate::Action).
 pub fn awaits_confirmation(error: &Error) -> bool {
     matches!(error, Error::ReplicaUnconfirmed(_) | Error::SlotUnreleased(..))
 }

@@ -10,16 +10,16 @@
 //! | NODE elsewhere, STABLE | nothing | be repaired by gossip or `redis-cli --cluster fix` |
 
 use super::{Call, Refusal, find_node, format_arg, parse_slot};
-use crate::base::number::parse_i64;
-use crate::cluster::Cluster;
-use crate::cluster::migration::arrivals::slot_arrived;
-use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::slots::Phase;
-use crate::cluster::view::View;
-use crate::contract::topology::Direction;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Cluster;
+use crate::migration::arrivals::slot_arrived;
+use crate::migration::replica_sync::CONFIRMED_WITHIN_MS;
+use crate::nodes::NodeIx;
+use crate::slots::Phase;
+use crate::view::View;
+use coreslot_base::number::parse_i64;
+use coreslot_contract::topology::Direction;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
 
 /// The maximum TIMEOUT. The wait must be bounded, because it continues after the client disconnects, and in a transaction it
 /// holds every shard lock.

@@ -5,12 +5,12 @@
 //! listed with their canonical ports, because some clients look them up in CLUSTER NODES.
 
 use super::{Call, Facts, int_field, text_field};
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::options::EndpointType;
-use crate::cluster::slots::Run;
-use crate::cluster::view::View;
-use crate::resp::{Error, Reply};
-use crate::slot::Slot;
+use crate::nodes::{Node, NodeIx};
+use crate::options::EndpointType;
+use crate::slots::Run;
+use crate::view::View;
+use coreslot_resp::{Error, Reply};
+use coreslot_slot::Slot;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 

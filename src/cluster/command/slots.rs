@@ -1,12 +1,12 @@
 //! Subcommands that assign and unassign slots.
 
 use super::{Call, Refusal, arity, format_arg, parse_slot};
-use crate::cluster::migration::Migration;
-use crate::cluster::view::View;
-use crate::contract::topology::Direction;
-use crate::resp::Error;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::migration::Migration;
+use crate::view::View;
+use coreslot_contract::topology::Direction;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 
 /// CLUSTER FLUSHSLOTS
 pub(super) fn flush(view: &mut View, migration: &Migration, call: &Call<'_>) -> Result<(), Error> {

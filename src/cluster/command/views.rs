@@ -1,12 +1,12 @@
 //! Read-only subcommands, except those in [`shards`](super::shards).
 
 use super::{Call, Refusal, find_node, int_field, text_field};
-use crate::cluster::describe::Describer;
-use crate::cluster::nodes::Node;
-use crate::cluster::stats::{BusStats, MessageCounts};
-use crate::cluster::view::View;
-use crate::resp::{Error, Reply};
-use crate::slot::Slot;
+use crate::describe::Describer;
+use crate::nodes::Node;
+use crate::stats::{BusStats, MessageCounts};
+use crate::view::View;
+use coreslot_resp::{Error, Reply};
+use coreslot_slot::Slot;
 
 /// CLUSTER MYID
 pub(super) fn my_id(view: &View, _: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {

@@ -10,9 +10,9 @@
 //! one. Elections need that majority, so the primary restarts its timeout while a replica is known to be ahead and no majority is
 //! reachable.
 
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
 
 /// The timeout for collecting offsets. It equals the time for which a primary waits after startup before it serves clients.
 const COLLECT_TIMEOUT_MS: u64 = 2000;

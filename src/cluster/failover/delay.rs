@@ -11,11 +11,11 @@
 //! shard waits one *turn*, a fixed time of at most `TURN_MS`, for each shard before it. It does not wait for their elections to
 //! finish, so a stalled candidate cannot block the rest.
 
-use crate::cluster::lease::promised_until;
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::contract::topology::NodeId;
+use crate::lease::promised_until;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+use coreslot_contract::topology::NodeId;
 
 /// The length of one shard's turn when several shards hold elections. It is long enough to persist and broadcast a vote request,
 /// and exceeds the random part of the election delay. Valkey 9 uses 500 ms.

@@ -8,10 +8,10 @@
 
 use super::delay::{Ranking, Request, retry_ms};
 use super::eligibility::{Evidence, Ineligible};
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::contract::topology::NodeId;
+use crate::nodes::NodeIx;
+use crate::now::Now;
+use crate::view::View;
+use coreslot_contract::topology::NodeId;
 use std::collections::BTreeSet;
 
 /// The minimum interval between log messages about the same `Blocker`. Source: Redis 7.0 `CLUSTER_CANT_FAILOVER_RELOG_PERIOD`.
@@ -211,7 +211,7 @@ impl Election {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::testing::{at, view_of};
+    use crate::testing::{at, view_of};
 
     impl Election {
         pub fn tries(&self) -> u32 {

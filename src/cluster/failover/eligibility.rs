@@ -21,12 +21,12 @@
 //! A replica counts as lost while the majority cannot reach it, and after a restart until it connects to its primary. If N
 //! replicas become unreachable together with the primary, the election waits two more node timeouts for them.
 
-use crate::cluster::Replication;
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::cluster::wire::Terms;
-use crate::contract::topology::{NodeFlags, NodeId};
+use crate::Replication;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+use crate::wire::Terms;
+use coreslot_contract::topology::{NodeFlags, NodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Ineligible {
@@ -200,7 +200,7 @@ fn is_ahead((terms, sibling_offset): (Terms, u64), is_eligible: bool, offset: u6
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::testing::view_of;
+    use crate::testing::view_of;
 
     #[test]
     fn a_replica_needs_fresh_data_and_failover_enabled() {

@@ -10,13 +10,13 @@
 //! may not notice a restart. Voters that see one therefore distrust each replica's offset until that replica sends another
 //! packet.
 
-use crate::cluster::LinkId;
-use crate::cluster::gossip::Bus;
-use crate::cluster::nodes::{Node, NodeIx, SyncEvidence};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::cluster::wire::{Contact, GossipKind, Header};
-use crate::contract::topology::NodeFlags;
+use crate::LinkId;
+use crate::gossip::Bus;
+use crate::nodes::{Node, NodeIx, SyncEvidence};
+use crate::now::Now;
+use crate::view::View;
+use crate::wire::{Contact, GossipKind, Header};
+use coreslot_contract::topology::NodeFlags;
 
 /// The number of voters (primaries with slots) that receive each report. In a cluster of up to 34 primaries, the remaining voters
 /// are too few to elect a replica that is behind. In a larger cluster, it takes several ticks to reach enough voters.

@@ -10,11 +10,11 @@
 //!
 //! Both sides time out after `cluster-manual-failover-timeout`. The replica times out first.
 
-use crate::cluster::Action;
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::contract::topology::NodeId;
+use crate::Action;
+use crate::nodes::NodeIx;
+use crate::now::Now;
+use crate::view::View;
+use coreslot_contract::topology::NodeId;
 
 /// The maximum write pause, as a multiple of the manual failover timeout. Source: Redis 7.0 `CLUSTER_MF_PAUSE_MULT`.
 const PAUSE_TIMEOUTS: u64 = 2;
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn the_election_starts_once_at_the_first_paused_offset() {
         let mut manual = ManualFailover::default();
-        let view = &mut crate::cluster::testing::view_of(3);
+        let view = &mut crate::testing::view_of(3);
         view.replication.offset = 9;
         manual.start(view, Mode::Coordinated, Now::default());
         assert!(!manual.catch_up(view));

@@ -7,10 +7,10 @@
 //! replicas may migrate, which is harmless.
 
 use super::spread;
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::contract::topology::NodeFlags;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+use coreslot_contract::topology::NodeFlags;
 use std::collections::BTreeMap;
 
 /// How long a primary must be orphaned before a replica migrates to it. This gives its own replicas time to reattach after a

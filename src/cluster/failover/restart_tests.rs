@@ -1,10 +1,10 @@
 //! Tests of the offset comparison after a primary restarts, on an in-memory network.
 
 use super::tests::{all_agree, is_primary, settle, three_shards};
-use crate::cluster::Replication;
-use crate::cluster::options::Options;
-use crate::cluster::stats::MessageKind;
-use crate::cluster::testing::{Machine, Network};
+use crate::Replication;
+use crate::options::Options;
+use crate::stats::MessageKind;
+use crate::testing::{Machine, Network};
 
 /// Restarts a primary immediately, with data at this offset.
 fn restart_at(network: &mut Network, member: usize, offset: u64) {

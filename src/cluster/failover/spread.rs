@@ -3,10 +3,10 @@
 //!
 //! Ties are broken by node IDs, never by table order, so nodes with the same information compute the same ranking.
 
-use crate::cluster::attributes::MachineId;
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::view::View;
-use crate::contract::topology::{NodeFlags, NodeId};
+use crate::attributes::MachineId;
+use crate::nodes::{Node, NodeIx};
+use crate::view::View;
+use coreslot_contract::topology::{NodeFlags, NodeId};
 use std::cmp::Reverse;
 
 /// A possible move of a replica from its primary (the *donor*) to a primary without working replicas (the *orphan*). Moves are
@@ -91,8 +91,8 @@ pub fn rank(view: &View, orphans: &[NodeIx]) -> Option<Vec<Move>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::testing::view_of;
-    use crate::cluster::wire::Terms;
+    use crate::testing::view_of;
+    use crate::wire::Terms;
 
     #[test]
     fn addresses_identify_machines_unless_cluster_is_mixed() {

@@ -3,10 +3,10 @@
 //! The primary keeps serving until a replica starts the failover. Replicas that run Redis, Valkey or an older release ignore the
 //! request.
 
-use crate::cluster::now::Now;
-use crate::cluster::wire::Body;
-use crate::cluster::{Action, Cluster};
-use crate::contract::topology::NodeId;
+use crate::now::Now;
+use crate::wire::Body;
+use crate::{Action, Cluster};
+use coreslot_contract::topology::NodeId;
 
 /// How long a replica has to start the failover before the next one is asked.
 const RESPONSE_MS: u64 = 1000;

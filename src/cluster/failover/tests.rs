@@ -1,11 +1,11 @@
 //! Failover tests on an in-memory network.
 
-use crate::cluster::options::Options;
-use crate::cluster::testing::{Machine, Network};
-use crate::cluster::wire::{Body, Packet};
-use crate::cluster::{Action, Cluster, Replication};
-use crate::contract::topology::{DownReason, NodeFlags};
-use crate::slot::Slot;
+use crate::options::Options;
+use crate::testing::{Machine, Network};
+use crate::wire::{Body, Packet};
+use crate::{Action, Cluster, Replication};
+use coreslot_contract::topology::{DownReason, NodeFlags};
+use coreslot_slot::Slot;
 
 /// Creates primaries 0, 1 and 2, with replicas 3, 4 and 5 respectively.
 pub fn three_shards(options: Options) -> Network {
@@ -15,7 +15,7 @@ pub fn three_shards(options: Options) -> Network {
 }
 
 /// Puts every replica in sync with its primary, and waits for gossip to propagate the new state.
-pub(in crate::cluster) fn settle(network: &mut Network) {
+pub(crate) fn settle(network: &mut Network) {
     for member in 0..network.members.len() {
         set_replication(network, member, 100, 0);
     }
@@ -331,8 +331,8 @@ fn many_primaries_that_fail_at_once_are_all_replaced() {
 
 #[test]
 fn only_automatic_vote_requests_that_follow_another_shard_skip_fsync() {
-    use crate::cluster::nodes::NodeIx;
-    use crate::cluster::testing::{at, bus_of, view_of};
+    use crate::nodes::NodeIx;
+    use crate::testing::{at, bus_of, view_of};
     // Each case has the primary of a candidate that requested votes earlier, whether this failover is manual, and whether this
     // node's own vote request needs an fsync.
     for (earlier, is_manual, syncs) in
@@ -572,7 +572,7 @@ fn returning_primary_loses_epoch_tie_to_successor() {
 
 #[test]
 fn headers_reflect_a_forced_election_until_it_is_aborted() {
-    use crate::cluster::testing::{at, bus_of, view_of};
+    use crate::testing::{at, bus_of, view_of};
     let (view, mut failover) = (&mut view_of(3), super::Failover::default());
     failover.manual.start(view, super::manual::Mode::Forced, at(0));
     assert!(!failover.elect(view, &mut bus_of(view), at(0)));

@@ -10,13 +10,13 @@
 
 use super::eligibility::may_be_freshest;
 use super::in_sync::must_defer_vote;
-use crate::cluster::lease::Lease;
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::slots::slots_in;
-use crate::cluster::view::View;
-use crate::cluster::wire::Header;
-use crate::contract::topology::{NodeFlags, NodeId};
+use crate::lease::Lease;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::slots::slots_in;
+use crate::view::View;
+use crate::wire::Header;
+use coreslot_contract::topology::{NodeFlags, NodeId};
 use std::collections::BTreeSet;
 
 /// This primary's recent votes, at most one per failed primary.

@@ -1,9 +1,9 @@
 //! Temporary bans, which stop gossip from re-adding a forgotten node.
 
-use crate::base::limits::MAX_BANS;
-use crate::cluster::nodes::NodeTable;
-use crate::cluster::now::Now;
-use crate::contract::topology::NodeId;
+use crate::nodes::NodeTable;
+use crate::now::Now;
+use coreslot_base::limits::MAX_BANS;
+use coreslot_contract::topology::NodeId;
 use std::collections::BTreeMap;
 
 /// Two reports of a ban are attributed to the same CLUSTER FORGET if their expiry times differ by at most this much.
@@ -85,7 +85,7 @@ mod tests {
         assert!(bans.add(id, 60, at(0)));
         assert!(!bans.add(id, 59, at(20_000)));
         assert!(bans.holds(id, at(78_999)));
-        let nodes = crate::cluster::testing::view_of(0).nodes;
+        let nodes = crate::testing::view_of(0).nodes;
         bans.refresh(&nodes, at(120_000));
         assert!(!bans.add(id, 10, at(120_000)), "a report that arrives after the ban has expired");
         bans.refresh(&nodes, at(430_000));

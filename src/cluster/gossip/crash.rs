@@ -12,12 +12,12 @@
 
 use super::Bus;
 use super::send::choose;
-use crate::cluster::LinkId;
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::cluster::wire::{Body, Contact};
-use crate::contract::topology::NodeId;
+use crate::LinkId;
+use crate::nodes::NodeIx;
+use crate::now::Now;
+use crate::view::View;
+use crate::wire::{Body, Contact};
+use coreslot_contract::topology::NodeId;
 
 /// A crash is assumed only after `MIN_REFUSALS` consecutive refused connections over at least `MIN_REFUSED_MS`. The delay gives
 /// the witnesses time to reply.

@@ -4,12 +4,12 @@ use super::Bus;
 use super::failure::{aggregators, check_silence, mark_failed, must_keep_fail_flag, record_pong, uses_redis_rules};
 use super::links::link_is_stuck;
 use super::send::{choose, random_index};
-use crate::cluster::lease::Lease;
-use crate::cluster::nodes::{Dialing, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::cluster::wire::{Body, GossipKind, Header};
-use crate::contract::topology::NodeId;
+use crate::lease::Lease;
+use crate::nodes::{Dialing, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+use crate::wire::{Body, GossipKind, Header};
+use coreslot_contract::topology::NodeId;
 
 /// At this interval, [`PING_SAMPLE_SIZE`] random nodes are sampled, and the one with the oldest pong is pinged. Source: Redis 7.0
 /// `clusterCron`.

@@ -2,14 +2,14 @@
 //! extensions it understands. A shard ID identifies a primary together with its replicas.
 
 use super::Bus;
-use crate::cluster::LinkId;
-use crate::cluster::attributes::Attributes;
-use crate::cluster::nodes::{Node, NodeIx, ShardId};
-use crate::cluster::now::Now;
-use crate::cluster::options::is_hostname;
-use crate::cluster::view::View;
-use crate::cluster::wire::{Body, Dialect, Extensions, GossipKind, Header, Packet, has_valkey_types};
-use crate::contract::topology::NodeId;
+use crate::LinkId;
+use crate::attributes::Attributes;
+use crate::nodes::{Node, NodeIx, ShardId};
+use crate::now::Now;
+use crate::options::is_hostname;
+use crate::view::View;
+use crate::wire::{Body, Dialect, Extensions, GossipKind, Header, Packet, has_valkey_types};
+use coreslot_contract::topology::NodeId;
 use std::sync::Arc;
 
 impl Bus {

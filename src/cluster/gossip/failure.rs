@@ -9,12 +9,12 @@
 //! In a cluster with Redis or Valkey nodes, Redis's rules apply instead of these two. Those nodes keep a primary marked FAIL for
 //! a while after it answers again, so only a failover ends the outage quickly.
 
-use crate::cluster::lease::Lease;
-use crate::cluster::nodes::{FailureReport, Link, Node, NodeIx, Reply};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::cluster::wire::{Contact, Header};
-use crate::contract::topology::{NodeFlags, NodeId};
+use crate::lease::Lease;
+use crate::nodes::{FailureReport, Link, Node, NodeIx, Reply};
+use crate::now::Now;
+use crate::view::View;
+use crate::wire::{Contact, Header};
+use coreslot_contract::topology::{NodeFlags, NodeId};
 
 /// Node timeouts before FAIL is cleared on a reachable slot owner. Source: Redis 7.0 `CLUSTER_FAIL_UNDO_TIME_MULT`.
 const UNDO_TIMEOUTS: u64 = 2;
@@ -227,7 +227,7 @@ fn clear_failure(view: &mut View, node: NodeIx) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::testing::{at, view_of};
+    use crate::testing::{at, view_of};
 
     #[test]
     fn only_voters_reports_since_the_last_packet_count() {

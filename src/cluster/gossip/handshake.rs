@@ -2,13 +2,13 @@
 
 use super::links::{Links, Peer};
 use super::{Bus, Incoming};
-use crate::base::limits::MAX_HANDSHAKES;
-use crate::cluster::LinkId;
-use crate::cluster::nodes::{Node, NodeIx, random_id};
-use crate::cluster::now::Now;
-use crate::cluster::options::is_ip_text;
-use crate::cluster::view::View;
-use crate::contract::topology::NodeFlags;
+use crate::LinkId;
+use crate::nodes::{Node, NodeIx, random_id};
+use crate::now::Now;
+use crate::options::is_ip_text;
+use crate::view::View;
+use coreslot_base::limits::MAX_HANDSHAKES;
+use coreslot_contract::topology::NodeFlags;
 
 /// The minimum handshake timeout. Source: Redis 7.0 `clusterCron`.
 const MIN_HANDSHAKE_MS: u64 = 1000;
@@ -118,10 +118,10 @@ pub(super) fn role_of(flags: NodeFlags) -> NodeFlags {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Action;
-    use crate::cluster::stats::MessageKind;
-    use crate::cluster::testing::{at, bus_of, view_of};
-    use crate::cluster::wire::Body;
+    use crate::Action;
+    use crate::stats::MessageKind;
+    use crate::testing::{at, bus_of, view_of};
+    use crate::wire::Body;
 
     #[test]
     fn a_handshake_connects_once_and_completes_only_with_a_new_node() {

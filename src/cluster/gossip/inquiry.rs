@@ -9,9 +9,9 @@
 //! This is off by default: failing over earlier than Redis would lose writes in partitions that Redis survives.
 
 use super::failure::DOWN;
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
 
 /// A reply is overdue after the node timeout divided by this, clamped to the range below.
 const OVERDUE_DIVISOR: u64 = 30;

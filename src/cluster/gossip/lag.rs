@@ -3,10 +3,10 @@
 //! The replica pings its primary, whose pong carries its replication offset. Once the replica reaches that offset, it has every
 //! write that the primary made before the ping.
 
-use crate::cluster::LinkId;
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
+use crate::LinkId;
+use crate::nodes::NodeIx;
+use crate::now::Now;
+use crate::view::View;
 
 #[derive(Debug, Default)]
 pub struct LagProbe {

@@ -4,13 +4,13 @@ use super::failure::{DOWN, record_report};
 use super::handshake::role_of;
 use super::links::{Links, Peer};
 use super::{Bus, Incoming};
-use crate::cluster::lease::adopt_strictness;
-use crate::cluster::nodes::{CrashEvidence, Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::options::is_ip_text;
-use crate::cluster::view::View;
-use crate::cluster::wire::{Extras, GossipEntry, GossipKind, Header};
-use crate::contract::topology::NodeFlags;
+use crate::lease::adopt_strictness;
+use crate::nodes::{CrashEvidence, Node, NodeIx};
+use crate::now::Now;
+use crate::options::is_ip_text;
+use crate::view::View;
+use crate::wire::{Extras, GossipEntry, GossipKind, Header};
+use coreslot_contract::topology::NodeFlags;
 
 /// The tolerated clock skew in gossiped pong times. Source: Redis 7.0 `clusterProcessGossipSection`.
 const CLOCK_TOLERANCE_MS: u64 = 500;

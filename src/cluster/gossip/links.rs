@@ -6,14 +6,14 @@
 //!    ^------------------+-----------failed or closed----------+
 //! ```
 
-use crate::base::hash::RandomState;
-use crate::base::limits::{MAX_UNIDENTIFIED_LINKS, STALL_TIMEOUT_MS};
-use crate::cluster::nodes::{Dialing, Link, Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::cluster::wire::GossipKind;
-use crate::cluster::{Action, LinkEnd, LinkId};
-use crate::contract::topology::NodeId;
+use crate::nodes::{Dialing, Link, Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+use crate::wire::GossipKind;
+use crate::{Action, LinkEnd, LinkId};
+use coreslot_base::hash::RandomState;
+use coreslot_base::limits::{MAX_UNIDENTIFIED_LINKS, STALL_TIMEOUT_MS};
+use coreslot_contract::topology::NodeId;
 use std::collections::{HashMap, VecDeque};
 
 /// After this many failures, reconnect every [`SLOW_RETRY_MS`] instead of every tick.
@@ -285,7 +285,7 @@ pub fn link_is_stuck(view: &View, node: NodeIx, half_timeout: u64, now: Now) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::testing::{at, view_of};
+    use crate::testing::{at, view_of};
 
     #[test]
     #[should_panic(expected = "a node records a closed link")]

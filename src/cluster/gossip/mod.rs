@@ -27,7 +27,7 @@ use super::now::Now;
 use super::stats::BusStats;
 use super::view::View;
 use super::wire::{GossipKind, Header};
-use crate::contract::topology::NodeFlags;
+use coreslot_contract::topology::NodeFlags;
 use links::{Links, Peer};
 use rand_xoshiro::Xoshiro256PlusPlus;
 

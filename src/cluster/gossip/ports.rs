@@ -11,9 +11,9 @@
 //!
 //! `pport` therefore carries a TLS port only in packets to Redis and Valkey. coreslot reads that port from `Header::extras`.
 
-use crate::cluster::nodes::Node;
-use crate::cluster::view::View;
-use crate::cluster::wire::{Body, GossipKind, Packet};
+use crate::nodes::Node;
+use crate::view::View;
+use crate::wire::{Body, GossipKind, Packet};
 use std::sync::Arc;
 
 impl View {

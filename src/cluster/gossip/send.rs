@@ -3,16 +3,14 @@
 use super::Bus;
 use super::extensions::restrict_extensions;
 use super::ports::add_tls_ports;
-use crate::base::limits::MAX_PFAIL_PER_PACKET;
-use crate::cluster::nodes::{Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::cluster::wire::{
-    Body, Extensions, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, Packet, Terms,
-};
-use crate::cluster::{Action, LinkId};
-use crate::contract::publications::{Publications, Published};
-use crate::contract::topology::NodeFlags;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+use crate::wire::{Body, Extensions, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, Packet, Terms};
+use crate::{Action, LinkId};
+use coreslot_base::limits::MAX_PFAIL_PER_PACKET;
+use coreslot_contract::publications::{Publications, Published};
+use coreslot_contract::topology::NodeFlags;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
 use std::sync::Arc;

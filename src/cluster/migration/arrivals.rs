@@ -14,14 +14,14 @@
 //! whether it was replaced (the rejoin delay in `state.rs`). It also stops defending at any sign of a failover: a replica leaves
 //! it, or it loses slots that were not migrating.
 
-use crate::cluster::Action;
-use crate::cluster::gossip::Bus;
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::now::Now;
-use crate::cluster::slots::has_slot;
-use crate::cluster::view::View;
-use crate::cluster::wire::Header;
-use crate::slot::Slot;
+use crate::Action;
+use crate::gossip::Bus;
+use crate::nodes::NodeIx;
+use crate::now::Now;
+use crate::slots::has_slot;
+use crate::view::View;
+use crate::wire::Header;
+use coreslot_slot::Slot;
 
 /// The minimum interval between broadcasts within one epoch. Resharding can move 1,000 slots per second.
 const ANNOUNCE_INTERVAL_MS: u64 = 10;

@@ -4,10 +4,10 @@
 //! replica redirects reads of that slot until it has reached the replication offset in that header. It would otherwise return nil
 //! for keys that exist.
 
-use crate::cluster::slots::has_slot;
-use crate::cluster::view::View;
-use crate::cluster::wire::Header;
-use crate::slot::Slot;
+use crate::slots::has_slot;
+use crate::view::View;
+use crate::wire::Header;
+use coreslot_slot::Slot;
 use std::collections::BTreeMap;
 
 /// For each slot, the replication offset from which the replica may serve it, or `u64::MAX` while the offset is unknown.

@@ -27,16 +27,16 @@
 //! returning primary waits to learn whether it was replaced. Limitation: if T cannot reach its successor within that delay, T
 //! wins the slots back, and the writes that S accepted in the meantime are lost.
 
-use crate::base::simulation::RarePath;
-use crate::cluster::Action;
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::now::Now;
-use crate::cluster::slots::slots_in;
-use crate::cluster::view::View;
-use crate::cluster::wire::Header;
-use crate::contract::topology::{NO_NODE, NodeId};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::Action;
+use crate::nodes::NodeIx;
+use crate::now::Now;
+use crate::slots::slots_in;
+use crate::view::View;
+use crate::wire::Header;
+use coreslot_base::simulation::RarePath;
+use coreslot_contract::topology::{NO_NODE, NodeId};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 
 /// How long after its request the target may claim the slots.
 pub const LEASE_MS: u64 = 1500;
@@ -51,7 +51,7 @@ const QUERY_INTERVAL_MS: u64 = 500;
 const ACK_TIMEOUT_MS: u64 = 500;
 
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Handover {
+pub(crate) struct Handover {
     transfer: Option<Transfer>,
     /// The number of grants that have ended.
     ended: u64,
@@ -84,7 +84,7 @@ enum Query {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(in crate::cluster) enum Event {
+pub(crate) enum Event {
     OwnersChanged,
     Demoted,
     Withdrawn,

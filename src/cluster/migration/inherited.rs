@@ -10,12 +10,12 @@
 //!
 //! The other node in each migration continues with the promoted replica, even if that replica runs Redis.
 
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::slots::{has_slot, slots_in};
-use crate::cluster::view::View;
-use crate::cluster::wire::{Header, OpenSlot, OpenSlots};
-use crate::contract::topology::{Direction, NodeId};
-use crate::slot::Slot;
+use crate::nodes::NodeIx;
+use crate::slots::{has_slot, slots_in};
+use crate::view::View;
+use crate::wire::{Header, OpenSlot, OpenSlots};
+use coreslot_contract::topology::{Direction, NodeId};
+use coreslot_slot::Slot;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

@@ -28,11 +28,11 @@ use super::now::Now;
 use super::slots::{Phase, bits_of, slots_in};
 use super::view::View;
 use super::wire::{Body, GossipKind, Header, OpenSlot, OpenSlots};
-use crate::contract::topology::{Direction, NodeId};
-use crate::resp::Error;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
 use arrivals::{query_sources, redirect_arrivals, settle_arrivals, slot_arrived};
+use coreslot_contract::topology::{Direction, NodeId};
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use handover::Event;
 
 #[derive(Debug, Default)]

@@ -17,14 +17,14 @@
 //! If a confirmation is lost, a promoted replica may complete an import although its former primary replied with an error. Finish
 //! that migration with `redis-cli --cluster fix`; do not revert it manually.
 
-use crate::cluster::nodes::{Confirmed, Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::cluster::wire::Header;
-use crate::cluster::{Action, LinkId};
-use crate::contract::topology::Direction;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::nodes::{Confirmed, Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+use crate::wire::Header;
+use crate::{Action, LinkId};
+use coreslot_contract::topology::Direction;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
 use std::collections::BTreeMap;
 
 /// The timeout for replica confirmation.
@@ -33,7 +33,7 @@ pub const CONFIRMED_WITHIN_MS: u64 = 5000;
 const RESEND_MS: u64 = 500;
 
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct ReplicaSync {
+pub(crate) struct ReplicaSync {
     /// Pending SETSLOT transitions. SETSLOT NODE is encoded as an import whose source is this node itself.
     intents: BTreeMap<(Slot, Direction), Intent>,
     /// Counts changes to the intents and the handover offer.

@@ -4,13 +4,13 @@
 //! have lost the slots to a stale claim. The keys are deleted once the owner confirms its claim. Otherwise they are kept for
 //! `redis-cli --cluster fix`.
 
-use crate::cluster::Action;
-use crate::cluster::nodes::NodeIx;
-use crate::cluster::now::Now;
-use crate::cluster::view::View;
-use crate::contract::topology::Direction;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::Action;
+use crate::nodes::NodeIx;
+use crate::now::Now;
+use crate::view::View;
+use coreslot_contract::topology::Direction;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use std::collections::BTreeSet;
 
 const QUERY_INTERVAL_MS: u64 = 500;

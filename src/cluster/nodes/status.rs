@@ -1,8 +1,8 @@
 //! A node's flags, config epoch and primary, and the transitions that they allow.
 
 use super::{Node, NodeIx};
-use crate::cluster::now::Now;
-use crate::contract::topology::NodeFlags;
+use crate::now::Now;
+use coreslot_contract::topology::NodeFlags;
 
 impl Node {
     pub fn flags(&self) -> NodeFlags {

@@ -1,10 +1,10 @@
 //! Tests that the parser accepts Redis's files, rejects corrupt ones and never panics.
 
 use super::*;
-use crate::cluster::Cluster;
-use crate::cluster::load::LoadError;
-use crate::cluster::now::Now;
-use crate::cluster::options::Options;
+use crate::Cluster;
+use crate::load::LoadError;
+use crate::now::Now;
+use crate::options::Options;
 use proptest::prelude::*;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;

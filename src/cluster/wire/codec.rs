@@ -20,13 +20,13 @@ use super::{
     Body, Contact, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet, SlotBits,
     Terms, has_valkey_types,
 };
-use crate::base::limits;
-use crate::cluster::options::is_ip_text;
-use crate::cluster::stats::MessageKind;
-use crate::contract::publications::Publications;
-use crate::contract::topology::{Direction, NodeFlags, NodeId};
-use crate::slot::Slot;
-use crate::slot::owner::CorePorts;
+use crate::options::is_ip_text;
+use crate::stats::MessageKind;
+use coreslot_base::limits;
+use coreslot_contract::publications::Publications;
+use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
+use coreslot_slot::Slot;
+use coreslot_slot::owner::CorePorts;
 
 /// The size of the header in bytes.
 const HEADER: usize = 2256;

@@ -1,9 +1,9 @@
 //! Extensions of PING, PONG and MEET. Each has a 4-byte length, a 2-byte type, 2 unused bytes, and then its content, padded to a
 //! multiple of 8 bytes.
 
-use crate::cluster::attributes::{Attributes, Label, MachineId};
-use crate::cluster::options::{MAX_HOSTNAME_LENGTH, is_hostname};
-use crate::contract::topology::NodeId;
+use crate::attributes::{Attributes, Label, MachineId};
+use crate::options::{MAX_HOSTNAME_LENGTH, is_hostname};
+use coreslot_contract::topology::NodeId;
 
 /// The size of an extension's header in bytes.
 pub(super) const EXTENSION: usize = 8;

@@ -5,11 +5,11 @@ mod extensions;
 
 use super::options::MAX_IP_LENGTH;
 use super::stats::MessageKind;
-use crate::contract::publications::Publications;
-use crate::contract::topology::{Direction, NodeFlags, NodeId};
-use crate::slot::Slot;
-use crate::slot::owner::CorePorts;
 use arrayvec::ArrayString;
+use coreslot_contract::publications::Publications;
+use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
+use coreslot_slot::Slot;
+use coreslot_slot::owner::CorePorts;
 pub use extensions::{Dialect, Extensions};
 
 /// A slot bitmap: bit `n % 8` of byte `n / 8` is slot `n`.

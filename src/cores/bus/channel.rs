@@ -56,7 +56,7 @@ impl<F: AsRef<[u8]> + Default> Channel<F> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cores::bus::runtime::Runtime;
+    use crate::bus::runtime::Runtime;
     use std::net::{TcpListener, TcpStream};
     use std::time::Duration;
 

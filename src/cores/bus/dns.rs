@@ -61,7 +61,7 @@ async fn resolve_with(host: &str, query: fn(&str) -> io::Result<Vec<IpAddr>>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cores::bus::runtime::Runtime;
+    use crate::bus::runtime::Runtime;
     use futures_lite::future::poll_once;
 
     #[test]

@@ -4,25 +4,26 @@
 //! and handles signals. It passes each event to the *controller*, which implements [`ControlPlane`], and sends the resulting
 //! [`Outgoing`]. Client load cannot starve the loop: it has its own thread and, if there are enough CPUs, its own CPU.
 
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::cluster::stats::MessageKind;
-use crate::cluster::wire::{Packet, codec};
-use crate::cluster::{LinkEnd, LinkId};
-use crate::cores::bus::links::{self, Link, LinkCommand, LinkSettings, Links};
-use crate::cores::bus::replica_links::{StreamCommand, Streams};
-use crate::cores::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
-use crate::cores::bus::{replica_links, short_wait};
-use crate::cores::clock;
-use crate::cores::commit::GroupCommit;
-use crate::cores::stream::reader::Input;
-use crate::cores::wake::{WakeSocket, Waker};
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::mesh::{self, Endpoint};
-use crate::replication::apply_queue::QueuedFrame;
-use crate::replication::commit::Effort;
-use crate::{replication, ring};
+use crate::bus::links::{self, Link, LinkCommand, LinkSettings, Links};
+use crate::bus::replica_links::{StreamCommand, Streams};
+use crate::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
+use crate::bus::{replica_links, short_wait};
+use crate::clock;
+use crate::commit::GroupCommit;
+use crate::stream::reader::Input;
+use crate::wake::{WakeSocket, Waker};
 use bytes::Bytes;
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_cluster::stats::MessageKind;
+use coreslot_cluster::wire::{Packet, codec};
+use coreslot_cluster::{LinkEnd, LinkId};
+use coreslot_mesh::{self as mesh, Endpoint};
+use coreslot_plane::message::{Message, Notice, ThreadId};
+use coreslot_replication as replication;
+use coreslot_replication::apply_queue::QueuedFrame;
+use coreslot_replication::commit::Effort;
+use coreslot_ring as ring;
 use futures_lite::AsyncReadExt;
 use futures_lite::future::yield_now;
 use std::cell::RefCell;

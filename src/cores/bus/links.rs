@@ -1,22 +1,22 @@
 //! Cluster bus connections (*links*) and their framing. In this module, a *frame* is one encoded packet.
 //!
 //! Each link is one task on the bus core, which connects, reads and writes until an error or a close. Events go to the
-//! [event loop](crate::cores::bus::driver), and the control plane sends [`LinkCommand`]s.
+//! [event loop](crate::bus::driver), and the control plane sends [`LinkCommand`]s.
 //!
 //! Invariants: a link closed by a `LinkCommand` produces no more events; any other close is reported exactly once. Each link
 //! has a limit on queued output, and its buffered input is bounded by the maximum packet size. A packet is written immediately
 //! if the socket has capacity. Pub/sub packets are the exception: they stay queued until the link's task runs or a packet of
 //! another type is sent.
 
-use crate::base::limits;
-use crate::cluster::wire::{Body, Packet, codec};
-use crate::cluster::{LinkEnd, LinkId};
-use crate::cores::acceptor::is_transient_accept_error;
-use crate::cores::bus::channel::Channel;
-use crate::cores::bus::runtime::{self, Connection, ListenSocket, sleep, timeout};
-use crate::cores::bus::socket::{SharedStream, dial, ip_of};
-use crate::cores::bus::tls::Tls;
-use crate::tls::{Error, Identity, Session};
+use crate::acceptor::is_transient_accept_error;
+use crate::bus::channel::Channel;
+use crate::bus::runtime::{self, Connection, ListenSocket, sleep, timeout};
+use crate::bus::socket::{SharedStream, dial, ip_of};
+use crate::bus::tls::Tls;
+use coreslot_base::limits;
+use coreslot_cluster::wire::{Body, Packet, codec};
+use coreslot_cluster::{LinkEnd, LinkId};
+use coreslot_tls::{Error, Identity, Session};
 use futures_lite::future::{or, yield_now};
 use socket2::SockRef;
 use std::collections::BTreeMap;
@@ -56,7 +56,7 @@ pub struct LinkSettings {
     /// The limit on queued output per link, in bytes. 0 means [`limits::MAX_LINK_OUTPUT`].
     pub output_limit: usize,
     /// How long sent data may stay unacknowledged before the link is closed. See
-    /// [`Options::stall_timeout_ms`](crate::cluster::options::Options::stall_timeout_ms).
+    /// [`Options::stall_timeout_ms`](coreslot_cluster::options::Options::stall_timeout_ms).
     pub stall_timeout_ms: Option<u64>,
 }
 

@@ -1,30 +1,30 @@
 //! The bus core's side of replication and slot migration connections, called *streams* here. A stream is *incoming* if this
 //! node receives the payload and *outgoing* if it sends the payload, regardless of which side connected.
 //!
-//! Each connection has [dedicated threads](crate::cores::stream) that transfer its payload. The bus core only opens and closes
+//! Each connection has [dedicated threads](crate::stream) that transfer its payload. The bus core only opens and closes
 //! the connection and, on an outgoing stream, reads the peer's short replies. Events go to the [event
-//! loop](crate::cores::bus::driver), and the controller sends [`StreamCommand`]s.
+//! loop](crate::bus::driver), and the controller sends [`StreamCommand`]s.
 //!
 //! Invariants: a stream closed by `StreamCommand::Close` produces no more events; any other close is reported exactly once. A
 //! paused stream delivers no input, which applies backpressure. If the socket has capacity, a short message is written before
 //! the bus core handles its next event.
 
-use crate::base::ids::Db;
-use crate::base::limits;
-use crate::cores::bus::runtime::{self, Connection};
-use crate::cores::bus::send_queue::SendQueue;
-use crate::cores::bus::socket::{SharedStream, dial};
-use crate::cores::bus::tls::Tls;
-use crate::cores::commit::GroupCommit;
-use crate::cores::stream::reader::{Input, Reader};
-use crate::cores::stream::spool::SpoolOptions;
-use crate::cores::stream::transport::Transport;
-use crate::cores::stream::writer::Writer;
-use crate::replication::LinkId;
-use crate::replication::apply_queue::Framing;
-use crate::replication::commit::Effort;
-use crate::tls::{Identity, Session};
+use crate::bus::runtime::{self, Connection};
+use crate::bus::send_queue::SendQueue;
+use crate::bus::socket::{SharedStream, dial};
+use crate::bus::tls::Tls;
+use crate::commit::GroupCommit;
+use crate::stream::reader::{Input, Reader};
+use crate::stream::spool::SpoolOptions;
+use crate::stream::transport::Transport;
+use crate::stream::writer::Writer;
 use bytes::Bytes;
+use coreslot_base::ids::Db;
+use coreslot_base::limits;
+use coreslot_replication::LinkId;
+use coreslot_replication::apply_queue::Framing;
+use coreslot_replication::commit::Effort;
+use coreslot_tls::{Identity, Session};
 use socket2::Socket;
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;

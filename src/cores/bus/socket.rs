@@ -2,7 +2,7 @@
 
 use super::dns::resolve;
 use super::runtime::{Connection, sleep, timeout};
-use crate::base::simulation::Threshold;
+use coreslot_base::simulation::Threshold;
 use futures_lite::future::or;
 use futures_lite::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
@@ -151,7 +151,7 @@ pub(super) fn ip_of(address: io::Result<socket2::SockAddr>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cores::bus::runtime::Runtime;
+    use crate::bus::runtime::Runtime;
 
     #[test]
     fn every_address_of_a_name_is_tried() {

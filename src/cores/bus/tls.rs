@@ -3,8 +3,8 @@
 //! Invariants: records are sent in the order of encryption, and nothing is encrypted before the handshake completes.
 
 use super::runtime::{Connection, timeout};
-use crate::base::limits;
-use crate::tls::{Error, Session};
+use coreslot_base::limits;
+use coreslot_tls::{Error, Session};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use std::borrow::Cow;
 use std::cell::RefCell;

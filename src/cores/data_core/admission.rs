@@ -4,12 +4,12 @@
 //! connections, core 0 asks the other cores to accept from those ports too.
 
 use super::{ACCEPT_TOKEN, DataCore};
-use crate::base::simulation::{RarePath, Threshold};
-use crate::cores::acceptor::{MAX_ACCEPTS, accept, is_reserved_descriptor};
-use crate::cores::sockets::client_of;
-use crate::data::plane::Plane;
-use crate::data::plane::message::{Ends, ListenerKind, Message, NewClient, ThreadId};
-use crate::ring::Socket;
+use crate::acceptor::{MAX_ACCEPTS, accept, is_reserved_descriptor};
+use crate::sockets::client_of;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_plane::Plane;
+use coreslot_plane::message::{Ends, ListenerKind, Message, NewClient, ThreadId};
+use coreslot_ring::Socket;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! A data core's part in [group commit](crate::cores::commit).
+//! A data core's part in [group commit](crate::commit).
 
 use super::DataCore;
-use crate::data::plane::message::{Message, Notice};
-use crate::replication::commit::{ConfirmRequest, Effort};
-use crate::replication::sequencer::batch::Prepared;
+use coreslot_plane::message::{Message, Notice};
+use coreslot_replication::commit::{ConfirmRequest, Effort};
+use coreslot_replication::sequencer::batch::Prepared;
 use smallvec::SmallVec;
 
 impl DataCore {

@@ -3,8 +3,8 @@
 //! *Bulk input* is input that fills a whole receive buffer. Once the limit is reached, each further full buffer is deferred to
 //! the next turn. Later input from the same socket is deferred too, which preserves its order.
 
-use crate::base::limits;
-use crate::ring::{Completion, Socket};
+use coreslot_base::limits;
+use coreslot_ring::{Completion, Socket};
 use std::collections::VecDeque;
 
 /// The current turn's bulk input and deferred completions.

@@ -1,14 +1,14 @@
 //! *Landing*: receives a non-TLS client's long argument directly into the argument's own buffer
-//! ([`Ring::receive_into`](crate::ring::Ring)).
+//! ([`Ring::receive_into`](coreslot_ring::Ring)).
 //!
 //! Sockets normally use a multishot receive, which keeps reading into the ring's shared buffers without waiting for the parser.
 //! It would consume the argument before it could land, so it is cancelled when a long argument starts. It is rearmed after the
 //! first received buffer that is not part of a long argument.
 
 use super::DataCore;
-use crate::base::limits;
-use crate::cores::sockets::client_of;
-use crate::ring::{Landing, Socket};
+use crate::sockets::client_of;
+use coreslot_base::limits;
+use coreslot_ring::{Landing, Socket};
 
 impl DataCore {
     /// Cancels the multishot receive if a large part of a long argument has yet to arrive. Called after a receive has filled

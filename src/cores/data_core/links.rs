@@ -1,13 +1,13 @@
-//! The sockets of a core's [`links`](crate::data::plane::links) to other nodes. They use the same ring as client sockets.
+//! The sockets of a core's [`links`](coreslot_plane::links) to other nodes. They use the same ring as client sockets.
 
 use super::DataCore;
 use super::admission::set_tcp_options;
-use crate::base::hash::HashMap;
-use crate::cores::acceptor::is_reserved_descriptor;
-use crate::cores::sockets::shrink_buffers;
-use crate::data::plane::links::{LinkId, Order};
-use crate::ring::{Completion, Socket};
-use crate::tls::Session;
+use crate::acceptor::is_reserved_descriptor;
+use crate::sockets::shrink_buffers;
+use coreslot_base::hash::HashMap;
+use coreslot_plane::links::{LinkId, Order};
+use coreslot_ring::{Completion, Socket};
+use coreslot_tls::Session;
 use socket2::{Domain, Type};
 use std::io;
 use std::net::SocketAddr;

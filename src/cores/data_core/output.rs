@@ -2,12 +2,12 @@
 //! is full. A send is first *planned* (added to `send_buffer`), and all planned sends are then submitted together.
 
 use super::DataCore;
-use crate::base::ids::ClientRef;
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::cores::sockets::{client_of, socket_of};
-use crate::data::plane::output::{Attachments, Segment};
-use crate::ring::{Completion, PlannedSend, Socket, Wait};
+use crate::sockets::{client_of, socket_of};
+use coreslot_base::ids::ClientRef;
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_plane::output::{Attachments, Segment};
+use coreslot_ring::{Completion, PlannedSend, Socket, Wait};
 use std::io;
 use std::ops::Range;
 
@@ -34,7 +34,7 @@ impl DataCore {
         out.close();
         for segment in &out.segments {
             if let Some(client) = self.plane.clients.get_mut(segment.client) {
-                client.segment = crate::data::plane::client::NO_SEGMENT;
+                client.segment = coreslot_plane::client::NO_SEGMENT;
                 client.answered_ns = u64::MAX;
                 client.session.activity.active = self.plane.now.unix_ms;
             }
@@ -93,7 +93,7 @@ impl DataCore {
             self.plane.stats.counters.net_output += length as u64;
             let is_truncated = self.plane.output.truncated.contains(&segment.client);
             if let Some(client) = self.plane.clients.get_mut(segment.client) {
-                client.segment = crate::data::plane::client::NO_SEGMENT;
+                client.segment = coreslot_plane::client::NO_SEGMENT;
                 client.answered_ns = self.logged_by;
                 client.session.activity.active = self.plane.now.unix_ms;
                 let has_parcels = attached > 0 || client.backlog.parcels.is_some();

@@ -1,12 +1,12 @@
-//! Moves sockets to another data core ([`relocation`](crate::data::plane::reassign::relocation)). They are detached from the ring
+//! Moves sockets to another data core ([`relocation`](coreslot_plane::reassign::relocation)). They are detached from the ring
 //! in the same way as replica sockets (`replica_handoff.rs`).
 
 use super::DataCore;
-use crate::cores::sockets::{client_of, socket_of};
-use crate::data::plane::message::{Message, Notice, Relocated, ThreadId};
-use crate::data::plane::request::StallReason;
-use crate::ring::Socket;
-use crate::tls::Session;
+use crate::sockets::{client_of, socket_of};
+use coreslot_plane::message::{Message, Notice, Relocated, ThreadId};
+use coreslot_plane::request::StallReason;
+use coreslot_ring::Socket;
+use coreslot_tls::Session;
 use std::any::Any;
 use std::io;
 use std::os::fd::OwnedFd;

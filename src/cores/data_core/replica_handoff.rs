@@ -5,10 +5,10 @@
 //! bus core with the buffered input. Linux before 6.8 lacks this conversion, so on those kernels a duplicate descriptor is kept
 //! for every connection from the start.
 
-use crate::cores::data_core::DataCore;
-use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::ring::Socket;
+use crate::data_core::DataCore;
+use coreslot_plane::message::replication::ReplicaHandoff;
+use coreslot_plane::message::{Message, ThreadId};
+use coreslot_ring::Socket;
 use std::any::Any;
 use std::collections::HashMap;
 use std::io;

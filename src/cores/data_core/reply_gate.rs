@@ -1,15 +1,15 @@
 //! Withholds replies until two conditions hold. First, the *log batch* with their writes has reached the AOF and the replicas'
 //! sockets. Second, the lines that this core previously sent to the server log are written. To wait for those lines, the core
-//! issues a *log barrier* ([`log_barrier`](crate::cores::log_barrier)), which the bus core completes once they are written.
+//! issues a *log barrier* ([`log_barrier`](crate::log_barrier)), which the bus core completes once they are written.
 //!
 //! Messages to other data cores wait only for the server log lines, not for the writes. Instead, each receiving core is
 //! notified of the log batches that its own replies must wait for. Batches and barriers complete in the order of their sequence
 //! numbers, so output is released in FIFO order.
 
-use crate::base::ids::ClientRef;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::output::Out;
+use coreslot_base::ids::ClientRef;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_plane::message::{Message, ThreadId};
+use coreslot_plane::output::Out;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -147,9 +147,9 @@ impl ReplyGate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{ClientId, ClientSlot};
-    use crate::data::plane::message::Notice;
-    use crate::data::plane::output::Segment;
+    use coreslot_base::ids::{ClientId, ClientSlot};
+    use coreslot_plane::message::Notice;
+    use coreslot_plane::output::Segment;
 
     fn out(byte: u8) -> Out {
         let client = ClientRef { index: ClientSlot(0), generation: 0 };

@@ -8,11 +8,11 @@
 
 use super::admission::{PROTECTED, is_protected};
 use super::{DataCore, feed_input};
-use crate::base::limits;
-use crate::base::parcel::Parcel;
-use crate::cores::sockets::client_of;
-use crate::ring::{BufferId, Socket};
-use crate::tls::{Identity, Session};
+use crate::sockets::client_of;
+use coreslot_base::limits;
+use coreslot_base::parcel::Parcel;
+use coreslot_ring::{BufferId, Socket};
+use coreslot_tls::{Identity, Session};
 use std::ops::Range;
 
 /// The maximum number of bytes encrypted in one call.

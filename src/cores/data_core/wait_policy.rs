@@ -8,8 +8,8 @@
 //! 4. sleeps until the next timer.
 
 use super::activity::Activity;
-use crate::contract::settings::Settings;
-use crate::ring::Wait;
+use coreslot_contract::settings::Settings;
+use coreslot_ring::Wait;
 use std::time::Duration;
 
 /// A yield that takes longer than this is *slow*: it indicates that the core shares its CPU with a busy thread.

@@ -2,10 +2,10 @@
 
 use super::DataCore;
 use super::wait_policy::Outstanding;
-use crate::contract::settings::Fsync;
-use crate::cores::clock;
-use crate::data::plane::output::Out;
-use crate::ring::Wait;
+use crate::clock;
+use coreslot_contract::settings::Fsync;
+use coreslot_plane::output::Out;
+use coreslot_ring::Wait;
 use std::time::Duration;
 
 impl DataCore {

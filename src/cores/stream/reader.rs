@@ -1,21 +1,21 @@
 //! Reads a connection that carries commands to apply, from a primary or from the source of a slot migration.
 //!
 //! A thread reads the socket into a short queue for the bus core. A full queue applies backpressure to the peer. The input is raw
-//! bytes during the handshake and the snapshot, and [frames](crate::replication::framer) after [`Reader::start_framing`].
+//! bytes during the handshake and the snapshot, and [frames](coreslot_replication::framer) after [`Reader::start_framing`].
 
 use super::transport::Transport;
-use crate::base::ids::Db;
-use crate::base::limits;
-use crate::base::lock::{lock, wait_until};
-use crate::base::simulation::Threshold;
-use crate::cores::clock;
-use crate::cores::commit::GroupCommit;
-use crate::cores::unpinned;
-use crate::cores::wake::{self, WakeSocket, Waker};
-use crate::replication::apply_queue::{Framing, QueuedFrame};
-use crate::replication::framer::Framer;
-use crate::replication::pacing::Pacing;
+use crate::clock;
+use crate::commit::GroupCommit;
+use crate::unpinned;
+use crate::wake::{self, WakeSocket, Waker};
 use bytes::{Buf, Bytes};
+use coreslot_base::ids::Db;
+use coreslot_base::limits;
+use coreslot_base::lock::{lock, wait_until};
+use coreslot_base::simulation::Threshold;
+use coreslot_replication::apply_queue::{Framing, QueuedFrame};
+use coreslot_replication::framer::Framer;
+use coreslot_replication::pacing::Pacing;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex};

@@ -1,14 +1,14 @@
 //! Buffers the replication stream in temporary files during a full sync, until the replica has caught up.
 //!
-//! The [commit log](crate::replication::commit) keeps unsent bytes in memory until they are in a spool file. It later tells the
+//! The [commit log](coreslot_replication::commit) keeps unsent bytes in memory until they are in a spool file. It later tells the
 //! writer thread of the replica's connection which ranges to read back from the files. Nothing is fsynced, because the files are
 //! deleted when the connection closes.
 
-use crate::base::lock::lock;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::cores::commit::GroupCommit;
-use crate::replication::LinkId;
+use crate::commit::GroupCommit;
 use bytes::Bytes;
+use coreslot_base::lock::lock;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_replication::LinkId;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};

@@ -1,11 +1,11 @@
 //! A socket with optional TLS, which one thread reads and another writes. Only the `wait_for_*` methods block.
 
-use crate::base::limits::LINK_OUTPUT;
-use crate::base::lock::lock;
-use crate::cores::wake::WakeSocket;
-use crate::replication::stream::MAX_CHUNKS;
-use crate::tls::Session;
+use crate::wake::WakeSocket;
 use bytes::{Buf, Bytes};
+use coreslot_base::limits::LINK_OUTPUT;
+use coreslot_base::lock::lock;
+use coreslot_replication::stream::MAX_CHUNKS;
+use coreslot_tls::Session;
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, recv};

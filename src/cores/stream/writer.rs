@@ -1,5 +1,5 @@
 //! Writes a connection's output: first the bytes that the bus core has queued, then, if the peer is a replica, the unsent part of
-//! the [commit log](crate::replication::commit).
+//! the [commit log](coreslot_replication::commit).
 //!
 //! One thread at a time *drives* the writer, that is, writes to its socket. Any thread may send one small batch of output
 //! without blocking. The writer's own thread takes over if more output remains, or if the socket is full.
@@ -8,14 +8,14 @@
 
 use super::spool::{Spool, SpoolOptions};
 use super::transport::Transport;
-use crate::base::lock::{lock, wait_until};
-use crate::base::simulation::Threshold;
-use crate::cores::commit::GroupCommit;
-use crate::cores::unpinned;
-use crate::replication::LinkId;
-use crate::replication::commit::{Effort, Sink};
-use crate::replication::stream::MAX_CHUNKS;
+use crate::commit::GroupCommit;
+use crate::unpinned;
 use bytes::Bytes;
+use coreslot_base::lock::{lock, wait_until};
+use coreslot_base::simulation::Threshold;
+use coreslot_replication::LinkId;
+use coreslot_replication::commit::{Effort, Sink};
+use coreslot_replication::stream::MAX_CHUNKS;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};

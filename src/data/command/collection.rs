@@ -1,18 +1,12 @@
 //! Helpers for the collection commands: lookup, modification and keyspace events.
 
-use crate::base::ids::Db;
-use crate::base::notify::Class;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::{Collection, Deadline, OtherType, Stores};
-use crate::data::types::listpack::Entry;
-use crate::resp::{Error, Reply};
-
-impl From<OtherType> for Error {
-    fn from(_: OtherType) -> Error {
-        Error::WrongType
-    }
-}
+use crate::exec::Exec;
+use coreslot_base::ids::Db;
+use coreslot_base::notify::Class;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::store::{Collection, Deadline, Stores};
+use coreslot_storage::types::listpack::Entry;
 
 /// Looks up a collection for reading: counts a hit or a miss and updates the key's access clock. On a miss, the caller
 /// must call [`missed`].

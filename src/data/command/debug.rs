@@ -1,15 +1,15 @@
 //! The DEBUG subcommands that inspect keys and hash tables.
 
-use crate::base::ids::Db;
-use crate::contract::settings::Settings;
-use crate::data::key::Key;
-use crate::data::rdb::dump;
-use crate::data::rdb::write::Style;
-use crate::data::store::Store;
-use crate::data::types::list::List;
-use crate::data::types::listpack::Listpack;
-use crate::data::types::value::Value;
-use crate::resp::Error;
+use coreslot_base::ids::Db;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::rdb::dump;
+use coreslot_storage::rdb::write::Style;
+use coreslot_storage::store::Store;
+use coreslot_storage::types::list::List;
+use coreslot_storage::types::listpack::Listpack;
+use coreslot_storage::types::value::Value;
 use std::borrow::Cow;
 use std::fmt::Write;
 

@@ -2,7 +2,7 @@
 //! these declarations.
 
 use super::spec::Spec;
-use crate::base::hash::HashSet;
+use coreslot_base::hash::HashSet;
 use std::cell::OnceCell;
 
 /// Returns a function that panics if it is called with a key that `spec` does not declare for `args`.
@@ -21,7 +21,7 @@ pub fn assertion(spec: &Spec, args: &[&[u8]]) -> impl Fn(&[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use crate::data::command::testing::{Bench, run};
+    use crate::testing::{Bench, run};
 
     #[test]
     #[should_panic(expected = "'append' uses the undeclared key \"value\"")]

@@ -1,9 +1,9 @@
 //! DEBUG DIGEST and DIGEST-VALUE: a fingerprint of the data that does not depend on its encoding. Redis computes the same digest
 //! for the same data.
 
-pub use crate::base::digest::{Digest, mix, xor};
-use crate::base::ids::Db;
-use crate::data::store::{Handle, Store};
+pub use coreslot_base::digest::{Digest, mix, xor};
+use coreslot_base::ids::Db;
+use coreslot_storage::store::{Handle, Store};
 
 /// Returns the digest of the keys that `store` holds in `db`, or `None` if there are none. The XOR of the results for all stores
 /// is the digest of the whole database.

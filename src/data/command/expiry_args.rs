@@ -2,8 +2,8 @@
 //!
 //! The errors and their precedence match Redis 7.0.
 
-use crate::base::number::parse_i64;
-use crate::resp::Error;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
 
 /// The unit of a time argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

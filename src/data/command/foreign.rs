@@ -1,8 +1,8 @@
 //! Recognizes unsupported commands in the replication streams, AOFs and configuration of other servers.
 
 use super::spec;
-use crate::base::user_data;
-use crate::data::rdb;
+use coreslot_base::user_data;
+use coreslot_storage::rdb;
 
 /// The data type that an unsupported command writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,8 @@ const ABSENT: &str = "@array @cms @cuckoo @search @tdigest @timeseries @topk \
 const MODULE_PREFIXES: [&str; 9] = ["_ft.", "cf.", "cms.", "ft.", "search.", "tdigest.", "timeseries.", "topk.", "ts."];
 
 /// Returns whether `name` is a command or an `@category` that only other servers have. Their configuration may refer to it.
-pub(crate) fn is_absent(name: &[u8]) -> bool {
+#[doc(hidden)]
+pub fn is_absent(name: &[u8]) -> bool {
     if spec::find_full(name).is_some() {
         return false;
     }

@@ -1,6 +1,6 @@
 //! The HELP reply and the syntax error shared by all commands with subcommands.
 
-use crate::resp::{Error, Reply};
+use coreslot_resp::{Error, Reply};
 
 /// Writes the HELP reply of the command `container`, whose name must be in upper case. The reply consists of a usage line,
 /// `lines`, and an entry for the HELP subcommand.
@@ -25,7 +25,7 @@ pub fn syntax_error(args: &[&[u8]]) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Proto;
+    use coreslot_resp::Proto;
 
     #[test]
     fn help_reply_format() {

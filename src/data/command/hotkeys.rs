@@ -5,12 +5,12 @@
 //! be too low.
 
 use super::help;
-use crate::base::hash::HashMap;
-use crate::base::number::parse_i64;
-use crate::base::random::Random;
-use crate::resp::{Error, Reply};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use coreslot_base::hash::HashMap;
+use coreslot_base::number::parse_i64;
+use coreslot_base::random::Random;
+use coreslot_resp::{Error, Reply};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use std::sync::Arc;
 
 /// The maximum number of keys that a core tracks per metric.

@@ -3,14 +3,14 @@
 //! Each core computes the result for its own store, and the core that received the command merges the results. Only plain
 //! data passes between cores. The `parse` functions have no side effects.
 
-use crate::base::bytes::to_lower;
-use crate::base::glob::{Case, matches};
-use crate::base::ids::Db;
-use crate::base::number::parse_i64;
-use crate::contract::settings::Settings;
-use crate::data::store::{Store, Stretch, cursor_at, slot_of_cursor};
-use crate::resp::{Error, Proto, Reply};
-use crate::slot::Slot;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::glob::{Case, matches};
+use coreslot_base::ids::Db;
+use coreslot_base::number::parse_i64;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_slot::Slot;
+use coreslot_storage::store::{Store, Stretch, cursor_at, slot_of_cursor};
 
 /// The upper limit on SCAN's COUNT, so that a client cannot stall a core.
 pub const MAX_SCAN_COUNT: usize = 1 << 16;
@@ -87,7 +87,8 @@ pub fn keys(store: &Store, db: Db, pattern: &[u8], now: u64) -> KeyBatch {
 }
 
 /// Returns the only slot whose keys can match `pattern`, if the pattern has a complete hash tag before its first glob character.
-pub(crate) fn slot_of_pattern(pattern: &[u8]) -> Option<usize> {
+#[doc(hidden)]
+pub fn slot_of_pattern(pattern: &[u8]) -> Option<usize> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     let tag = &literal[memchr::memchr(b'{', literal)? + 1..];
     (memchr::memchr(b'}', tag)? > 0).then(|| Slot::of_key(literal).index())
@@ -289,9 +290,9 @@ impl KeyspaceCounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::limits::SLOTS;
-    use crate::data::command::string;
-    use crate::data::command::testing::{Bench, run};
+    use crate::string;
+    use crate::testing::{Bench, run};
+    use coreslot_base::limits::SLOTS;
 
     fn split_args(line: &str) -> Vec<&[u8]> {
         line.split_whitespace().map(str::as_bytes).collect()

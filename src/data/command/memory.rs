@@ -1,9 +1,9 @@
 //! MEMORY USAGE and MEMORY HELP.
 
 use super::help;
-use crate::base::number::parse_i64;
-use crate::data::exec::{Exec, Handler};
-use crate::resp::Error;
+use crate::exec::{Exec, Handler};
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
 
 /// The handlers by lower-case name.
 pub const HANDLERS: &[(&str, Handler)] = &[("memory|help", help), ("memory|usage", usage)];

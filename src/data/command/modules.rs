@@ -1,7 +1,7 @@
 //! The built-in types that Redis implements as modules. They are reported under Redis's module names, because clients use those
 //! names to detect support.
 
-use crate::resp::Reply;
+use coreslot_resp::Reply;
 use std::fmt::Write;
 
 /// The name and command group of each module.

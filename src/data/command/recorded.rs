@@ -3,8 +3,8 @@
 //! `scripts/check/record-replies.py` creates the recordings and documents their format.
 
 use super::testing::{Bench, run, words};
-use crate::base::ids::Db;
-use crate::resp::Proto;
+use coreslot_base::ids::Db;
+use coreslot_resp::Proto;
 
 /// Runs every command of `recording` and compares reply, keyspace events and replicated commands.
 pub fn replay(bench: &mut Bench, recording: &str) {

@@ -1,16 +1,16 @@
 //! Random sampling for HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 
 use super::collection::missed;
-use crate::base::limits::MAX_SAMPLES;
-use crate::base::number::parse_i64;
-use crate::base::random::Random;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::hash::{Hash, Pair};
-use crate::data::types::listpack::Entry;
-use crate::data::types::set::Set;
-use crate::data::types::zset::{self, Zset};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::limits::MAX_SAMPLES;
+use coreslot_base::number::parse_i64;
+use coreslot_base::random::Random;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::types::hash::{Hash, Pair};
+use coreslot_storage::types::listpack::Entry;
+use coreslot_storage::types::set::Set;
+use coreslot_storage::types::zset::{self, Zset};
 use std::collections::HashSet;
 
 /// A collection smaller than this multiple of the requested count is copied and shuffled instead of sampled repeatedly.

@@ -2,10 +2,10 @@
 
 use super::collection::{missed, read};
 use super::keyspace::{ScanOptions, parse_cursor};
-use crate::base::glob::{Case, matches};
-use crate::data::exec::Exec;
-use crate::data::store::Collection;
-use crate::resp::{Error, Reply};
+use crate::exec::Exec;
+use coreslot_base::glob::{Case, matches};
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::store::Collection;
 
 /// The maximum number of buckets visited per requested element, since many may be empty. Source: Redis 7.0 `scanGenericCommand`.
 const STEPS_PER_ELEMENT: usize = 10;

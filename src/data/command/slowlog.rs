@@ -4,11 +4,11 @@
 //! order the entries across cores.
 
 use super::help;
-use crate::base::number::parse_i64;
-use crate::contract::server_settings::EntryLimits;
-use crate::contract::settings::Settings;
-use crate::mesh::shared_stats::Sequence;
-use crate::resp::{Error, Reply};
+use coreslot_base::number::parse_i64;
+use coreslot_contract::server_settings::EntryLimits;
+use coreslot_contract::settings::Settings;
+use coreslot_mesh::shared_stats::Sequence;
+use coreslot_resp::{Error, Reply};
 use std::collections::VecDeque;
 
 /// One logged command.
@@ -195,7 +195,7 @@ const HELP: &[&str] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Proto;
+    use coreslot_resp::Proto;
 
     const CLIENT: (&str, &[u8]) = ("127.0.0.1:5", b"me");
 

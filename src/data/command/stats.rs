@@ -4,8 +4,8 @@
 //! in the command table. Subcommands have their own IDs.
 
 use super::histogram::Histogram;
-use crate::base::escape;
-use crate::resp::Reply;
+use coreslot_base::escape;
+use coreslot_resp::Reply;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -198,7 +198,7 @@ fn append(text: &mut String, line: std::fmt::Arguments<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Proto;
+    use coreslot_resp::Proto;
 
     const NAMES: [&str; 3] = ["get", "set", "config|get"];
 

@@ -2,14 +2,14 @@
 //!
 //! It runs command lines in redis-cli syntax, and exposes the reply, the keyspace events and the replicated commands.
 
-use crate::base::ids::Db;
-use crate::base::notify::Class;
-use crate::contract::settings::Settings;
-use crate::data::exec::{Effects, Event, Exec, Handler};
-use crate::data::key::{Key, KeyHasher};
-use crate::data::store::{Store, StoreOptions, Stores};
-use crate::resp::{Proto, Reply};
+use crate::exec::{Effects, Event, Exec, Handler};
 use bumpalo::Bump;
+use coreslot_base::ids::Db;
+use coreslot_base::notify::Class;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::{Proto, Reply};
+use coreslot_storage::key::{Key, KeyHasher};
+use coreslot_storage::store::{Store, StoreOptions, Stores};
 
 /// A module's handlers by lower-case name.
 pub type Handlers = &'static [(&'static str, Handler)];

@@ -1,7 +1,7 @@
 //! Parses the timeout argument of blocking commands. The errors match Redis 7.0.
 
-use crate::base::number::{LongDouble, parse_i64};
-use crate::resp::Error;
+use coreslot_base::number::{LongDouble, parse_i64};
+use coreslot_resp::Error;
 
 /// Converts a timeout in seconds to a deadline in Unix milliseconds, rounding up. Returns `None` for 0, which blocks forever.
 pub fn in_seconds(seconds: &[u8], now: u64) -> Result<Option<u64>, Error> {

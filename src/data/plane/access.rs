@@ -1,19 +1,19 @@
 //! Authentication and ACL checks on one core. The bus core makes all changes to the table of ACL users, and sends each new
 //! version to the data cores.
 
-use crate::base::ids::{Db, DbContext};
-use crate::base::number;
-use crate::contract::settings::Settings;
-use crate::data::acl::{Context, DenialLog, Denied, Entry, Reason, User, Users, sort_refusal};
-use crate::data::command::spec::{Spec, flag};
-use crate::data::plane::Now;
-use crate::data::plane::client::Client;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::message::hop::RunAs;
-use crate::data::plane::request::CommandLine;
-use crate::data::waiter::Grant;
-use crate::mesh::shared_stats::Sequence;
-use crate::resp::Error;
+use crate::Now;
+use crate::client::Client;
+use crate::client::session::Session;
+use crate::message::hop::RunAs;
+use crate::request::CommandLine;
+use coreslot_base::ids::{Db, DbContext};
+use coreslot_base::number;
+use coreslot_command::acl::{Context, DenialLog, Denied, Entry, Reason, User, Users, sort_refusal};
+use coreslot_command::spec::{Spec, flag};
+use coreslot_contract::settings::Settings;
+use coreslot_mesh::shared_stats::Sequence;
+use coreslot_resp::Error;
+use coreslot_storage::waiter::Grant;
 use std::sync::Arc;
 
 /// One core's ACL state: the user table, and the log and counters of denied requests.
@@ -255,8 +255,8 @@ fn cause<'a>(denied: Denied, spec: &'a Spec, args: &[&'a [u8]]) -> (Reason, &'a 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::command::spec::lookup;
-    use crate::data::plane::client::table::Clients;
+    use crate::client::table::Clients;
+    use coreslot_command::spec::lookup;
 
     #[test]
     fn user_change_rechecks_and_deletion_closes() {

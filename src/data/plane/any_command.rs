@@ -1,9 +1,9 @@
 //! Checks that every command replies, whatever its arguments. Used by a property test and the fuzz target `commands`.
 
 use super::testing::{Connection, Node, encode_args};
-use crate::contract::settings::Settings;
-use crate::data::command::arbitrary::{self, Choices};
-use crate::data::command::spec::{Spec, flag};
+use coreslot_command::arbitrary::{self, Choices};
+use coreslot_command::spec::{Spec, flag};
+use coreslot_contract::settings::Settings;
 
 /// A duration long enough for timeouts to expire.
 const LONG_MS: u64 = 1 << 45;
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn commands_reply_to_documented_arguments() {
-        for (number, spec) in crate::data::command::spec::all().iter().enumerate() {
+        for (number, spec) in coreslot_command::spec::all().iter().enumerate() {
             let mut node = Node::new(2, number as u64, Settings::default());
             let args = arbitrary::call(spec, &mut Choices::new(&[]));
             if node.has(spec) {

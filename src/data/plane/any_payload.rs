@@ -4,8 +4,8 @@
 //! Used by a property test and the fuzz target `restore`. Redis's equivalent is `integration/corrupt-dump-fuzzer`.
 
 use super::testing::{Connection, Node, encode_args};
-use crate::contract::settings::Settings;
-use crate::data::rdb::{VERSION, checksum::checksum};
+use coreslot_contract::settings::Settings;
+use coreslot_storage::rdb::{VERSION, checksum::checksum};
 use std::sync::LazyLock;
 
 /// The size of a payload's footer: the RDB version and the checksum.

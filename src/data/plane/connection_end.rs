@@ -8,16 +8,16 @@
 //!
 //! A client that disconnects while it is blocked on a key or waiting for replicas is not kept, because it could wait forever.
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot};
-use crate::data::acl::Users;
-use crate::data::plane::Plane;
-use crate::data::plane::client::session::{ReplyMode, Session};
-use crate::data::plane::client::{Client, MeasuredMemory, NO_SEGMENT};
-use crate::data::plane::message::client_filter::ClientFilter;
-use crate::data::plane::message::{Ends, Notice, ThreadId};
-use crate::data::plane::output::Action;
-use crate::data::plane::replication::confirmations;
-use crate::data::plane::request::StallReason;
+use crate::Plane;
+use crate::client::session::{ReplyMode, Session};
+use crate::client::{Client, MeasuredMemory, NO_SEGMENT};
+use crate::message::client_filter::ClientFilter;
+use crate::message::{Ends, Notice, ThreadId};
+use crate::output::Action;
+use crate::replication::confirmations;
+use crate::request::StallReason;
+use coreslot_base::ids::{ClientId, ClientRef, ClientSlot};
+use coreslot_command::acl::Users;
 use std::sync::Arc;
 
 impl Plane {

@@ -3,14 +3,14 @@
 //! The event loop calls [`Plane::tick`] about `hz` times a second and [`Plane::idle_work`] after every turn. Each takes at most a
 //! few hundred microseconds.
 
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::stats::{Counters, Rates};
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::shard_lock::Holder;
-use crate::data::plane::{Plane, PlaneOptions};
+use crate::holds::{self, Reason};
+use crate::message::stats::{Counters, Rates};
+use crate::message::{Message, Notice, ThreadId};
+use crate::shard_lock::Holder;
+use crate::{Plane, PlaneOptions};
 use bumpalo::Bump;
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
 
 /// The number of samples that each rate is averaged over, as in Redis.
 const SAMPLES: usize = 16;

@@ -3,20 +3,20 @@
 use super::Plane;
 use super::client::session::ReplyMode;
 use super::push::pubsub::admit_subscriber;
-use crate::base::ids::{ClientRef, ClientSlot, Db};
-use crate::data::command::spec::flag;
-use crate::data::exec::Handler;
-use crate::data::key::Key;
-use crate::data::origin::Origin;
-use crate::data::plane::client::Client;
-use crate::data::plane::execute::{Call, HandlerContext};
-use crate::data::plane::holds::Reason;
-use crate::data::plane::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, StallReason};
-use crate::data::plane::wakeups;
-use crate::data::route::{Route, SlotService};
-use crate::resp::{Error, parse};
-use crate::slot::Slot;
+use crate::client::Client;
+use crate::execute::{Call, HandlerContext};
+use crate::holds::Reason;
+use crate::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, StallReason};
+use crate::wakeups;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientRef, ClientSlot, Db};
+use coreslot_command::exec::Handler;
+use coreslot_command::route::{Route, SlotService};
+use coreslot_command::spec::flag;
+use coreslot_resp::{Error, parse};
+use coreslot_slot::Slot;
+use coreslot_storage::key::Key;
+use coreslot_storage::origin::Origin;
 use std::cell::Cell;
 
 impl Plane {

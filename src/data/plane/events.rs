@@ -1,16 +1,16 @@
 //! Dispatches incoming messages to the subsystems, and runs their end-of-turn work.
 
-use crate::base::ids::CoreId;
-use crate::contract::settings::Settings;
-use crate::contract::topology::Topology;
-use crate::data::plane::Plane;
-use crate::data::plane::holds::Reason;
-use crate::data::plane::message::script::LateLock;
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::shard::has_slot;
-use crate::data::plane::shard_lock::Purpose;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::holds::Reason;
+use crate::message::script::LateLock;
+use crate::message::{Message, Notice, ThreadId};
+use crate::shard::has_slot;
+use crate::shard_lock::Purpose;
 use bumpalo::Bump;
+use coreslot_base::ids::CoreId;
+use coreslot_contract::settings::Settings;
+use coreslot_contract::topology::Topology;
+use coreslot_slot::Slot;
 use std::sync::Arc;
 
 impl Plane {

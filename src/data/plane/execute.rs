@@ -2,15 +2,15 @@
 
 use super::Plane;
 use super::request::Command;
-use crate::base::ids::{ClientSlot, CoreId, Db};
-use crate::contract::settings::Settings;
-use crate::data::command::spec::flag;
-use crate::data::exec::{Effects, Exec, Handler};
-use crate::data::key::{Key, KeyHasher};
-use crate::data::plane::request::{Outcome, Request};
-use crate::data::store::Stores;
-use crate::resp::{Error, Proto, Reply};
+use crate::request::{Outcome, Request};
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientSlot, CoreId, Db};
+use coreslot_command::exec::{Effects, Exec, Handler};
+use coreslot_command::spec::flag;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_storage::key::{Key, KeyHasher};
+use coreslot_storage::store::Stores;
 
 /// Per-call handler context.
 pub(crate) struct Call<'c> {
@@ -74,7 +74,7 @@ impl HandlerContext<'_> {
             woken: call.woken,
             routed: call.key,
             #[cfg(debug_assertions)]
-            assert_declared: &crate::data::command::declared_keys::assertion(
+            assert_declared: &coreslot_command::declared_keys::assertion(
                 call.command.expect("a handler has a command").spec,
                 args,
             ),

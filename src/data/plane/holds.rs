@@ -6,9 +6,9 @@
 
 pub mod board;
 
-use crate::data::command::spec::flag;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use coreslot_command::spec::flag;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use std::sync::Arc;
 
 /// Why commands are held. Each reason has at most one hold.

@@ -7,19 +7,19 @@
 //! its own buffer instead of the input buffer. The *driver* is the data core's event loop, which does the socket I/O.
 
 use super::Plane;
-use crate::base::bytes::are_equal;
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::base::limits;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::settings::Settings;
-use crate::data::plane::client::long_argument::LongArgument;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::holds::Reason;
-use crate::data::plane::output::Action;
-use crate::data::plane::request::{Command, Flow, Request, StallReason};
-use crate::resp::Error;
-use crate::resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
+use crate::client::long_argument::LongArgument;
+use crate::client::session::Session;
+use crate::holds::Reason;
+use crate::output::Action;
+use crate::request::{Command, Flow, Request, StallReason};
 use bumpalo::Bump;
+use coreslot_base::bytes::are_equal;
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_base::limits;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_contract::settings::Settings;
+use coreslot_resp::Error;
+use coreslot_resp::parse::{self, Args, Limits, ParseState, Parsed, Span};
 use std::ops::ControlFlow;
 use std::ops::ControlFlow::{Break, Continue};
 

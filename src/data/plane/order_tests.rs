@@ -5,8 +5,8 @@ mod messages;
 mod model;
 mod search;
 
-use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode, replies};
+use crate::testing::{Connection, Node, encode, replies};
+use coreslot_contract::settings::Settings;
 use model::{Key, Op};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -239,11 +239,11 @@ fn a_wake_up_on_several_cores_does_not_split_a_round() {
 
 #[test]
 fn a_lock_does_not_overtake_a_round_that_waits_for_eviction() {
-    use crate::data::plane::holds::{Reason, Scope};
+    use crate::holds::{Reason, Scope};
     for seed in 0..6 {
         let mut node = Node::new(2, seed, Settings::default());
         let (writer, reader) = (node.connect(0), node.connect(seed as usize % 2));
-        node.planes[1].hold(Reason::Eviction, Scope::Backpressure(crate::data::command::spec::flag::DENYOOM));
+        node.planes[1].hold(Reason::Eviction, Scope::Backpressure(coreslot_command::spec::flag::DENYOOM));
         // `a` is on core 1 and `b` on core 0.
         node.send(writer, &[encode("INCR a"), encode("INCR b")].concat());
         node.send(reader, &["MULTI", "GET a", "GET b", "EXEC"].map(encode).concat());

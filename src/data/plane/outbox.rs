@@ -2,10 +2,10 @@
 //! after the commands that were forwarded before it. The exception is tracking invalidations, which precede everything else in
 //! the turn.
 
-use crate::base::gate::Gate;
-use crate::base::ids::CoreId;
-use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use crate::message::hop::HopBatch;
+use crate::message::{Message, Notice, ThreadId};
+use coreslot_base::gate::Gate;
+use coreslot_base::ids::CoreId;
 
 /// The messages and hop batches of the current turn.
 #[derive(Default)]

@@ -5,12 +5,12 @@
 
 use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
-use crate::base::hash::HashSet;
-use crate::base::ids::ClientRef;
-use crate::base::limits;
-use crate::base::parcel::{Parcel, interleave};
-use crate::data::plane::client::PendingReply;
-use crate::resp::Reply;
+use crate::client::PendingReply;
+use coreslot_base::hash::HashSet;
+use coreslot_base::ids::ClientRef;
+use coreslot_base::limits;
+use coreslot_base::parcel::{Parcel, interleave};
+use coreslot_resp::Reply;
 use std::sync::Arc;
 
 /// Output for the driver to drain.
@@ -322,7 +322,7 @@ impl Out {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::plane::client::table::Clients;
+    use crate::client::table::Clients;
 
     #[test]
     fn rollback_keeps_other_clients_output() {

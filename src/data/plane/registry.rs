@@ -2,17 +2,17 @@
 //!
 //! Built at startup, immutable, and shared by all cores.
 
-use crate::data::command;
-use crate::data::command::spec::{self, Spec, flag};
-use crate::data::plane::commands::{
+use crate::commands::{
     acl, client_library, connection, debug, function, introspection, memory as plane_memory, script, server, slots,
 };
-use crate::data::plane::cross_core::{migrate, transaction};
-use crate::data::plane::push::{monitor, pubsub, tracking};
-use crate::data::plane::replication::psync;
-use crate::data::plane::request::{Command, Run};
-use crate::data::plane::scripts::run;
-use crate::resp::Error;
+use crate::cross_core::{migrate, transaction};
+use crate::push::{monitor, pubsub, tracking};
+use crate::replication::psync;
+use crate::request::{Command, Run};
+use crate::scripts::run;
+use coreslot_command as command;
+use coreslot_command::spec::{self, Spec, flag};
+use coreslot_resp::Error;
 use std::collections::HashMap;
 
 /// All commands of this node.

@@ -1,12 +1,12 @@
 //! Resolved commands, their arguments and their dispatch results.
 
-use crate::base::ids::ClientSlot;
-use crate::data::command::spec::{Spec, keys};
-use crate::data::exec::Handler;
-use crate::data::key::Key;
-use crate::data::plane::Plane;
-use crate::resp::Error;
+use crate::Plane;
 use bumpalo::Bump;
+use coreslot_base::ids::ClientSlot;
+use coreslot_command::exec::Handler;
+use coreslot_command::spec::{Spec, keys};
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
 use std::cell::Cell;
 
 /// A command this node can run.
@@ -172,7 +172,8 @@ pub(crate) fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 /// The inverse of [`owned`].
-pub(crate) fn borrowed(args: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
+#[doc(hidden)]
+pub fn borrowed(args: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
     args.iter().map(AsRef::as_ref).collect()
 }
 

@@ -1,19 +1,19 @@
 //! Admits or rejects commands based on the node's role and persistence state, and decides which replies need *confirmation*: they
 //! are withheld until `ack-policy` or `read-policy` is satisfied.
 
-use crate::contract::ack_policy::AckPolicy;
-use crate::contract::node_state::{DiskError, NodeState};
-use crate::contract::settings::{Fsync, Settings};
-use crate::contract::topology::{NO_NODE, Topology};
-use crate::data::command::spec::flag;
-use crate::data::plane::Now;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::client::transaction::WriteChecks;
-use crate::data::plane::client::withheld::Guard;
-use crate::data::plane::request::{Command, Run};
-use crate::data::script::registration::Flags;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Now;
+use crate::client::session::Session;
+use crate::client::transaction::WriteChecks;
+use crate::client::withheld::Guard;
+use crate::request::{Command, Run};
+use coreslot_command::spec::flag;
+use coreslot_contract::ack_policy::AckPolicy;
+use coreslot_contract::node_state::{DiskError, NodeState};
+use coreslot_contract::settings::{Fsync, Settings};
+use coreslot_contract::topology::{NO_NODE, Topology};
+use coreslot_resp::Error;
+use coreslot_script::registration::Flags;
+use coreslot_slot::Slot;
 use std::sync::Arc;
 
 /// Returns whether this is a read-only CLUSTER command, which needs no data and is allowed while loading. Redis rejects these
@@ -291,10 +291,10 @@ impl Role {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::ClientId;
-    use crate::contract::node_state::PausedClients;
-    use crate::data::acl::User;
-    use crate::data::plane::registry::Registry;
+    use crate::registry::Registry;
+    use coreslot_base::ids::ClientId;
+    use coreslot_command::acl::User;
+    use coreslot_contract::node_state::PausedClients;
 
     /// Returns the error codes for GET and SET.
     fn codes(state: NodeState, settings: Settings) -> [String; 2] {

@@ -1,8 +1,8 @@
 //! Samples the slots of incoming commands, to balance slots and connections across cores.
 
-use crate::base::ids::ClientRef;
-use crate::data::plane::request::Request;
-use crate::slot::Slot;
+use crate::request::Request;
+use coreslot_base::ids::ClientRef;
+use coreslot_slot::Slot;
 
 /// The sampling interval in commands. It is prime so that the samples do not align with a repeating pattern of commands.
 pub const PERIOD: usize = 31;

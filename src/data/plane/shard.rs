@@ -1,16 +1,16 @@
 //! A view of one shard, which is passed to the per-core part of a node-wide command.
 
-use crate::base::ids::{CoreId, Db};
-use crate::base::simulation::RarePath;
-use crate::contract::settings::Settings;
-use crate::contract::topology::Topology;
-use crate::data::key::KeyHasher;
-use crate::data::plane::Plane;
-use crate::data::plane::request::Command;
-use crate::data::route::{Routes, SlotService};
-use crate::data::store::Store;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::request::Command;
+use coreslot_base::ids::{CoreId, Db};
+use coreslot_base::simulation::RarePath;
+use coreslot_command::route::{Routes, SlotService};
+use coreslot_contract::settings::Settings;
+use coreslot_contract::topology::Topology;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::store::Store;
 
 /// A store that this core holds, with read-only context.
 pub(crate) struct Shard<'a> {

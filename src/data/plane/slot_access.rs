@@ -1,19 +1,19 @@
 //! Access checks for slots that are migrating, importing or served by a replica.
 //!
-//! [`Routes`](crate::data::route::Routes) decides from the topology alone. Checks that depend on which keys exist run
+//! [`Routes`](coreslot_command::route::Routes) decides from the topology alone. Checks that depend on which keys exist run
 //! here, on the core that holds the keys, just before execution.
 
-use crate::base::ids::{ClientSlot, CoreId, Db};
-use crate::data::command::spec::Keys;
-use crate::data::plane::Plane;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::request::{Command, Flow, Request, Run, StallReason, borrowed, owned};
-use crate::data::plane::shard::{Shard, check_other_database};
-use crate::data::route::{SlotAccess, SlotService};
-use crate::data::script::registration::Flags;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::message::ThreadId;
+use crate::request::{Command, Flow, Request, Run, StallReason, borrowed, owned};
+use crate::shard::{Shard, check_other_database};
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientSlot, CoreId, Db};
+use coreslot_command::route::{SlotAccess, SlotService};
+use coreslot_command::spec::Keys;
+use coreslot_resp::Error;
+use coreslot_script::registration::Flags;
+use coreslot_slot::Slot;
 
 type KeyCheck = Box<dyn Fn(Shard<'_>) -> Result<(), Error> + Send + Sync>;
 

@@ -1,11 +1,11 @@
 //! Stalling and resuming client input.
 
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::base::simulation::Threshold;
-use crate::data::plane::Plane;
-use crate::data::plane::client::Client;
-use crate::data::plane::request::StallReason;
+use crate::Plane;
+use crate::client::Client;
+use crate::request::StallReason;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_base::simulation::Threshold;
 
 impl Plane {
     /// Suspends execution of a client's input.

@@ -4,24 +4,24 @@
 //! The executing core records the costs, and the client's core logs slow and large commands. With profiling off, the overhead is
 //! one comparison in [`Stats::is_notable`].
 
-use crate::base::limits::SLOTS;
-use crate::contract::settings::Settings;
-use crate::data::command::hotkeys::{self, Order, Tracker};
-use crate::data::command::redact::redacted;
-use crate::data::command::slowlog::{Kind, SlowLog};
-use crate::data::command::spec::flag;
-use crate::data::command::stats::{CommandStats, ErrorStats};
-use crate::data::command::{latency, spec};
-use crate::data::plane::Now;
-use crate::data::plane::client::Client;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::message::stats::{Census, CoreShare, Counters, StoreReport};
-use crate::data::plane::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed};
-use crate::data::plane::sampler::Sampler;
-use crate::data::store::{Store, StoreStats};
-use crate::mesh::shared_stats::Sequence;
-use crate::resp::{Error, Proto, Reply};
-use crate::slot::Slot;
+use crate::Now;
+use crate::client::Client;
+use crate::client::table::Clients;
+use crate::message::stats::{Census, CoreShare, Counters, StoreReport};
+use crate::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed};
+use crate::sampler::Sampler;
+use coreslot_base::limits::SLOTS;
+use coreslot_command::hotkeys::{self, Order, Tracker};
+use coreslot_command::redact::redacted;
+use coreslot_command::slowlog::{Kind, SlowLog};
+use coreslot_command::spec::flag;
+use coreslot_command::stats::{CommandStats, ErrorStats};
+use coreslot_command::{latency, spec};
+use coreslot_contract::settings::Settings;
+use coreslot_mesh::shared_stats::Sequence;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_slot::Slot;
+use coreslot_storage::store::{Store, StoreStats};
 use std::sync::Arc;
 
 /// One core's statistics and their configuration.
@@ -350,7 +350,7 @@ impl Stats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::plane::registry::Registry;
+    use crate::registry::Registry;
 
     #[test]
     fn only_executed_commands_count_and_unsaved_changes_survive_a_reset() {

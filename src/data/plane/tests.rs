@@ -2,7 +2,7 @@
 //! no locks.
 
 use super::testing::{Connection, Node, count_replies, encode};
-use crate::contract::settings::{OutputLimit, Settings};
+use coreslot_contract::settings::{OutputLimit, Settings};
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 

@@ -3,11 +3,11 @@
 //! A *waiter* is a blocked command. A key is *ready* after a change that may unblock its waiters. A ready key is *parked* while
 //! the shards that its next waiter needs are being locked.
 
-use crate::base::ids::{CoreId, Db};
-use crate::data::command::spec::{Spec, flag};
-use crate::data::key::{Key, KeyHasher};
-use crate::data::store::Stores;
-use crate::data::waiter::Waiter;
+use coreslot_base::ids::{CoreId, Db};
+use coreslot_command::spec::{Spec, flag};
+use coreslot_storage::key::{Key, KeyHasher};
+use coreslot_storage::store::Stores;
+use coreslot_storage::waiter::Waiter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -158,13 +158,13 @@ pub fn wakes_multi_core(stores: &mut Stores, hasher: KeyHasher, db: Db, spec: &S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{ClientRef, ClientSlot, DbContext};
-    use crate::data::command::spec;
-    use crate::data::store::{Deadline, Store, StoreOptions};
-    use crate::data::waiter::{Grant, WaiterId};
-    use crate::resp::Proto;
-    use crate::slot::Slot;
-    use crate::slot::owner::OwnerMap;
+    use coreslot_base::ids::{ClientRef, ClientSlot, DbContext};
+    use coreslot_command::spec;
+    use coreslot_resp::Proto;
+    use coreslot_slot::Slot;
+    use coreslot_slot::owner::OwnerMap;
+    use coreslot_storage::store::{Deadline, Store, StoreOptions};
+    use coreslot_storage::waiter::{Grant, WaiterId};
 
     const BOTH: &[CoreId] = &[CoreId(0), CoreId(1)];
     /// One key per core.

@@ -5,10 +5,10 @@
 
 use super::bridge::Bridge;
 use super::{call, library};
-use crate::base::limits;
-use crate::data::script::native::{Failure, LIBRARY_SOURCE, SCRIPT_SOURCE, add, failure, message};
-use crate::data::script::registration;
-use crate::data::script::registration::Registering;
+use crate::native::{Failure, LIBRARY_SOURCE, SCRIPT_SOURCE, add, failure, message};
+use crate::registration;
+use crate::registration::Registering;
+use coreslot_base::limits;
 use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 

@@ -9,7 +9,7 @@
 
 #![allow(unsafe_code)] // Raw pointers to the coroutine's yielder and to a reply being converted; one Lua C API call.
 
-use crate::base::limits;
+use coreslot_base::limits;
 use corosensei::Yielder;
 use mlua::{Lua, Table};
 use std::cell::{Cell, RefCell};

@@ -6,9 +6,9 @@
 use super::bridge::{Bridge, Lent, Resume, Suspend};
 use super::convert;
 use super::stack::{IsNative, Kind, Native, Stack};
-use crate::base::simulation::Threshold;
-use crate::data::script::native::COUNTED;
-use crate::resp::double;
+use crate::native::COUNTED;
+use coreslot_base::simulation::Threshold;
+use coreslot_resp::double;
 use mlua::{Lua, Result, Table};
 
 /// Adds the three functions to the `redis` table. `bridge` must outlive the interpreter.

@@ -2,9 +2,9 @@
 //! is a table with one named field.
 
 use super::stack::{Kind, Stack};
-use crate::base::number::parse_i64;
-use crate::base::simulation::Threshold;
-use crate::resp::{Error, Proto, Reply};
+use coreslot_base::number::parse_i64;
+use coreslot_base::simulation::Threshold;
+use coreslot_resp::{Error, Proto, Reply};
 use std::ffi::c_int;
 
 /// The maximum nesting depth of a script's result. Redis allows a few thousand levels, limited by Lua's stack.

@@ -3,14 +3,14 @@
 use super::bridge::{Arguments, Bridge, Resume, Suspend};
 use super::stack::{EntryPoint, Kind, Stack};
 use super::{api, convert};
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::contract::log::Audience;
-use crate::data::script::engine::debugger::Debugger;
-use crate::data::script::native;
-use crate::data::script::native::COUNTED;
-use crate::data::script::registration::{Defined, Kept, Registering, keep};
-use crate::resp::{Proto, Reply};
+use crate::engine::debugger::Debugger;
+use crate::native;
+use crate::native::COUNTED;
+use crate::registration::{Defined, Kept, Registering, keep};
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_contract::log::Audience;
+use coreslot_resp::{Proto, Reply};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use mlua::state::{GcIncParams, GcMode};
@@ -199,7 +199,8 @@ impl Engine {
 
     /// Runs `work` without the limits that protect the node from clients. Use it for code that has already run on a primary or
     /// on another core: a slower or fuller core must get the same result.
-    pub(crate) fn without_limits<T>(&self, work: impl FnOnce() -> T) -> T {
+    #[doc(hidden)]
+    pub fn without_limits<T>(&self, work: impl FnOnce() -> T) -> T {
         self.set_limited(false);
         let result = work();
         self.set_limited(true);
@@ -286,7 +287,8 @@ impl Engine {
 
     /// Prepares for a script that Redis 6.2 or earlier has propagated verbatim. Those versions start each script with the same
     /// random seed. The limits apply again when the script ends.
-    pub(crate) fn begin_replay(&mut self) {
+    #[doc(hidden)]
+    pub fn begin_replay(&mut self) {
         self.bridge.seed_random(0);
         self.set_limited(false);
     }
@@ -379,7 +381,8 @@ impl Engine {
 
     /// Runs one step of a background collection if the heap has grown. This is needed because Lua collects garbage on its own
     /// only while scripts allocate.
-    pub(crate) fn collect_idle(&mut self) {
+    #[doc(hidden)]
+    pub fn collect_idle(&mut self) {
         self.baseline_bytes = self.baseline_bytes.min(self.memory());
         if self.idle_cycles == 0 && self.memory() > self.baseline_bytes + IDLE_GC_BYTES {
             // Run two cycles, because the one in progress does not free objects that it has already marked.

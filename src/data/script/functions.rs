@@ -4,11 +4,11 @@
 //! such as the version. The registered functions later run in the normal script environment.
 
 use super::engine::Engine;
-use crate::base::bytes::to_lower;
-use crate::base::hash::HashMap;
-use crate::data::script::native::LIBRARY_SOURCE;
-use crate::data::script::registration::{BAD_NAME, Defined, is_name};
-use crate::resp::{Error, inline};
+use crate::native::LIBRARY_SOURCE;
+use crate::registration::{BAD_NAME, Defined, is_name};
+use coreslot_base::bytes::to_lower;
+use coreslot_base::hash::HashMap;
+use coreslot_resp::{Error, inline};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -161,7 +161,7 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::script::registration::Flags;
+    use crate::registration::Flags;
 
     fn loaded(code: &str) -> Result<(Vec<u8>, Libraries), String> {
         let engine = Engine::new(|| 0, false).unwrap();

@@ -1,5 +1,5 @@
 /* Lua 5.1 hashes at most 32 bytes of a string, so interning many long, similar strings takes quadratic time. This header,
- * which scripts/build_lua.rs passes as LUA_USER_H, wraps luaS_newlstr to hash every byte. Strings under 32 bytes keep Lua's
+ * which build.rs passes as LUA_USER_H, wraps luaS_newlstr to hash every byte. Strings under 32 bytes keep Lua's
  * hash, so their order in tables is unchanged. Lua computes a string's hash nowhere else. */
 #ifdef lstring_c
 

@@ -7,9 +7,9 @@
 use super::engine::Engine;
 use super::native::SCRIPT_SOURCE;
 use super::texts::{Gauge, Texts};
-use crate::base::hash::HashMap;
-use crate::data::script::registration::{Flags, Kept};
-use crate::resp::Error;
+use crate::registration::{Flags, Kept};
+use coreslot_base::hash::HashMap;
+use coreslot_resp::Error;
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -85,11 +85,13 @@ pub fn sha_of(body: &[u8]) -> Sha {
 
 impl Known {
     /// Creates one core's view of the script texts that all cores share.
-    pub(crate) fn new(texts: Texts) -> Known {
+    #[doc(hidden)]
+    pub fn new(texts: Texts) -> Known {
         Known { texts, ..Known::default() }
     }
 
-    pub(crate) fn texts(&self) -> &Texts {
+    #[doc(hidden)]
+    pub fn texts(&self) -> &Texts {
         &self.texts
     }
 
@@ -138,7 +140,8 @@ impl Known {
     }
 
     /// Returns the flags of the script with this SHA-1. They may still be returned after the script has been evicted.
-    pub(crate) fn flags_of(&self, sha: &[u8]) -> Option<Flags> {
+    #[doc(hidden)]
+    pub fn flags_of(&self, sha: &[u8]) -> Option<Flags> {
         let (sha, mut routed) = (normalized(sha)?, self.routed.borrow_mut());
         let compiled = self.compiled.get(&sha).map(|compiled| compiled.script.flags);
         compiled.or_else(|| routed.flags.get(&sha).copied()).or_else(|| routed.fetch(&self.texts, sha))
@@ -168,7 +171,8 @@ impl Known {
     }
 
     /// Exempts a script that was just loaded from eviction.
-    pub(crate) fn pin(&mut self, sha: &Sha) {
+    #[doc(hidden)]
+    pub fn pin(&mut self, sha: &Sha) {
         self.texts.put(*sha, &self.compiled[sha].script, true, self.flushes);
     }
 
@@ -183,7 +187,8 @@ impl Known {
 
     /// Like `function`, but does not check whether the cache has been flushed. A call that directly follows `load` therefore
     /// succeeds even if another core flushes the cache in between.
-    pub(crate) fn loaded_function(&mut self, engine: &Engine, sha: &Sha) -> Result<(Kept, Flags), Error> {
+    #[doc(hidden)]
+    pub fn loaded_function(&mut self, engine: &Engine, sha: &Sha) -> Result<(Kept, Flags), Error> {
         let Some(compiled) = self.compiled.get_mut(sha) else {
             let script = self.texts.get(sha).ok_or(Error::new("NOSCRIPT No matching script. Please use EVAL."))?;
             return self.insert(engine, *sha, script);

@@ -3,8 +3,8 @@
 //! The analysis is conservative. Overestimating what a script accesses only makes it slower, whereas underestimating could make
 //! it fail after it has already written.
 
-use crate::base::simulation::Threshold;
-use crate::data::command::spec::{self, Spec, acl};
+use coreslot_base::simulation::Threshold;
+use coreslot_command::spec::{self, Spec, acl};
 use std::collections::{HashMap, HashSet};
 
 /// A name, a number, a string with its quotes, or an operator.

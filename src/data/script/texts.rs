@@ -4,8 +4,8 @@
 //! texts has changed since the core last ran the script.
 
 use super::registration::Flags;
-use crate::base::heap::rounded_arc;
-use crate::mesh::shared_stats::Counts;
+use coreslot_base::heap::rounded_arc;
+use coreslot_mesh::shared_stats::Counts;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -32,7 +32,8 @@ impl Script {
 
 /// The counters that can be read without locking the table of scripts.
 #[derive(Clone, Copy)]
-pub(crate) enum Gauge {
+#[doc(hidden)]
+pub enum Gauge {
     /// Bytes of all scripts.
     Bytes,
     /// Bytes of the scripts that may be evicted because they are not pinned.
@@ -54,7 +55,8 @@ struct Table {
 
 /// A shared handle to the node's script texts.
 #[derive(Clone)]
-pub(crate) struct Texts {
+#[doc(hidden)]
+pub struct Texts {
     table: Arc<Mutex<Table>>,
     gauges: Counts,
 }

@@ -4,8 +4,8 @@
 //! next startup therefore describes a complete AOF.
 
 use super::manifest::Manifest;
-use crate::base::text_file;
-use crate::node::folder;
+use crate::folder;
+use coreslot_base::text_file;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};

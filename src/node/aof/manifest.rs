@@ -6,8 +6,8 @@
 //! file appendonly.aof.2.incr.aof seq 2 type i      incremental: changes since the base, in order; the last is being written
 //! ```
 
-use crate::resp::inline::split_args;
-use crate::resp::quote::quote;
+use coreslot_resp::inline::split_args;
+use coreslot_resp::quote::quote;
 
 /// The maximum line length. Source: Redis 7.0 `MANIFEST_MAX_LINE`.
 const MAX_LINE: usize = 1024;

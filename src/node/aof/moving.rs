@@ -2,7 +2,7 @@
 //! incremental file in the new directory. The old AOF remains authoritative until the new base is installed.
 
 use super::directory::{Directory, Names, Outcome};
-use crate::node::folder;
+use crate::folder;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

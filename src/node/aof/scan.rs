@@ -3,9 +3,9 @@
 //! The file is read in *units*: single commands or whole transactions. A transaction without its EXEC is therefore discarded
 //! entirely. Malformed input is reported as a [`Fault`], with no attempt to repair it.
 
-use crate::data::command::foreign;
-use crate::resp::parse::{Args, Limits, ParseState, Parsed, Span, parse};
 use arrayvec::ArrayVec;
+use coreslot_command::foreign;
+use coreslot_resp::parse::{Args, Limits, ParseState, Parsed, Span, parse};
 use std::io::{self, BufRead, Read};
 
 /// The maximum line length. Source: Redis 7.0 `AOF_ANNOTATION_LINE_MAX_LEN`.
@@ -15,7 +15,7 @@ const MAX_ARGUMENT: u64 = 1 << 40;
 
 /// The prefix of the annotation (a line that starts with `#`) that records the replication offset of the preceding commands.
 /// Redis skips unknown annotations, so it can still load the file.
-pub use crate::contract::log::OFFSET_ANNOTATION;
+pub use coreslot_contract::log::OFFSET_ANNOTATION;
 
 /// The reason why the next unit cannot be read.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! Builds the cluster options from the configuration.
 
-use crate::cluster::attributes::{Attributes, Label, MachineId};
-use crate::cluster::options::{EndpointType, Options};
-use crate::node::config::{Config, key};
-use crate::slot::owner::OwnerMap;
+use crate::config::{Config, key};
+use coreslot_cluster::attributes::{Attributes, Label, MachineId};
+use coreslot_cluster::options::{EndpointType, Options};
+use coreslot_slot::owner::OwnerMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Returns the options of the cluster control plane.

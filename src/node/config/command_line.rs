@@ -8,12 +8,12 @@
 use super::directive::Meaning;
 use super::error::ConfigError;
 use super::{Config, manual, reference, table};
-use crate::base::text_file;
-use crate::base::version::{VERSION, git_dirty, git_sha1};
-use crate::resp::quote::quote;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
+use coreslot_base::text_file;
+use coreslot_base::version::{VERSION, git_dirty, git_sha1};
+use coreslot_resp::quote::quote;
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -337,7 +337,7 @@ fn handle_clap_error(error: &clap::Error, grouped: &GroupedArgs, input: impl Rea
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::key;
+    use crate::config::key;
     use proptest::prelude::*;
     use std::io;
 

@@ -4,7 +4,7 @@
 //! `number("port", 0, 65535, "6379", "...").immutable()`. The table is therefore plain static data.
 
 use super::value::Value;
-use crate::node::config::value::{Kind, Refusal};
+use crate::config::value::{Kind, Refusal};
 
 /// Validates a value beyond its type, and returns an error message if it is invalid.
 pub type Check = fn(&Value) -> Result<(), &'static str>;

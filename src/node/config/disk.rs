@@ -3,11 +3,11 @@
 use super::cluster::cluster_options;
 use super::error::ConfigError;
 use super::load::can_append;
-use crate::base::text_file;
-use crate::cluster::Cluster;
-use crate::cluster::now::Now;
-use crate::node::config::{Config, key};
-use crate::slot::owner::OwnerMap;
+use crate::config::{Config, key};
+use coreslot_base::text_file;
+use coreslot_cluster::Cluster;
+use coreslot_cluster::now::Now;
+use coreslot_slot::owner::OwnerMap;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
 use std::path::Path;

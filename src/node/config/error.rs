@@ -1,6 +1,6 @@
 //! Configuration errors that prevent startup.
 
-use crate::base::escape;
+use coreslot_base::escape;
 use std::fmt;
 use std::path::PathBuf;
 

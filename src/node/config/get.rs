@@ -3,8 +3,8 @@
 use super::directive::Directive;
 use super::value::Kind;
 use super::{Config, table};
-use crate::base::glob;
-use crate::resp::Reply;
+use coreslot_base::glob;
+use coreslot_resp::Reply;
 use std::collections::BTreeMap;
 
 /// The lines of the CONFIG HELP reply.
@@ -77,7 +77,7 @@ pub fn reply_help(reply: &mut Reply<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Proto;
+    use coreslot_resp::Proto;
 
     fn config_get(patterns: &[&str]) -> Vec<String> {
         let patterns: Vec<&[u8]> = patterns.iter().map(|pattern| pattern.as_bytes()).collect();

@@ -1,7 +1,7 @@
 //! Expands the argument of an `include` line, a path or a glob pattern, into a sorted list of files.
 
-use crate::base::glob;
-use crate::node::folder;
+use crate::folder;
+use coreslot_base::glob;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};

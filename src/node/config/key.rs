@@ -7,27 +7,27 @@ use super::value::Kind;
 /// Returns the [`Key`] of a parameter, given its canonical name.
 ///
 /// ```
-/// # use coreslot::node::config::{Config, key};
+/// # use coreslot_node::config::{Config, key};
 /// assert!(!Config::default().flag(key!("appendonly")));
 /// ```
 ///
 /// An unknown name does not compile:
 ///
 /// ```compile_fail,E0080
-/// # use coreslot::node::config::{Config, key};
+/// # use coreslot_node::config::{Config, key};
 /// Config::default().flag(key!("append-only"));
 /// ```
 ///
 /// Passing a key to an accessor of the wrong type does not compile either:
 ///
 /// ```compile_fail,E0308
-/// # use coreslot::node::config::{Config, key};
+/// # use coreslot_node::config::{Config, key};
 /// Config::default().flag(key!("port"));
 /// ```
 #[macro_export]
 macro_rules! config_key {
     ($name:literal) => {
-        $crate::node::config::key::Key::<{ $crate::node::config::key::type_of($name) }>::unchecked($name)
+        $crate::config::key::Key::<{ $crate::config::key::type_of($name) }>::unchecked($name)
     };
 }
 
@@ -128,7 +128,7 @@ const fn is_equal(left: &[u8], right: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::{Config, table};
+    use crate::config::{Config, table};
 
     #[test]
     fn every_parameter_is_readable_as_its_key_type() {

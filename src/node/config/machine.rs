@@ -3,8 +3,8 @@
 use super::memory::usable_memory;
 use super::value::Value;
 use super::{Config, key};
-use crate::base::limits::MAX_CORES;
-use crate::contract::settings::OutputLimit;
+use coreslot_base::limits::MAX_CORES;
+use coreslot_contract::settings::OutputLimit;
 use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1 << 20;

@@ -2,8 +2,8 @@
 
 use super::value::Value;
 use super::{Config, key};
-use crate::base::pages;
-use crate::contract::settings::DefragSettings;
+use coreslot_base::pages;
+use coreslot_contract::settings::DefragSettings;
 use std::path::Path;
 use std::sync::LazyLock;
 

@@ -1,7 +1,7 @@
 //! The node's configuration: one table of directives, and everything that reads, changes or writes it.
 //!
 //! The bus core owns the only mutable [`Config`]. It is built from the command line before any core starts, and changed at
-//! runtime by CONFIG SET and REPLICAOF. Data cores never access it; they get [`Settings`](crate::contract::settings::Settings),
+//! runtime by CONFIG SET and REPLICAOF. Data cores never access it; they get [`Settings`](coreslot_contract::settings::Settings),
 //! an immutable snapshot.
 //!
 //! ```text
@@ -48,7 +48,7 @@ pub use machine::data_cores;
 pub use rewrite::replace as replace_file;
 pub use set::{Caller, Changes, failed as set_failed};
 
-use crate::tls::Identity;
+use coreslot_tls::Identity;
 use directive::{Directive, Meaning};
 use key::Key;
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,7 +187,7 @@ impl Config {
     pub fn data_cores(&self, cpus: usize) -> usize {
         match (self.number(key!("data-cores")), self.cpu_list().len()) {
             (0, 0) => data_cores(cpus),
-            (0, listed) => listed.min(crate::base::limits::MAX_CORES),
+            (0, listed) => listed.min(coreslot_base::limits::MAX_CORES),
             (cores, _) => cores,
         }
     }

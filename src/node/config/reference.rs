@@ -38,7 +38,7 @@ fn line(row: &Directive) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::table;
+    use crate::config::table;
 
     #[test]
     fn every_directive_that_is_not_hidden_has_one_line_of_five_cells() {

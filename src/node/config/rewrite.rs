@@ -7,10 +7,10 @@
 use super::directive::Directive;
 use super::value::{Value, os_message};
 use super::{Config, key, table};
-use crate::base::text_file;
-use crate::node::folder;
-use crate::resp::Error;
-use crate::resp::inline::split_args;
+use crate::folder;
+use coreslot_base::text_file;
+use coreslot_resp::Error;
+use coreslot_resp::inline::split_args;
 use std::collections::{HashMap, VecDeque};
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -173,7 +173,7 @@ fn write_synced(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::Caller;
+    use crate::config::Caller;
     use proptest::prelude::*;
 
     fn rewritten(file: &str, set: &[&str]) -> String {

@@ -1,8 +1,8 @@
 //! Builds [`ServerSettings`] from the configuration.
 
 use super::{Config, key};
-use crate::base::certificate::NameField;
-use crate::contract::server_settings::{EntryLimits, ServerSettings};
+use coreslot_base::certificate::NameField;
+use coreslot_contract::server_settings::{EntryLimits, ServerSettings};
 use sha2::{Digest, Sha256};
 
 impl Config {

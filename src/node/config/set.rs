@@ -5,8 +5,8 @@ use super::load::check_supported;
 use super::machine::Sizing;
 use super::value::Value;
 use super::{Config, key, no_effect_warning, table};
-use crate::node::config::value::Kind;
-use crate::resp::Error;
+use crate::config::value::Kind;
+use coreslot_resp::Error;
 
 /// The context of a CONFIG SET.
 #[derive(Clone, Copy, Debug, Default)]

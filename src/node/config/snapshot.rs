@@ -2,12 +2,12 @@
 
 use super::value::Value;
 use super::{Config, key};
-use crate::base::double;
-use crate::base::notify::Class;
-use crate::cluster::options::EndpointType;
-use crate::contract::ack_policy::AckPolicy;
-use crate::contract::settings::ProxySettings;
-use crate::contract::settings::{
+use coreslot_base::double;
+use coreslot_base::notify::Class;
+use coreslot_cluster::options::EndpointType;
+use coreslot_contract::ack_policy::AckPolicy;
+use coreslot_contract::settings::ProxySettings;
+use coreslot_contract::settings::{
     BloomSettings, EncodingLimits, EvictionPolicy, Fsync, IdempotencyLimits, LargeCommands, OutputLimit, Settings,
 };
 
@@ -296,7 +296,7 @@ mod tests {
     fn the_largest_values_the_table_allows_fit() {
         let mut config = Config::default();
         for row in super::super::table::all() {
-            use crate::node::config::value::Kind;
+            use crate::config::value::Kind;
             if let Kind::Number(min, max) | Kind::Memory(min, max) = row.kind {
                 for bound in [min, max] {
                     let line = format!("{} {bound}", row.name);

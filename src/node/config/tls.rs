@@ -1,7 +1,7 @@
 //! Builds the TLS options from the configuration.
 
 use super::{Changes, Config, key};
-use crate::tls::{ClientAuth, Options, Pair};
+use coreslot_tls::{ClientAuth, Options, Pair};
 
 impl Config {
     /// Returns the values of the TLS directives.

@@ -1,7 +1,7 @@
 //! `user` lines, which are validated when parsed and become ACL users at startup.
 
 use super::{Config, key};
-use crate::data::acl::{RuleError, User, Users, merge_selectors};
+use coreslot_command::acl::{RuleError, User, Users, merge_selectors};
 
 /// A parsed `user` line: the user's name and ACL rules. The arguments of a parenthesized selector are merged into one rule.
 pub type Declared = (Vec<u8>, Vec<Vec<u8>>);
@@ -70,7 +70,7 @@ impl Config {
     pub fn users_of_file(&self, users: &Users) -> Result<Users, String> {
         let name = String::from_utf8_lossy(self.text(key!("aclfile"))).into_owned();
         let path = self.path(key!("aclfile")).unwrap_or_default();
-        let text = crate::base::text_file::read(&path).map_err(|error| {
+        let text = coreslot_base::text_file::read(&path).map_err(|error| {
             let message = super::value::os_message(&error);
             format!("Error loading ACLs, opening file '{name}': {message}")
         })?;

@@ -1,12 +1,12 @@
 //! ACL commands that change users, and the ACL file. The reply is sent once every data core has applied the change.
 
 use super::refusal;
-use crate::base::escape;
-use crate::base::number::parse_i64;
-use crate::data::acl::{DEFAULT, Users};
-use crate::data::command::help;
-use crate::node::config::{Config, key};
-use crate::resp::Error;
+use crate::config::{Config, key};
+use coreslot_base::escape;
+use coreslot_base::number::parse_i64;
+use coreslot_command::acl::{DEFAULT, Users};
+use coreslot_command::help;
+use coreslot_resp::Error;
 use std::io::Read;
 
 /// The maximum password size for ACL GENPASS. Source: Redis 7.0 `GENPASS_MAX_BITS`.
@@ -74,7 +74,7 @@ fn save_users(users: &Users, config: &Config) -> Result<(), Error> {
         })?);
         text.push(b'\n');
     }
-    crate::node::config::replace_file(&path, &text).map_err(|error| {
+    crate::config::replace_file(&path, &text).map_err(|error| {
         log::warn!("Writing ACL file for ACL SAVE: {error}");
         Error::new("ERR There was an error trying to save the ACLs. Please check the server logs for more information")
     })

@@ -8,12 +8,12 @@
 pub(super) mod state;
 
 use super::{Controller, Phase, Requester, Then, monotonic_seconds};
-use crate::contract::node_state::{Disk, DiskError};
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Answer, BusCommand, Query};
-use crate::node::aof::writer::Event;
-use crate::node::config::key;
-use crate::node::controller::rdb::state::Purpose;
+use crate::aof::writer::Event;
+use crate::config::key;
+use crate::controller::rdb::state::Purpose;
+use coreslot_contract::node_state::{Disk, DiskError};
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::query::{Answer, BusCommand, Query};
 
 impl Controller {
     /// Enables or disables the annotations that record replication offsets in the AOF. A primary writes them if it or its

@@ -1,11 +1,11 @@
 //! Handles errors that occur while applying the primary's stream or the AOF, as configured by `propagation-error-behavior` and
 //! `replica-ignore-disk-write-errors`.
 
-use crate::data::command::foreign::Foreign;
-use crate::node::config::{Config, key};
-use crate::replication::Replication;
-use crate::replication::divergence::Cause;
-use crate::resp::Error;
+use crate::config::{Config, key};
+use coreslot_command::foreign::Foreign;
+use coreslot_replication::Replication;
+use coreslot_replication::divergence::Cause;
+use coreslot_resp::Error;
 
 /// The interval between disk error warnings. Source: Redis 7.0 `processCommand`.
 const WARN_INTERVAL_MS: u64 = 10_000;

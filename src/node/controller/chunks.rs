@@ -4,9 +4,9 @@
 //! value is complete. The queue is bounded, because only a few chunks are requested from each core at a time.
 //! `rdb-key-save-delay` is also implemented here, by delaying chunks, so that no data core has to sleep.
 
-use crate::base::ids::CoreId;
-use crate::data::plane::message::replication::SnapshotPart;
-use crate::node::snapshot_file::microseconds;
+use crate::snapshot_file::microseconds;
+use coreslot_base::ids::CoreId;
+use coreslot_plane::message::replication::SnapshotPart;
 use std::collections::VecDeque;
 
 /// How much earlier than its due time a delayed chunk may be released: one tick.
@@ -54,7 +54,7 @@ impl ChunkQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::store::{Progress, Step};
+    use coreslot_storage::store::{Progress, Step};
 
     #[test]
     fn a_chunk_of_an_abandoned_snapshot_does_not_close_an_open_record() {

@@ -1,15 +1,15 @@
 //! Takes over replication connections from the data cores, and tracks them for CLIENT LIST and CLIENT KILL.
 
 use super::now;
-use crate::base::escape;
-use crate::base::ids::{ClientId, CoreId, Db};
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::bus::replica_links::{Direction, StreamCommand};
-use crate::data::acl::{User, Users};
-use crate::data::plane::message::client_filter::{ClientFilter, ClientType, Seen};
-use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::replication::LinkId;
-use crate::tls::Session;
+use coreslot_base::escape;
+use coreslot_base::ids::{ClientId, CoreId, Db};
+use coreslot_command::acl::{User, Users};
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::bus::replica_links::{Direction, StreamCommand};
+use coreslot_plane::message::client_filter::{ClientFilter, ClientType, Seen};
+use coreslot_plane::message::replication::ReplicaHandoff;
+use coreslot_replication::LinkId;
+use coreslot_tls::Session;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;

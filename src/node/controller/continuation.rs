@@ -3,17 +3,17 @@
 
 use super::slot_migration::{ExportStep, ImportStep};
 use super::{ClusterCall, Controller, Requester, monotonic_seconds, now};
-use crate::base::ids::QueryId;
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::bus::replica_links::StreamCommand;
-use crate::data::plane::message::query::{Answer, Query};
-use crate::data::plane::message::{Notice, ThreadId};
-use crate::node::controller::fan_out::{Answers, BarrierStatus};
-use crate::node::controller::rdb::state::Purpose;
-use crate::node::http::Metrics;
-use crate::replication::LinkId;
-use crate::replication::primary::DiskWait;
-use crate::slot::Slot;
+use crate::controller::fan_out::{Answers, BarrierStatus};
+use crate::controller::rdb::state::Purpose;
+use crate::http::Metrics;
+use coreslot_base::ids::QueryId;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::bus::replica_links::StreamCommand;
+use coreslot_plane::message::query::{Answer, Query};
+use coreslot_plane::message::{Notice, ThreadId};
+use coreslot_replication::LinkId;
+use coreslot_replication::primary::DiskWait;
+use coreslot_slot::Slot;
 use std::sync::mpsc::Sender;
 
 /// A continuation: what to do when a wait completes. Below, "the sum" is the total of the counts in the data cores' answers. The

@@ -1,5 +1,5 @@
 //! `CONFIG SET data-cores` and the balancer, which moves slots to even out the cores' load. Slots move between cores during a
-//! *halt*, a short pause of all data cores ([`reassign`](crate::data::plane::reassign)).
+//! *halt*, a short pause of all data cores ([`reassign`](coreslot_plane::reassign)).
 //!
 //! When `data-cores` is lowered, each surplus core gives up its slots and accepts no new clients. Its thread keeps serving its
 //! existing clients.
@@ -10,11 +10,11 @@ mod state;
 pub use state::CoreResizer;
 
 use super::Controller;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::reassign::Step;
-use crate::data::plane::reassign::halt::Progress;
-use crate::node::controller::windows::router;
+use crate::controller::windows::router;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::ThreadId;
+use coreslot_plane::message::reassign::Step;
+use coreslot_plane::reassign::halt::Progress;
 
 impl Controller {
     pub(super) fn halt_if_due(&mut self, outgoing: &mut Outgoing) {

@@ -1,19 +1,19 @@
-//! Builds the bus core's part of INFO, and serves requests from the [HTTP endpoint](crate::node::http).
+//! Builds the bus core's part of INFO, and serves requests from the [HTTP endpoint](crate::http).
 
 use super::{Controller, Then, now, watchdog};
-use crate::base::ids::DbContext;
-use crate::cluster::command::Facts;
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::clock;
-use crate::data::acl::{User, Users};
-use crate::data::command::spec;
-use crate::data::plane::holds::board::ActiveHold;
-use crate::data::plane::message::query::{Answer, Query, StatsQuery};
-use crate::data::plane::message::stats::{NodeReport, SaveFacts};
-use crate::data::plane::message::{Message, ThreadId};
-use crate::node::config::{Config, key};
-use crate::node::http::{Health, Metrics, Scrape, Topology, WorkerRequest};
-use crate::resp::{Proto, Reply};
+use crate::config::{Config, key};
+use crate::http::{Health, Metrics, Scrape, Topology, WorkerRequest};
+use coreslot_base::ids::DbContext;
+use coreslot_cluster::command::Facts;
+use coreslot_command::acl::{User, Users};
+use coreslot_command::spec;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::clock;
+use coreslot_plane::holds::board::ActiveHold;
+use coreslot_plane::message::query::{Answer, Query, StatsQuery};
+use coreslot_plane::message::stats::{NodeReport, SaveFacts};
+use coreslot_plane::message::{Message, ThreadId};
+use coreslot_resp::{Proto, Reply};
 use std::sync::Arc;
 
 impl Controller {

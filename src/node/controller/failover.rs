@@ -1,8 +1,8 @@
-//! Parses FAILOVER. [`replication::failover`](crate::replication::failover) implements it.
+//! Parses FAILOVER. [`replication::failover`](coreslot_replication::failover) implements it.
 
 use super::{Handled, parse_number, refusal};
-use crate::replication::Replication;
-use crate::resp::Error;
+use coreslot_replication::Replication;
+use coreslot_resp::Error;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct FailoverOptions {

@@ -14,11 +14,11 @@
 //! This module never runs a continuation, but returns it to the caller. Continuations that wait for the sequencer or the stream
 //! are returned in FIFO order.
 
-use crate::base::ids::QueryId;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Answer, Query, StatsQuery, StoreQuery};
-use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
-use crate::replication::apply_queue::RouteTask;
+use coreslot_base::ids::QueryId;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::query::{Answer, Query, StatsQuery, StoreQuery};
+use coreslot_plane::message::{GlobalOp, Message, Notice, ThreadId};
+use coreslot_replication::apply_queue::RouteTask;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 

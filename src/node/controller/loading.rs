@@ -15,20 +15,20 @@
 pub(super) mod state;
 
 use super::{Controller, Handled, Holder, Reload, Requester, Then, interrupted_imports, now};
-use crate::contract::settings::Fsync;
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::clock;
-use crate::data::load::Plan;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::node::aof::directory::Directory;
-use crate::node::config::key;
-use crate::node::controller::pause::INDEFINITELY;
-use crate::node::controller::rdb::state::NO_DATA_YET;
-use crate::node::controller::rdb::state::Purpose;
-use crate::node::log::last_words;
-use crate::node::service;
-use crate::slot::Slot;
+use crate::aof::directory::Directory;
+use crate::config::key;
+use crate::controller::pause::INDEFINITELY;
+use crate::controller::rdb::state::NO_DATA_YET;
+use crate::controller::rdb::state::Purpose;
+use crate::log::last_words;
+use crate::service;
+use coreslot_contract::settings::Fsync;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::clock;
+use coreslot_plane::message::Notice;
+use coreslot_plane::message::query::{Query, StoreQuery};
+use coreslot_slot::Slot;
+use coreslot_storage::load::Plan;
 use state::{LoadStep, Phase, Startup};
 
 impl Controller {

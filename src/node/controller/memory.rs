@@ -1,8 +1,8 @@
 //! Process memory and CPU statistics for INFO.
 
-use crate::data::plane::memory_limit::defragmenter::HeapGauge;
-use crate::data::plane::message::stats::{NodeReport, ProcessFacts};
-use crate::node::memory_monitor::resident;
+use crate::memory_monitor::resident;
+use coreslot_plane::memory_limit::defragmenter::HeapGauge;
+use coreslot_plane::message::stats::{NodeReport, ProcessFacts};
 
 pub struct ProcessMemory {
     /// The resident size of the process in bytes, before any data was loaded.
@@ -35,7 +35,7 @@ impl ProcessMemory {
             own_memory: self.baseline,
             peak_buffers: self.peak,
             heap: self.heap.stats(),
-            cgroup_limit: crate::node::config::memory::cgroup_limit().unwrap_or(0),
+            cgroup_limit: crate::config::memory::cgroup_limit().unwrap_or(0),
             process: ProcessFacts { resident: resident(), cpu: cpu_seconds("/proc/self/stat"), main_thread },
             ..NodeReport::default()
         }

@@ -2,10 +2,10 @@
 
 use super::requester::Requester;
 use super::{Controller, apply_errors};
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::unpinned;
-use crate::data::plane::message::query::Answer;
-use crate::data::plane::message::{Message, Notice, ThreadId};
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::unpinned;
+use coreslot_plane::message::query::Answer;
+use coreslot_plane::message::{Message, Notice, ThreadId};
 
 impl Controller {
     /// Handles a message from the mesh.

@@ -1,7 +1,7 @@
 //! Applies `oom-score-adj`, which has separate values for primaries and replicas.
 
-use crate::node::config::value::Value;
-use crate::node::config::{Config, key};
+use crate::config::value::Value;
+use crate::config::{Config, key};
 use std::io;
 
 const FILE: &str = "/proc/self/oom_score_adj";

@@ -2,8 +2,8 @@
 //! last holder has released it.
 
 use super::{FanOut, Then, now};
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::Query;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::query::Query;
 
 pub const INDEFINITELY: Option<u64> = Some(u64::MAX);
 

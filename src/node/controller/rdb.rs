@@ -12,15 +12,15 @@ mod owner;
 pub(super) mod state;
 
 use super::{Controller, FOR_SLOTS, Handled, Requester, monotonic_seconds, now};
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::query::BusCommand;
-use crate::data::plane::message::replication::SnapshotPart;
-use crate::data::store::Progress;
-use crate::node::config::key;
-use crate::node::controller::rdb::state::{FOR_FILE, Purpose, Save, has_save_points};
-use crate::node::service;
-use crate::resp::Error;
+use crate::config::key;
+use crate::controller::rdb::state::{FOR_FILE, Purpose, Save, has_save_points};
+use crate::service;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::Notice;
+use coreslot_plane::message::query::BusCommand;
+use coreslot_plane::message::replication::SnapshotPart;
+use coreslot_resp::Error;
+use coreslot_storage::store::Progress;
 use owner::Preemption;
 
 impl Controller {

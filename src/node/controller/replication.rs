@@ -10,34 +10,34 @@ use super::apply_errors::Verdict;
 use super::connections::{adopt, refuse};
 use super::windows::{FROM_DISK, make_round, spread};
 use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now, parse_number};
-use crate::base::ids::QueryId;
-use crate::base::simulation::Threshold;
-use crate::cluster::lease::LeaseState;
-use crate::contract::settings::Fsync;
-use crate::cores::bus::driver::{ControlPlane, Outgoing};
-use crate::cores::bus::replica_links::{Direction, StreamCommand};
-use crate::cores::clock;
-use crate::cores::stream::spool::SpoolOptions;
-use crate::data::command::spec::flag;
-use crate::data::plane::message::client_filter::ClientFilter;
-use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
-use crate::data::plane::registry::Registry;
-use crate::node::aof::writer::UNANSWERED;
-use crate::node::config::{Config, key};
-use crate::node::controller::aof::state::OWN_STREAM;
-use crate::node::controller::rdb::header::header_for_replicas;
-use crate::node::controller::replication::full_sync::Replacing;
-use crate::node::loader::{Event, SnapshotLoader};
-use crate::replication::commit::SharedLog;
-use crate::replication::options::{Load, Options};
-use crate::replication::pacing::STANDBY_DELAY;
-use crate::replication::primary::{DiskWait, ReplicaCommandError};
-use crate::replication::router::{Router, Window};
-use crate::replication::{Action, LinkId, Replication};
-use crate::resp::Error;
+use crate::aof::writer::UNANSWERED;
+use crate::config::{Config, key};
+use crate::controller::aof::state::OWN_STREAM;
+use crate::controller::rdb::header::header_for_replicas;
+use crate::controller::replication::full_sync::Replacing;
+use crate::loader::{Event, SnapshotLoader};
 use confirmations::FOR_POLICY;
+use coreslot_base::ids::QueryId;
+use coreslot_base::simulation::Threshold;
+use coreslot_cluster::lease::LeaseState;
+use coreslot_command::spec::flag;
+use coreslot_contract::settings::Fsync;
+use coreslot_cores::bus::driver::{ControlPlane, Outgoing};
+use coreslot_cores::bus::replica_links::{Direction, StreamCommand};
+use coreslot_cores::clock;
+use coreslot_cores::stream::spool::SpoolOptions;
+use coreslot_plane::message::client_filter::ClientFilter;
+use coreslot_plane::message::query::{Query, StoreQuery};
+use coreslot_plane::message::replication::ReplicaHandoff;
+use coreslot_plane::message::{GlobalOp, Message, Notice, ThreadId};
+use coreslot_plane::registry::Registry;
+use coreslot_replication::commit::SharedLog;
+use coreslot_replication::options::{Load, Options};
+use coreslot_replication::pacing::STANDBY_DELAY;
+use coreslot_replication::primary::{DiskWait, ReplicaCommandError};
+use coreslot_replication::router::{Router, Window};
+use coreslot_replication::{Action, LinkId, Replication};
+use coreslot_resp::Error;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use role::{Primary, is_failover_request};
 use spool::Spool;
@@ -104,7 +104,7 @@ pub fn options(config: &Config) -> Options {
         read_only: config.flag(key!("replica-read-only")),
         announced: config.flag(key!("replica-announced")),
         min_replicas: config.number(key!("min-replicas-to-write")),
-        stall_timeout: config.ack_policy().needs_replicas().then_some(crate::base::limits::STALL_TIMEOUT_MS),
+        stall_timeout: config.ack_policy().needs_replicas().then_some(coreslot_base::limits::STALL_TIMEOUT_MS),
         read_delay,
         standby_delay: if config.is_explicit(key!("batch-wait-us")) { read_delay } else { STANDBY_DELAY },
         max_lag: config.number(key!("min-replicas-max-lag")),

@@ -1,10 +1,10 @@
 //! The return address of a request that a data core sent to the bus core.
 
-use crate::base::ids::QueryId;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::Answer;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::resp::{Error, Proto, Reply};
+use coreslot_base::ids::QueryId;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::query::Answer;
+use coreslot_plane::message::{Message, ThreadId};
+use coreslot_resp::{Error, Proto, Reply};
 
 /// Identifies a request. Its client is suspended until the request is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,13 +11,13 @@
 pub(super) mod state;
 
 use super::{Controller, Handled, Holder, Requester, Then, now};
-use crate::cores::bus::driver::{Outgoing, Signal};
-use crate::data::plane::message::query::{BusCommand, Query};
-use crate::node::config::key;
-use crate::node::controller::pause::INDEFINITELY;
-use crate::node::controller::rdb::state::has_save_points;
-use crate::node::{service, snapshot_file};
-use crate::resp::Error;
+use crate::config::key;
+use crate::controller::pause::INDEFINITELY;
+use crate::controller::rdb::state::has_save_points;
+use crate::{service, snapshot_file};
+use coreslot_cores::bus::driver::{Outgoing, Signal};
+use coreslot_plane::message::query::{BusCommand, Query};
+use coreslot_resp::Error;
 use state::{DRAIN_TIMEOUT_MS, ShutdownOptions, ShutdownStep, Stage};
 
 impl Controller {

@@ -6,15 +6,15 @@ use super::loading::state::{MergeMode, Reload, Startup};
 use super::rdb::state::Purpose;
 use super::shutdown::state::{ShutdownOptions, ShutdownStep, Stage};
 use super::*;
-use crate::base::ids::{ClientId, CoreId};
-use crate::cluster::lease::LeaseState;
-use crate::contract::ack_policy::{AckPolicy, Shortfall};
-use crate::data::plane::message::Notice;
-use crate::replication::Action;
-use crate::replication::commit::ConfirmRequest;
-use crate::replication::divergence::Cause;
-use crate::replication::primary::DiskWait;
-use crate::resp::Proto;
+use coreslot_base::ids::{ClientId, CoreId};
+use coreslot_cluster::lease::LeaseState;
+use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
+use coreslot_plane::message::Notice;
+use coreslot_replication::Action;
+use coreslot_replication::commit::ConfirmRequest;
+use coreslot_replication::divergence::Cause;
+use coreslot_replication::primary::DiskWait;
+use coreslot_resp::Proto;
 use rand_xoshiro::rand_core::SeedableRng;
 
 /// Answers every query sent so far, and returns those that core 0 received.

@@ -1,7 +1,7 @@
 //! `tls-auto-reload-interval`: reloads certificates whose files have changed.
 
-use crate::node::config::{Config, key};
-use crate::tls::Identity;
+use crate::config::{Config, key};
+use coreslot_tls::Identity;
 
 #[derive(Default)]
 pub struct TlsReloader {

@@ -1,7 +1,7 @@
 //! Logs long-lasting *holds* (conditions that delay commands), and decides whether the node is stuck.
 
-use crate::data::plane::holds::board::{ActiveHold, Cause};
-use crate::node::config::{Config, key};
+use crate::config::{Config, key};
+use coreslot_plane::holds::board::{ActiveHold, Cause};
 
 /// The age at which a hold is first logged.
 const FIRST_MS: u64 = 2000;

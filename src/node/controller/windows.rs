@@ -1,16 +1,16 @@
 //! Distributes *windows* (runs of consecutive replicated, imported or loaded commands) to the data cores, and tracks those in
 //! flight.
 
-use crate::base::ids::{CoreId, QueryId};
-use crate::contract::log::Share;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::replication::ApplyBatch;
-use crate::data::plane::message::{GlobalOp, Message, ThreadId};
-use crate::data::plane::registry::Registry;
-use crate::data::plane::request::Run;
-use crate::replication::router::{Part, Router, Target, Window};
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
+use coreslot_base::ids::{CoreId, QueryId};
+use coreslot_contract::log::Share;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::replication::ApplyBatch;
+use coreslot_plane::message::{GlobalOp, Message, ThreadId};
+use coreslot_plane::registry::Registry;
+use coreslot_plane::request::Run;
+use coreslot_replication::router::{Part, Router, Target, Window};
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 

@@ -14,7 +14,8 @@ const WEAKEST: [(&str, &str); 4] =
 type Change = (&'static str, String, String);
 
 /// Returns one finding for each distinct change of a setting. A pair is a node that has keys, and one that gets them.
-pub(crate) fn assess(pairs: &[(&Node, &Node)]) -> Vec<Finding> {
+#[doc(hidden)]
+pub fn assess(pairs: &[(&Node, &Node)]) -> Vec<Finding> {
     let mut groups = BTreeMap::new();
     for &(old, new) in pairs {
         for change in old.report().zip(new.report()).into_iter().flat_map(|(old, new)| changes(old, new)) {

@@ -4,7 +4,8 @@
 //! own node's report, so it shows a subset of the findings. Only [`survey`] does I/O.
 
 mod drift;
-pub(crate) mod handover;
+#[doc(hidden)]
+pub mod handover;
 mod local;
 pub mod report;
 pub mod survey;
@@ -12,7 +13,7 @@ pub mod survey;
 mod tests;
 mod topology;
 
-use crate::base::escape;
+use coreslot_base::escape;
 use report::Node;
 use serde_json::{Value, json};
 use std::fmt;

@@ -1,9 +1,9 @@
 //! The input of the health rules, parsed from the replies of coreslot, Redis or Valkey nodes. It holds no passwords.
 
-use crate::node::nodes_reply::Row;
-use crate::node::placement::Place;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::nodes_reply::Row;
+use crate::placement::Place;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -230,7 +230,8 @@ impl Report {
     }
 
     /// Adds one pair of the reply to CONFIG GET, if a rule needs it.
-    pub(crate) fn add_setting(&mut self, name: &str, value: &str) {
+    #[doc(hidden)]
+    pub fn add_setting(&mut self, name: &str, value: &str) {
         if name == "masterauth" {
             self.has_masterauth = Some(!value.is_empty());
         } else if let Some(name) = SHARED_SETTINGS.into_iter().find(|shared| *shared == name) {

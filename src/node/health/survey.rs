@@ -1,7 +1,7 @@
 //! Collects the reports of a cluster's nodes with read-only commands, on a bounded number of threads.
 
 use super::report::{Contact, Node, Report};
-use crate::node::simple_client::{Reply, SimpleClient};
+use crate::simple_client::{Reply, SimpleClient};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Mutex;

@@ -3,9 +3,9 @@
 use super::Severity::{Critical, Warning};
 use super::report::{Fields, Node};
 use super::{Finding, cli, list, shell_quote};
-use crate::base::limits::SLOTS;
-use crate::node::placement::{Place, Risk, risks};
-use crate::slot::set::SlotSet;
+use crate::placement::{Place, Risk, risks};
+use coreslot_base::limits::SLOTS;
+use coreslot_slot::set::SlotSet;
 
 struct Topology<'a> {
     nodes: &'a [&'a Node],

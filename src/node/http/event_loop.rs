@@ -6,8 +6,8 @@
 use super::refusal::Refusal;
 use super::request::{self, Request};
 use super::{Connector, TIMEOUT, answer};
-use crate::cores::unpinned;
-use crate::cores::wake::{self, WakeSocket};
+use coreslot_cores::unpinned;
+use coreslot_cores::wake::{self, WakeSocket};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read, Write};

@@ -1,11 +1,11 @@
-//! `/findings`: the [health rules](crate::node::health), applied to this node and its view of the cluster.
+//! `/findings`: the [health rules](crate::health), applied to this node and its view of the cluster.
 //!
 //! Peers are not queried, so a request neither waits for a dead node nor passes its credentials on.
 
 use super::Topology;
-use crate::node::health::report::{Contact, Node, Report};
-use crate::node::health::{assess, to_json};
-use crate::resp::frame::{content, elements};
+use crate::health::report::{Contact, Node, Report};
+use crate::health::{assess, to_json};
+use coreslot_resp::frame::{content, elements};
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 

@@ -4,7 +4,7 @@
 //! from a loopback address, but its `Host` header has the page's domain. Protected mode therefore treats a request with an
 //! untrusted host name as remote.
 
-use crate::node::config::{Config, key};
+use crate::config::{Config, key};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// The host name of a request, in lower case and without a port or trailing dot. Empty if the request has no host name.

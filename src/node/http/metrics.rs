@@ -4,10 +4,10 @@
 
 mod fields;
 
-use crate::data::command::slowlog::Kind::Slow;
-use crate::data::plane::holds::board::CAUSES;
-use crate::data::plane::message::stats::StatsReport;
-use crate::node::simple_client::Reply;
+use crate::simple_client::Reply;
+use coreslot_command::slowlog::Kind::Slow;
+use coreslot_plane::holds::board::CAUSES;
+use coreslot_plane::message::stats::StatsReport;
 use fields::{CORE_FIELDS, DATABASE_FIELDS, FIELDS, Field, OWN_FIELDS, UPSTREAM_FIELDS};
 use indexmap::IndexMap;
 use std::collections::BTreeMap;

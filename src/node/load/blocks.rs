@@ -1,7 +1,7 @@
 //! Reads a file with several threads, and delivers its blocks in order.
 
-use crate::cores::unpinned;
 use bytes::Bytes;
+use coreslot_cores::unpinned;
 use rustix::buffer::spare_capacity;
 use rustix::io::{pread, read, retry_on_intr};
 use std::fs::File;

@@ -1,12 +1,12 @@
-//! Runs a [load](crate::data::load) with one thread per data core. The caller's thread splits the stream.
+//! Runs a [load](coreslot_storage::load) with one thread per data core. The caller's thread splits the stream.
 
 use super::microseconds;
-use crate::base::simulation::Threshold;
-use crate::contract::settings::Settings;
-use crate::cores::unpinned;
-use crate::data::load::{Batch, Loaded, Plan, ShardLoader, Splitter};
-use crate::data::rdb::Error;
 use bytes::Bytes;
+use coreslot_base::simulation::Threshold;
+use coreslot_contract::settings::Settings;
+use coreslot_cores::unpinned;
+use coreslot_storage::load::{Batch, Loaded, Plan, ShardLoader, Splitter};
+use coreslot_storage::rdb::Error;
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;

@@ -160,7 +160,7 @@ impl Crash {
             format!("fault at address {origin:#x}")
         };
         let location = locate(instruction).unwrap_or_else(|| format!("{instruction:#x}"));
-        let (thread, version) = (thread.trim_end(), crate::base::version::describe());
+        let (thread, version) = (thread.trim_end(), coreslot_base::version::describe());
         format!("{HEADLINE}{signal} ({name}), {cause}, thread '{thread}', instruction {location}, version {version}")
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Lines for the systemd journal have a priority prefix, which the journal strips.
 
-use crate::node::config::{Config, key};
+use crate::config::{Config, key};
 use jiff::Zoned;
 use std::os::unix::fs::MetadataExt;
 

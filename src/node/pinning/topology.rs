@@ -1,8 +1,8 @@
 //! Reads the machine's physical cores and NUMA nodes from sysfs. Without sysfs, each CPU is treated as a separate physical core,
 //! and all CPUs as one NUMA node.
 
-use crate::cores::unpinned::Placement;
-use crate::node::config::value::cpus;
+use crate::config::value::cpus;
+use coreslot_cores::unpinned::Placement;
 use std::path::Path;
 
 /// The CPUs that this process may use.

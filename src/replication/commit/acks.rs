@@ -4,9 +4,9 @@
 //! writes that it covers, and serves all requests since the last send. The replica's ACK wakes the bus core, which then collects
 //! the requests.
 
-use crate::base::ids::CoreId;
-use crate::contract::ack_policy::AckPolicy;
-use crate::replication::stream::Stream;
+use crate::stream::Stream;
+use coreslot_base::ids::CoreId;
+use coreslot_contract::ack_policy::AckPolicy;
 use std::collections::VecDeque;
 use std::ops::Range;
 

@@ -4,10 +4,10 @@
 //! timestamp, a replication offset or the slots that are being imported.
 
 use super::Sink;
-use crate::base::ids::Db;
-use crate::contract::log::{IMPORTS_ANNOTATION, OFFSET_ANNOTATION, UNTIMED_ANNOTATION, select};
-use crate::slot::set::SlotSet;
 use bytes::Bytes;
+use coreslot_base::ids::Db;
+use coreslot_contract::log::{IMPORTS_ANNOTATION, OFFSET_ANNOTATION, UNTIMED_ANNOTATION, select};
+use coreslot_slot::set::SlotSet;
 use std::sync::Arc;
 
 /// The writer of the AOF.
@@ -85,7 +85,8 @@ impl DiskFeed {
 
     /// Records which slots are being imported, so that a restore can ignore their incomplete data. Returns the writer, which the
     /// caller must drive.
-    pub(crate) fn record_imports(&mut self, slots: Option<SlotSet>) -> Option<Arc<dyn DiskSink>> {
+    #[doc(hidden)]
+    pub fn record_imports(&mut self, slots: Option<SlotSet>) -> Option<Arc<dyn DiskSink>> {
         self.imports = slots;
         let sink = self.sink.clone()?;
         self.add_timestamp();
@@ -97,7 +98,8 @@ impl DiskFeed {
     }
 
     /// Returns the slots that were last recorded as being imported.
-    pub(crate) fn imports(&self) -> Option<SlotSet> {
+    #[doc(hidden)]
+    pub fn imports(&self) -> Option<SlotSet> {
         self.imports.clone()
     }
 

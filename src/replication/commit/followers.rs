@@ -4,8 +4,8 @@
 //! catches up.
 
 use super::Sink;
-use crate::base::simulation::RarePath;
-use crate::replication::LinkId;
+use crate::LinkId;
+use coreslot_base::simulation::RarePath;
 use std::ops::Range;
 use std::sync::Arc;
 

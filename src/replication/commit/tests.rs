@@ -1,17 +1,17 @@
 //! Tests the commit log with synthetic batches and mock sinks.
 
 use super::*;
-use crate::base::ids::CoreId;
-use crate::base::lock::lock;
-use crate::contract::ack_policy::AckPolicy;
-use crate::contract::log::{LogBatch, LogPart, Place};
+use coreslot_base::ids::CoreId;
+use coreslot_base::lock::lock;
+use coreslot_contract::ack_policy::AckPolicy;
+use coreslot_contract::log::{LogBatch, LogPart, Place};
 use disk::DiskSink;
 
 const LINK: LinkId = LinkId(1);
 
 /// A mock sink that records the bytes appended to the AOF.
 #[derive(Default)]
-pub(in crate::replication) struct TestSink(Mutex<Vec<u8>>);
+pub(crate) struct TestSink(Mutex<Vec<u8>>);
 
 impl Sink for TestSink {
     fn drive(&self, _: Effort) {}

@@ -1,8 +1,8 @@
 //! Retains the stream for replicas that replace a stalled connection, so that they need no full resynchronization.
 
 use super::replica::Replica;
-use crate::base::lock::lock;
-use crate::replication::commit::SharedLog;
+use crate::commit::SharedLog;
+use coreslot_base::lock::lock;
 
 /// The maximum number of sent but unacknowledged bytes that are retained for a replica. It exceeds the size of the socket
 /// buffers.

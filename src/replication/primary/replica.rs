@@ -1,16 +1,16 @@
 //! One connected replica: its synchronization state, acknowledgements and pending output.
 
 use super::ack::Ack;
-use crate::base::limits;
-use crate::base::lock::lock;
-use crate::base::silence::Silence;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::replica_info::ReplicaInfo;
-use crate::replication::commit::SharedLog;
-use crate::replication::options::Options;
-use crate::replication::{Action, JudgeReplicaCommand, LinkId, SnapshotFacts};
-use crate::resp::parse::{self, Limits, ParseState, Parsed};
+use crate::commit::SharedLog;
+use crate::options::Options;
+use crate::{Action, JudgeReplicaCommand, LinkId, SnapshotFacts};
 use bytes::Bytes;
+use coreslot_base::limits;
+use coreslot_base::lock::lock;
+use coreslot_base::silence::Silence;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_contract::replica_info::ReplicaInfo;
+use coreslot_resp::parse::{self, Limits, ParseState, Parsed};
 
 /// A replica's synchronization state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl Replica {
     }
 
     /// Returns whether it has acknowledged the whole stream, which ends at offset `end`.
-    pub(in crate::replication) fn has_caught_up(&self, end: u64) -> bool {
+    pub(crate) fn has_caught_up(&self, end: u64) -> bool {
         self.last_ack.is_some_and(|ack| ack.offset() == end)
     }
 

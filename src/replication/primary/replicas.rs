@@ -4,16 +4,16 @@ use super::lag::OffsetAges;
 use super::reconnect::{Reservation, resume_offset};
 use super::replica::{Replica, State};
 use super::snapshot::{Part, Snapshot};
-use crate::base::lock::lock;
-use crate::contract::replica_info::snapshot_kind;
-use crate::replication::commit::SharedLog;
-use crate::replication::options::Options;
-use crate::replication::{Action, LinkId, SnapshotFacts};
+use crate::commit::SharedLog;
+use crate::options::Options;
+use crate::{Action, LinkId, SnapshotFacts};
 use bytes::Bytes;
+use coreslot_base::lock::lock;
+use coreslot_contract::replica_info::snapshot_kind;
 
 /// This node's replicas. Methods that find connections to close return them to the caller.
 #[derive(Default)]
-pub(in crate::replication) struct Replicas {
+pub(crate) struct Replicas {
     /// The replicas, in the order they connected.
     list: Vec<Replica>,
     snapshot: Option<Snapshot>,

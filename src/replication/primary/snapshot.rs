@@ -1,12 +1,12 @@
 //! The snapshot that replicas share: its checksum, its spool file, and flow control between the data cores and the sockets.
 
 use super::replica::{Replica, State};
-use crate::base::checksum::{checksum, concatenate};
-use crate::base::ids::CoreId;
-use crate::base::simulation::Threshold;
-use crate::contract::replica_info::snapshot_kind;
-use crate::replication::Action;
+use crate::Action;
 use bytes::Bytes;
+use coreslot_base::checksum::{checksum, concatenate};
+use coreslot_base::ids::CoreId;
+use coreslot_base::simulation::Threshold;
+use coreslot_contract::replica_info::snapshot_kind;
 
 /// A snapshot that is being produced or transferred.
 pub(super) struct Snapshot {

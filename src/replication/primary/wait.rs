@@ -1,7 +1,7 @@
 //! Clients blocked in WAIT or WAITAOF until their writes are replicated or fsynced.
 
 use super::replica::Replica;
-use crate::replication::Action;
+use crate::Action;
 
 /// A WAITAOF request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Waiter {
 
 /// The blocked clients, identified by ticket.
 #[derive(Default)]
-pub(in crate::replication) struct Waiters {
+pub(crate) struct Waiters {
     list: Vec<Waiter>,
 }
 

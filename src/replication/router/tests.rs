@@ -1,8 +1,8 @@
 //! Tests the framer, the router and the apply queue together.
 
 use super::*;
-use crate::replication::apply_queue::{ApplyQueue, QueuedFrame, RouteTask};
-use crate::replication::framer::Framer;
+use crate::apply_queue::{ApplyQueue, QueuedFrame, RouteTask};
+use crate::framer::Framer;
 use std::sync::Arc;
 
 /// Creates a router that selects the core by the first digit of the key.

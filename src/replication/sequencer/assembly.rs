@@ -2,12 +2,12 @@
 
 use super::Piece;
 use super::batch::{Content, Run};
-use crate::base::ids::Db;
-use crate::base::simulation::Threshold;
-use crate::contract::log::{Audience, LogPart};
-use crate::replication::stream::LARGE_BUFFER;
-use crate::resp::parse::{self, Args, Limits, ParseState, Parsed};
+use crate::stream::LARGE_BUFFER;
 use bytes::{Bytes, BytesMut};
+use coreslot_base::ids::Db;
+use coreslot_base::simulation::Threshold;
+use coreslot_contract::log::{Audience, LogPart};
+use coreslot_resp::parse::{self, Args, Limits, ParseState, Parsed};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

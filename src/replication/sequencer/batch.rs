@@ -1,18 +1,18 @@
 //! A log batch, summarized by the core that made it, so that the sequencer need not look at each command.
 
 use super::Piece;
-use crate::base::ids::CoreId;
-use crate::base::simulation::Threshold;
-use crate::contract::log::{Audience, LogBatch, LogMark, LogPart, Place, Share};
-use crate::replication::stream::LARGE_BUFFER;
+use crate::stream::LARGE_BUFFER;
 use bytes::Bytes;
+use coreslot_base::ids::CoreId;
+use coreslot_base::simulation::Threshold;
+use coreslot_contract::log::{Audience, LogBatch, LogMark, LogPart, Place, Share};
 use smallvec::SmallVec;
 use std::ops::Range;
 
 /// A batch that is ready to be sequenced.
 pub struct Prepared {
-    pub(in crate::replication) mark: LogMark,
-    pub(in crate::replication) after: Vec<LogMark>,
+    pub(crate) mark: LogMark,
+    pub(crate) after: Vec<LogMark>,
     pub(super) content: Content,
     pub(super) steps: SmallVec<[Step; 4]>,
     /// Whether the backlog can keep the batch's buffer whole. This requires that the batch is at most `LARGE_BUFFER` bytes, and
@@ -112,7 +112,7 @@ impl Prepared {
     }
 
     /// Passes the batch's commands to `emit`, in as few `Piece`s as possible. Only for a batch that bypasses the sequencer.
-    pub(in crate::replication) fn for_each_piece(&self, mut emit: impl FnMut(Piece)) {
+    pub(crate) fn for_each_piece(&self, mut emit: impl FnMut(Piece)) {
         let Content { bytes, parts, of_replica, made_ns, .. } = &self.content;
         let mut commands = (parts.iter())
             .filter_map(|part| if let LogPart::Commands { db, to, end } = *part { Some((db, to, end)) } else { None })

@@ -1,8 +1,8 @@
 //! Tests the sequencer with synthetic batches. For whole nodes, see `node/controller/replication/order_tests.rs`.
 
 use super::*;
-use crate::base::ids::CoreId;
-use crate::contract::log::{LogBatch, LogPart};
+use coreslot_base::ids::CoreId;
+use coreslot_contract::log::{LogBatch, LogPart};
 
 const SHARE: Share = Share { sender: 0, round: 1, of: 2 };
 const BEHIND: u64 = u64::MAX;

@@ -1,7 +1,7 @@
 //! Tests the conditions under which a diverged replica (one that is missing writes from its primary) resynchronizes.
 
 use super::*;
-use crate::replication::divergence::Cause;
+use crate::divergence::Cause;
 
 #[test]
 fn automatic_resyncs_back_off_stop_and_resume_after_a_stable_hour() {

@@ -1,16 +1,16 @@
 //! Dispatches the primary's stream to the data cores in windows, and appends the applied windows to this node's own replication
 //! stream, which advances its offset.
 
-use crate::base::ids::Db;
-use crate::base::limits;
-use crate::base::lock::lock;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::replication::apply_queue::{ApplyQueue, QueuedFrame};
-use crate::replication::commit::SharedLog;
-use crate::replication::framer::Framer;
-use crate::replication::router::{Router, Window};
-use crate::replication::{Action, LinkId};
+use crate::apply_queue::{ApplyQueue, QueuedFrame};
+use crate::commit::SharedLog;
+use crate::framer::Framer;
+use crate::router::{Router, Window};
+use crate::{Action, LinkId};
 use bytes::Bytes;
+use coreslot_base::ids::Db;
+use coreslot_base::limits;
+use coreslot_base::lock::lock;
+use coreslot_base::simulation::{RarePath, Threshold};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

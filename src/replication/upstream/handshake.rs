@@ -4,8 +4,8 @@
 //! If CLUSTER MYID is unavailable, as for a `masteruser` with minimal permissions, the primary must instead answer a ping on
 //! the cluster bus while the replication connection is open.
 
-use crate::contract::topology::NodeId;
-use crate::replication::options::Options;
+use crate::options::Options;
+use coreslot_contract::topology::NodeId;
 use std::collections::VecDeque;
 
 /// The Valkey version that this node announces, and whose snapshots it can read. Valkey sends no hash field TTLs to a replica

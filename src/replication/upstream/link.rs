@@ -5,15 +5,15 @@ use super::disk_ack::{AfterFsync, DiskAck};
 use super::handshake::{Handshake, Step};
 use super::transfer::{LoadMode, Transfer};
 use super::wire::{send_command, take_line};
-use crate::base::ids::Db;
-use crate::base::silence::Silence;
-use crate::contract::topology::NodeId;
-use crate::replication::apply_queue::{Framing, QueuedFrame};
-use crate::replication::divergence::Divergence;
-use crate::replication::options::{Load, Options};
-use crate::replication::router::Router;
-use crate::replication::{Action, LinkId};
+use crate::apply_queue::{Framing, QueuedFrame};
+use crate::divergence::Divergence;
+use crate::options::{Load, Options};
+use crate::router::Router;
+use crate::{Action, LinkId};
 use bytes::Bytes;
+use coreslot_base::ids::Db;
+use coreslot_base::silence::Silence;
+use coreslot_contract::topology::NodeId;
 use std::sync::Arc;
 
 /// The longest delay before retrying after a snapshot failed to load.
@@ -170,11 +170,11 @@ impl Upstream {
         self.link
     }
 
-    pub(in crate::replication) fn is_link(&self, link: LinkId) -> bool {
+    pub(crate) fn is_link(&self, link: LinkId) -> bool {
         self.link == Some(link)
     }
 
-    pub(in crate::replication) fn is_consistent(&self) -> bool {
+    pub(crate) fn is_consistent(&self) -> bool {
         self.consistent
     }
 
@@ -200,11 +200,11 @@ impl Upstream {
     }
 
     /// Returns the selected database after the last dispatched command.
-    pub(in crate::replication) fn db(&self) -> Db {
+    pub(crate) fn db(&self) -> Db {
         self.applier.db()
     }
 
-    pub(in crate::replication) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.applier.check_invariants();
     }
 }
@@ -339,7 +339,7 @@ impl Upstream {
         self.silence.reset();
     }
 
-    pub(in crate::replication) fn tick(&mut self, now: u64) {
+    pub(crate) fn tick(&mut self, now: u64) {
         let is_busy = self.applier.is_read_paused() || matches!(self.state, State::Loading);
         self.silence.tick(self.link.is_some() && !is_busy, now);
     }
@@ -614,7 +614,7 @@ impl Upstream {
         self.disk_ack.complete(offset)
     }
 
-    pub(in crate::replication) fn reset_disk_ack(&mut self) {
+    pub(crate) fn reset_disk_ack(&mut self) {
         self.disk_ack = DiskAck::default();
     }
 }

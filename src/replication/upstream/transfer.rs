@@ -1,11 +1,11 @@
 //! An incoming snapshot: how it is loaded, and where it ends, according to its length or its end mark.
 
-use crate::replication::Action;
+use crate::Action;
 use bytes::Bytes;
 
 const END_MARK_LEN: usize = 40;
 
-/// How the snapshot replaces the old data. See [`Load`](crate::replication::options::Load).
+/// How the snapshot replaces the old data. See [`Load`](crate::options::Load).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LoadMode {
     /// The old data is served while the snapshot is written to a file, and flushed before the file is loaded.

@@ -1,6 +1,6 @@
 //! The wire format of a link to the primary, apart from the snapshot and the stream.
 
-use crate::replication::{Action, LinkId};
+use crate::{Action, LinkId};
 
 /// The maximum number of bytes that are buffered for an incomplete line of the handshake.
 const MAX_LINE: usize = 1024;

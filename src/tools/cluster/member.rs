@@ -144,20 +144,6 @@ impl From<Reply> for Info {
     }
 }
 
-impl Row {
-    /// Fails if the node is down, or has a slot in the migrating or importing state.
-    pub fn check(&self) -> Result {
-        if self.is_down() {
-            let remedy = if self.slots.is_empty() { "remove" } else { "recover" };
-            return Err(format!("{} is unreachable: repair it, or use coreslot cluster {remedy}", self.name()));
-        }
-        if !self.open.is_empty() {
-            return Err(format!("{} is migrating a slot: finish that first (redis-cli --cluster fix)", self.address));
-        }
-        Ok(())
-    }
-}
-
 pub struct Member {
     pub id: String,
     pub ip: IpAddr,

@@ -207,6 +207,8 @@ fn choose_thresholds(chance: &mut Chance) -> Vec<u64> {
         match threshold {
             Threshold::ScriptSliceNs => return chance.pick(&[1, 300, 1000]),
             Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),
+            // Above this limit, a pipeline is not isolated. See "Multiple cores" in compatibility.md.
+            Threshold::HopReplies => return threshold.standard(),
             _ => {}
         }
         let (minimum, standard) = (threshold.minimum(), threshold.standard());

@@ -1,13 +1,13 @@
 //! Slot ownership.
 
 use super::{line, quick};
-use crate::cluster::options::Options;
-use crate::cluster::slots::{bits_of, slots_in};
-use crate::cluster::stats::MessageKind;
-use crate::cluster::testing::{Machine, Network};
-use crate::cluster::wire::{Body, GossipKind};
-use crate::cluster::{Action, Cluster};
-use crate::slot::Slot;
+use crate::options::Options;
+use crate::slots::{bits_of, slots_in};
+use crate::stats::MessageKind;
+use crate::testing::{Machine, Network};
+use crate::wire::{Body, GossipKind};
+use crate::{Action, Cluster};
+use coreslot_slot::Slot;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
 

@@ -1,12 +1,12 @@
 //! Failure detection and recovery.
 
 use super::{line, quick, redis_timing};
-use crate::cluster::failover::tests::settle;
-use crate::cluster::options::Options;
-use crate::cluster::stats::MessageKind;
-use crate::cluster::testing::{Machine, Network};
-use crate::cluster::wire::Body;
-use crate::contract::topology::{DownReason, NodeFlags};
+use crate::failover::tests::settle;
+use crate::options::Options;
+use crate::stats::MessageKind;
+use crate::testing::{Machine, Network};
+use crate::wire::Body;
+use coreslot_contract::topology::{DownReason, NodeFlags};
 
 fn has_flag(network: &Network, member: usize, other: usize, flag: NodeFlags) -> bool {
     network.view(member, other).unwrap().flags().any(flag)

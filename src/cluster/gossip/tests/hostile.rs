@@ -1,13 +1,13 @@
 //! Invalid and stale packets.
 
 use super::quick;
-use crate::cluster::now::Now;
-use crate::cluster::testing::{Machine, Network};
-use crate::cluster::wire::Extensions;
-use crate::cluster::wire::{Body, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet};
-use crate::cluster::{Action, LinkEnd, LinkId};
-use crate::contract::topology::{Direction, NodeFlags, NodeId};
-use crate::slot::Slot;
+use crate::now::Now;
+use crate::testing::{Machine, Network};
+use crate::wire::Extensions;
+use crate::wire::{Body, GossipEntry, GossipKind, Header, Ip, MessageFlags, OpenSlot, OpenSlots, Packet};
+use crate::{Action, LinkEnd, LinkId};
+use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
+use coreslot_slot::Slot;
 use proptest::prelude::*;
 
 fn header(sender: NodeId) -> Header {
@@ -189,7 +189,7 @@ fn invalid_addresses_are_ignored() {
     };
     network.inject(0, Packet { header: peer, body }, "10.0.0.2");
     assert!(network.reply_to(0, "CLUSTER INFO").contains("cluster_known_nodes:2|"));
-    assert!(crate::cluster::nodes_conf::NodesConf::parse(&conf(&network)).is_ok());
+    assert!(crate::nodes_conf::NodesConf::parse(&conf(&network)).is_ok());
 }
 
 #[test]
@@ -263,8 +263,8 @@ proptest! {
         for member in 0..4 {
             let cluster = &network.members[member].cluster;
             let text = cluster.nodes_conf();
-            let again = crate::cluster::Cluster::load(
-                crate::cluster::options::Options { port: 7000, ..quick() },
+            let again = crate::Cluster::load(
+                crate::options::Options { port: 7000, ..quick() },
                 rand_xoshiro::rand_core::SeedableRng::seed_from_u64(1),
                 &text,
                 Now::default(),

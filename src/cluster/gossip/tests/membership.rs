@@ -1,10 +1,10 @@
 //! Membership and addresses.
 
 use super::{line, quick};
-use crate::cluster::options::Options;
-use crate::cluster::testing::{Machine, Network};
-use crate::cluster::{Action, LinkStats};
-use crate::contract::topology::NodeFlags;
+use crate::options::Options;
+use crate::testing::{Machine, Network};
+use crate::{Action, LinkStats};
+use coreslot_contract::topology::NodeFlags;
 
 #[test]
 fn membership_propagates_by_gossip() {
@@ -59,7 +59,7 @@ fn restarted_node_relearns_plaintext_ports() {
 /// Earlier releases read that field as a plaintext port and would send plaintext clients and replicas there.
 #[test]
 fn coreslot_peers_learn_tls_ports_while_pport_stays_zero() {
-    use crate::cluster::wire::{Body, GossipKind};
+    use crate::wire::{Body, GossipKind};
     let options = Options { tls_port: 8000, ..quick() };
     let mut network = Network::cluster(3, 0, options.clone());
     assert_eq!([false, true].map(|tls| network.view(0, 1).unwrap().port_for(tls, &options)), [7000, 8000]);
@@ -237,7 +237,7 @@ fn nofailover_flag_propagates() {
 #[test]
 fn replication_offset_propagates() {
     let mut network = Network::cluster(1, 1, quick());
-    let replication = crate::cluster::Replication { offset: 77, ..Default::default() };
+    let replication = crate::Replication { offset: 77, ..Default::default() };
     network.members[1].cluster.replication(replication);
     network.run(3000);
     assert!(network.reply_to(0, "CLUSTER SHARDS").contains("|replication-offset|:77|$6|health|$6|online|"));
@@ -277,7 +277,7 @@ fn published_messages_reach_cluster_or_shard() {
     let mut network = Network::cluster(2, 1, quick());
     let received = |network: &mut Network, sharded: bool| -> Vec<usize> {
         network.members.iter_mut().for_each(|member| member.data.clear());
-        let batch = [crate::contract::publications::Published { sharded, channel: b"c", message: b"m" }; 2]
+        let batch = [coreslot_contract::publications::Published { sharded, channel: b"c", message: b"m" }; 2]
             .into_iter()
             .collect();
         let actions = network.members[0].cluster.publish(&batch, network.now);

@@ -5,8 +5,8 @@ mod detection;
 mod hostile;
 mod membership;
 
-use crate::cluster::options::Options;
-use crate::cluster::testing::Network;
+use crate::options::Options;
+use crate::testing::Network;
 
 fn quick() -> Options {
     Options { node_timeout_ms: 2000, ..Options::default() }

@@ -1,13 +1,13 @@
 //! Atomic migration with one fault at a time. `tests/sim/whole.rs` tests combinations of faults.
 
 use super::*;
-use crate::cluster::Action;
-use crate::cluster::options::Options;
-use crate::cluster::testing::{Machine, Network, at, view_of};
-use crate::cluster::wire::{Body, GossipKind, Header, MessageFlags, Packet};
-use crate::contract::topology::NodeFlags;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::Action;
+use crate::options::Options;
+use crate::testing::{Machine, Network, at, view_of};
+use crate::wire::{Body, GossipKind, Header, MessageFlags, Packet};
+use coreslot_contract::topology::NodeFlags;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 
 fn slots(numbers: &[u16]) -> SlotSet {
     numbers.iter().copied().filter_map(Slot::new).collect()
@@ -163,7 +163,7 @@ fn a_reply_ends_a_grant_only_after_the_lease_has_expired() {
 
 #[test]
 fn a_grant_waits_for_every_replica_to_confirm_the_offer() {
-    let (view, mut migration) = (&mut view_of(0), crate::cluster::migration::Migration::default());
+    let (view, mut migration) = (&mut view_of(0), crate::migration::Migration::default());
     view.nodes[NodeIx(1)].ip = "10.0.0.2".into();
     let target = view.nodes[NodeIx(1)].id;
     migration.offer(view, &slots(&[0]), target).unwrap();

@@ -1,11 +1,11 @@
 //! Failover of the source or the target of a migration. Slot 0 moves from member 0 (replica: 3) to member 1 (replica: 4).
 
-use crate::cluster::failover::tests::{all_agree, is_primary, owner_of_slot_0, three_shards};
-use crate::cluster::options::Options;
-use crate::cluster::stats::MessageKind;
-use crate::cluster::testing::{Machine, Network};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::failover::tests::{all_agree, is_primary, owner_of_slot_0, three_shards};
+use crate::options::Options;
+use crate::stats::MessageKind;
+use crate::testing::{Machine, Network};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 
 fn migrating() -> Network {
     migrating_with(Options::default())
@@ -236,7 +236,7 @@ fn lagging_replica_withholds_a_new_slot() {
     let mut network = migrating();
     let set_offset = |network: &mut Network, member: usize, offset| {
         let cluster = &mut network.members[member].cluster;
-        cluster.replication(crate::cluster::Replication { offset, link_up: true, ..cluster.view.replication });
+        cluster.replication(crate::Replication { offset, link_up: true, ..cluster.view.replication });
         network.run(1000);
         network.members[4].cluster.topology().unsynced
     };

@@ -1,14 +1,14 @@
 //! Slot migration while a replica is unreachable or being elected. Slot 0 moves from member 0 to member 1, whose replicas are
 //! members 5 and 6.
 
-use crate::cluster::Action;
-use crate::cluster::failover::tests::{all_agree, is_primary, owner_of_slot_0, settle};
-use crate::cluster::migration::handover::ASK_AFTER_MS;
-use crate::cluster::options::Options;
-use crate::cluster::testing::{Machine, Network};
-use crate::cluster::wire::Body;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::Action;
+use crate::failover::tests::{all_agree, is_primary, owner_of_slot_0, settle};
+use crate::migration::handover::ASK_AFTER_MS;
+use crate::options::Options;
+use crate::testing::{Machine, Network};
+use crate::wire::Body;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 
 const SOURCE: usize = 0;
 const TARGET: usize = 1;

@@ -198,7 +198,7 @@ fn any_body() -> impl Strategy<Value = Body> {
         Just(Body::TakeOver),
         Just(Body::StepDown),
         any::<(bool, Vec<u8>, Vec<u8>)>().prop_map(|(sharded, channel, message)| {
-            let one = crate::contract::publications::Published { sharded, channel: &channel, message: &message };
+            let one = coreslot_contract::publications::Published { sharded, channel: &channel, message: &message };
             Body::PublishBatch([one; 2].into_iter().collect())
         }),
         prop::sample::select(vec![None, Some(Contact::Connected), Some(Contact::Closed), Some(Contact::Lost)])

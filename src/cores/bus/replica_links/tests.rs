@@ -1,12 +1,12 @@
 //! Tests of streams and their threads, on loopback sockets.
 
 use super::*;
-use crate::base::ids::CoreId;
-use crate::cores::wake;
-use crate::replication::apply_queue::{ApplyQueue, RouteTask};
-use crate::replication::router::{Router, Target};
-use crate::tls::testing::Certificates;
-use crate::tls::{Options, Pair};
+use crate::wake;
+use coreslot_base::ids::CoreId;
+use coreslot_replication::apply_queue::{ApplyQueue, RouteTask};
+use coreslot_replication::router::{Router, Target};
+use coreslot_tls::testing::Certificates;
+use coreslot_tls::{Options, Pair};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -194,7 +194,7 @@ fn a_drain_delivers_all_input_and_ends_while_the_peer_stays_open() {
         assert!(bus.streams.take_input().is_empty());
         bus.execute(StreamCommand::Drain(LINK));
         bus.execute(StreamCommand::Pause(LINK, false));
-        assert!(bus.read_to_end() == (written, crate::cores::stream::reader::DRAINED.to_owned()));
+        assert!(bus.read_to_end() == (written, crate::stream::reader::DRAINED.to_owned()));
     });
 }
 

@@ -1,11 +1,11 @@
 //! Single bits: SETBIT, GETBIT.
 
 use super::{mask, parse_offset};
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::command::string::{announce_new, current, missed, read};
-use crate::data::exec::Exec;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::string::{announce_new, current, missed, read};
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
 
 /// `SETBIT key offset value`
 pub fn setbit(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,12 +1,12 @@
 //! BITOP: strings combined bit by bit.
 
-use crate::base::bytes::to_lower;
-use crate::base::notify::Class;
-use crate::data::command::string::{missed, read};
-use crate::data::exec::Exec;
-use crate::data::store::Deadline;
-use crate::data::types::value::Kind;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::string::{missed, read};
+use coreslot_base::bytes::to_lower;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::store::Deadline;
+use coreslot_storage::types::value::Kind;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Operation {

@@ -1,10 +1,10 @@
 //! Bits of a range: BITCOUNT and BITPOS.
 
 use super::mask;
-use crate::base::number::parse_i64;
-use crate::data::command::string::{missed, read};
-use crate::data::exec::Exec;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::string::{missed, read};
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
 use std::ops::RangeInclusive;
 
 /// `BITCOUNT key [start end [BYTE | BIT]]`

@@ -1,12 +1,12 @@
 //! BITFIELD: integers of arbitrary width at arbitrary bit offsets.
 
 use super::parse_offset;
-use crate::base::bytes::to_lower;
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::command::string::{announce_new, current, missed, read};
-use crate::data::exec::Exec;
-use crate::resp::{Error, Reply};
+use crate::exec::Exec;
+use crate::string::{announce_new, current, missed, read};
+use coreslot_base::bytes::to_lower;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
 use smallvec::SmallVec;
 
 /// `BITFIELD key [GET type offset | OVERFLOW WRAP | SAT | FAIL | SET type offset value | INCRBY type offset increment] ...`

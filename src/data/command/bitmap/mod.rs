@@ -9,9 +9,9 @@ pub mod field;
 #[cfg(test)]
 mod tests;
 
-use crate::base::number::parse_i64;
-use crate::data::exec::{Exec, Handler};
-use crate::resp::Error;
+use crate::exec::{Exec, Handler};
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
 
 /// The bitmap commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[

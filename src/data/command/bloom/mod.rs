@@ -6,7 +6,7 @@ mod query;
 mod tests;
 mod write;
 
-use crate::data::exec::Handler;
+use crate::exec::Handler;
 
 const NOT_FOUND: &str = "ERR not found";
 const NO_MEMORY: &str = "ERR Insufficient memory to create filter";

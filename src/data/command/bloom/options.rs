@@ -1,12 +1,12 @@
 //! Parses the parameters of a new filter. Parsing is as lenient as in Redis, because a Redis primary replicates these commands
 //! verbatim.
 
-use crate::base::double;
-use crate::base::number::parse_i64;
-use crate::contract::settings::BloomSettings;
-use crate::data::exec::Exec;
-use crate::data::types::bloom::{Bloom, Refusal};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::double;
+use coreslot_base::number::parse_i64;
+use coreslot_contract::settings::BloomSettings;
+use coreslot_resp::Error;
+use coreslot_storage::types::bloom::{Bloom, Refusal};
 
 /// The highest false positive rate of a new filter. Higher requested rates are clamped to this value.
 const MAX_ERROR_RATE: f64 = 0.25;

@@ -1,11 +1,11 @@
 //! BF.EXISTS, BF.MEXISTS, BF.CARD, BF.INFO, BF.DEBUG and BF.SCANDUMP.
 
 use super::NOT_FOUND;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::{missed, read};
-use crate::data::exec::Exec;
-use crate::data::types::bloom::Bloom;
-use crate::resp::{Error, Proto, Reply};
+use crate::collection::{missed, read};
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_storage::types::bloom::Bloom;
 
 /// Runs `visit` on the filter at `key`. Returns `None` if the key is missing.
 #[inline]

@@ -1,10 +1,10 @@
 //! Tests the Bloom filter commands against a recorded session with Redis. Also tests their replication and memory limits.
 
 use super::HANDLERS;
-use crate::contract::settings::BloomSettings;
-use crate::data::command::testing::{Bench, run, words};
-use crate::data::command::{generic, string};
-use crate::resp::Proto;
+use crate::testing::{Bench, run, words};
+use crate::{generic, string};
+use coreslot_contract::settings::BloomSettings;
+use coreslot_resp::Proto;
 
 fn bench() -> Bench {
     Bench::new(&[HANDLERS, generic::HANDLERS, string::HANDLERS])

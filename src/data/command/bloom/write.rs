@@ -5,14 +5,14 @@
 
 use super::options::{Options, size_limit};
 use super::{NO_MEMORY, NOT_FOUND};
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::Deadline;
-use crate::data::types::bloom::{Bloom, Refusal};
-use crate::data::types::value::{Kind, Object};
-use crate::resp::{Error, Reply};
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Deadline;
+use coreslot_storage::types::bloom::{Bloom, Refusal};
+use coreslot_storage::types::value::{Kind, Object};
 
 /// `BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]`
 pub fn reserve(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

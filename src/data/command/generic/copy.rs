@@ -1,11 +1,11 @@
 //! COPY: duplicates a key with its TTL, in the same or another database.
 
 use super::{database, notify_in, read};
-use crate::base::ids::Db;
-use crate::base::notify::Class;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::ids::Db;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
 
 /// `COPY source destination [DB index] [REPLACE]`
 pub fn copy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,10 +1,10 @@
 //! DEL, UNLINK, EXISTS and TOUCH. Each replies with the number of given keys that existed.
 
 use super::{read, read_no_touch};
-use crate::base::notify::Class;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
 
 /// `DEL key [key ...]`
 pub fn del(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,16 +1,16 @@
 //! DUMP and RESTORE: serialize and deserialize a value.
 
 use super::{peek, read};
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::load::leniency;
-use crate::data::rdb::write::Style;
-use crate::data::rdb::{self, dump};
-use crate::data::store::Deadline;
-use crate::data::types::EncodingConfig;
-use crate::data::types::value::Object;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::load::leniency;
+use coreslot_storage::rdb::write::Style;
+use coreslot_storage::rdb::{self, dump};
+use coreslot_storage::store::Deadline;
+use coreslot_storage::types::EncodingConfig;
+use coreslot_storage::types::value::Object;
 use std::sync::Arc;
 
 /// `DUMP key`
@@ -155,9 +155,9 @@ impl Options {
 #[cfg(test)]
 mod tests {
     use super::super::HANDLERS;
-    use crate::contract::settings::EvictionPolicy;
-    use crate::data::command::string;
-    use crate::data::command::testing::{Bench, START, run};
+    use crate::string;
+    use crate::testing::{Bench, START, run};
+    use coreslot_contract::settings::EvictionPolicy;
 
     const HELLO: &str = r#""\x00\x05hello\n\x00cr\xdfve4 \n""#;
 

@@ -2,13 +2,13 @@
 //!
 //! They are replicated as PEXPIREAT, or as DEL if the time has passed, so that the result does not depend on a replica's clock.
 
-use crate::base::bytes::to_lower;
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::command::expiry_args::{Base, Unit};
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::expiry_args::{Base, Unit};
+use coreslot_base::bytes::to_lower;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
 use smallvec::SmallVec;
 
 /// `EXPIRE key seconds [NX|XX|GT|LT]`

@@ -11,13 +11,13 @@ pub mod object;
 pub mod rename;
 pub mod ttl;
 
-use crate::base::ids::Db;
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::exec::{Exec, Handler};
-use crate::data::key::Key;
-use crate::data::store::Handle;
-use crate::resp::Error;
+use crate::exec::{Exec, Handler};
+use coreslot_base::ids::Db;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Handle;
 
 /// The handlers by lower-case name. Subcommands are named `container|subcommand`.
 pub const HANDLERS: &[(&str, Handler)] = &[

@@ -1,13 +1,13 @@
 //! TYPE and OBJECT: inspect a key's type, encoding and access statistics, without updating its access clock.
 
 use super::{inspect, read_no_touch};
-use crate::base::number::parse_i64;
-use crate::contract::settings::EvictionPolicy;
-use crate::data::command::help;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::Handle;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::help;
+use coreslot_base::number::parse_i64;
+use coreslot_contract::settings::EvictionPolicy;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Handle;
 
 /// `TYPE key`
 pub fn type_name(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,9 +1,9 @@
 //! RENAME, RENAMENX and MOVE. The value keeps its type, TTL and access clock.
 
 use super::{database, notify_in, peek};
-use crate::base::notify::Class;
-use crate::data::exec::Exec;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
 
 /// `RENAME key newkey`
 pub fn rename(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

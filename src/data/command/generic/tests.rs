@@ -1,15 +1,15 @@
 //! Tests the generic commands against a recorded session with redis-server, and tests cases that a recording cannot cover.
 
 use super::HANDLERS;
-use crate::base::ids::CoreId;
-use crate::base::limits::SLOTS;
-use crate::contract::settings::EvictionPolicy;
-use crate::data::command::recorded::replay;
-use crate::data::command::testing::{Bench, run};
-use crate::data::command::{memory, string};
-use crate::data::store::{Store, StoreOptions, Stores};
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
+use crate::recorded::replay;
+use crate::testing::{Bench, run};
+use crate::{memory, string};
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits::SLOTS;
+use coreslot_contract::settings::EvictionPolicy;
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
+use coreslot_storage::store::{Store, StoreOptions, Stores};
 
 fn bench() -> Bench {
     Bench::new(&[HANDLERS, memory::HANDLERS, string::HANDLERS])
@@ -101,7 +101,7 @@ fn any_arguments_get_exactly_one_reply() {
     let mut bench = bench();
     for (name, _) in [HANDLERS, memory::HANDLERS].concat() {
         let command: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
-        let spec = crate::data::command::spec::lookup(&command).unwrap();
+        let spec = crate::spec::lookup(&command).unwrap();
         for choice in 0..ARGS.len().pow(3) {
             let pick = |position: u32| ARGS[choice / ARGS.len().pow(position) % ARGS.len()];
             let args: Vec<&[u8]> = command.iter().copied().chain((0..3).map(pick)).collect();

@@ -1,10 +1,10 @@
 //! TTL, PTTL, EXPIRETIME and PEXPIRETIME read a key's expiry time. PERSIST removes it.
 
 use super::{peek, read_no_touch};
-use crate::base::notify::Class;
-use crate::data::command::expiry_args::{Base, Unit};
-use crate::data::exec::Exec;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::expiry_args::{Base, Unit};
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
 
 /// `TTL key`
 pub fn ttl(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

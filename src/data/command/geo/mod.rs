@@ -13,11 +13,11 @@ pub mod shape;
 #[cfg(test)]
 mod tests;
 
-use crate::base::bytes::to_lower;
-use crate::base::double;
-use crate::data::exec::Handler;
-use crate::resp::{Error, Proto, Reply};
+use crate::exec::Handler;
 use cell::{LATITUDES, LONGITUDES};
+use coreslot_base::bytes::to_lower;
+use coreslot_base::double;
+use coreslot_resp::{Error, Proto, Reply};
 
 /// The geo commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[

@@ -2,12 +2,12 @@
 
 use super::cell::{COMMON_LATITUDES, Cell, POINT_STEPS};
 use super::{Point, shape, unit, write_distance, write_point};
-use crate::data::command::collection::{missed, read};
-use crate::data::command::zset::add::zadd;
-use crate::data::command::zset::lookup::each_score;
-use crate::data::exec::Exec;
-use crate::data::types::zset::Zset;
-use crate::resp::Error;
+use crate::collection::{missed, read};
+use crate::exec::Exec;
+use crate::zset::add::zadd;
+use crate::zset::lookup::each_score;
+use coreslot_resp::Error;
+use coreslot_storage::types::zset::Zset;
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]`
 pub fn geoadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -2,8 +2,8 @@
 
 use super::Point;
 use super::shape::{Shape, distance};
-use crate::base::number::parse_i64;
-use crate::resp::Error;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
 
 /// A polygon with at least three vertices.
 pub struct Polygon(Vec<Point>);

@@ -4,16 +4,16 @@ use super::cell::Cell;
 use super::polygon::Polygon;
 use super::shape::Shape;
 use super::{Point, unit, write_distance, write_point};
-use crate::base::bytes::to_lower;
-use crate::base::double;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::{missed, read};
-use crate::data::command::spec::options::georadius_destination;
-use crate::data::command::zset::{current, replicate_result, store_result};
-use crate::data::exec::Exec;
-use crate::data::types::listpack::Entry;
-use crate::data::types::zset::{Cut, Zset};
-use crate::resp::{Error, Reply};
+use crate::collection::{missed, read};
+use crate::exec::Exec;
+use crate::spec::options::georadius_destination;
+use crate::zset::{current, replicate_result, store_result};
+use coreslot_base::bytes::to_lower;
+use coreslot_base::double;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::types::listpack::Entry;
+use coreslot_storage::types::zset::{Cut, Zset};
 
 /// `GEORADIUS key longitude latitude radius unit [option ...]`
 pub fn georadius(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

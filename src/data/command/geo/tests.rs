@@ -1,9 +1,9 @@
 //! Tests the geo commands against a recorded session with redis-server.
 
 use super::HANDLERS;
-use crate::data::command::recorded::replay;
-use crate::data::command::testing::Bench;
-use crate::data::command::{generic, string, zset};
+use crate::recorded::replay;
+use crate::testing::Bench;
+use crate::{generic, string, zset};
 
 fn bench() -> Bench {
     Bench::new(&[HANDLERS, generic::HANDLERS, string::HANDLERS, zset::HANDLERS])

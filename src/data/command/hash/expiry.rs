@@ -1,11 +1,11 @@
 //! Hash field expiration: the HEXPIRE and HTTL families, and HPERSIST. The errors match Redis 8.
 
-use crate::base::number::parse_i64;
-use crate::data::command::collection::{missed, read, remove_emptied};
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::hash::Hash;
-use crate::resp::Error;
+use crate::collection::{missed, read, remove_emptied};
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::types::hash::Hash;
 use std::borrow::Cow;
 
 /// The latest expiry time that Redis accepts, in Unix milliseconds.

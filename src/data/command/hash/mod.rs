@@ -9,9 +9,9 @@ pub mod write;
 #[cfg(test)]
 mod tests;
 
-use crate::data::exec::{Exec, Handler};
-use crate::data::types::hash::Hash;
-use crate::resp::Error;
+use crate::exec::{Exec, Handler};
+use coreslot_resp::Error;
+use coreslot_storage::types::hash::Hash;
 
 /// The hash commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[

@@ -1,11 +1,11 @@
 //! Reading hashes: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HSTRLEN and HEXISTS.
 
 use super::expiry::expire_lazily;
-use crate::data::command::collection::{missed, read, write_entry};
-use crate::data::exec::Exec;
-use crate::data::types::hash::Hash;
-use crate::data::types::listpack::Entry;
-use crate::resp::{Error, Reply};
+use crate::collection::{missed, read, write_entry};
+use crate::exec::Exec;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::types::hash::Hash;
+use coreslot_storage::types::listpack::Entry;
 
 /// `HGET key field`
 pub fn hget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,12 +1,12 @@
 //! HRANDFIELD: random fields.
 
 use super::expiry::expire_lazily;
-use crate::base::random::Random;
-use crate::data::command::collection::{read, write_entry};
-use crate::data::command::sample::{Source, Wanted, draw_none, sample};
-use crate::data::exec::Exec;
-use crate::data::types::hash::{Hash, Pair};
-use crate::resp::{Error, Proto, Reply};
+use crate::collection::{read, write_entry};
+use crate::exec::Exec;
+use crate::sample::{Source, Wanted, draw_none, sample};
+use coreslot_base::random::Random;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_storage::types::hash::{Hash, Pair};
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
 pub fn hrandfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,14 +1,14 @@
 //! Tests of the hash commands: replies, events and replication.
 
 use super::HANDLERS;
-use crate::data::command::generic;
-use crate::data::command::recorded::replay;
-use crate::data::command::testing::{Bench, run};
-use crate::data::types::value::{Kind, Value};
-use crate::resp::Proto;
+use crate::generic;
+use crate::recorded::replay;
+use crate::testing::{Bench, run};
+use coreslot_resp::Proto;
+use coreslot_storage::types::value::{Kind, Value};
 
 fn bench() -> Bench {
-    Bench::new(&[HANDLERS, generic::HANDLERS, crate::data::command::string::HANDLERS])
+    Bench::new(&[HANDLERS, generic::HANDLERS, crate::string::HANDLERS])
 }
 
 fn reply(bench: &mut Bench, line: &str) -> String {

@@ -3,13 +3,13 @@
 
 use super::expiry::{self, NO_COUNT, Unit, fields};
 use super::write::delete_fields;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::{edit_or_create, remove_emptied};
-use crate::data::exec::Exec;
-use crate::data::types::EncodingConfig;
-use crate::data::types::hash::Hash;
-use crate::data::types::listpack::Entry;
-use crate::resp::Error;
+use crate::collection::{edit_or_create, remove_emptied};
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::EncodingConfig;
+use coreslot_storage::types::hash::Hash;
+use coreslot_storage::types::listpack::Entry;
 
 /// The change to apply to the fields' TTLs.
 #[derive(Clone, Copy)]

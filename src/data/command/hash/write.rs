@@ -1,11 +1,11 @@
 //! Writing hashes: HSET, HSETNX, HMSET, HDEL, HINCRBY and HINCRBYFLOAT.
 
 use super::expiry::{imply_expiry, report_expired};
-use crate::base::number::{LongDouble, parse_i64};
-use crate::data::command::collection::{edit_or_create, remove_emptied};
-use crate::data::exec::Exec;
-use crate::data::types::hash::Hash;
-use crate::resp::Error;
+use crate::collection::{edit_or_create, remove_emptied};
+use crate::exec::Exec;
+use coreslot_base::number::{LongDouble, parse_i64};
+use coreslot_resp::Error;
+use coreslot_storage::types::hash::Hash;
 use smallvec::SmallVec;
 
 /// `HSET key field value [field value ...]`

@@ -1,10 +1,10 @@
 //! The HyperLogLog debugging commands: PFDEBUG and PFSELFTEST.
 
 use super::{current, encoding_of};
-use crate::data::exec::Exec;
-use crate::data::store::Deadline;
-use crate::data::types::hyperloglog::{self as hll, Encoding, REGISTERS, dense, sparse};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_resp::Error;
+use coreslot_storage::store::Deadline;
+use coreslot_storage::types::hyperloglog::{self as hll, Encoding, REGISTERS, dense, sparse};
 
 /// The number of elements that PFSELFTEST adds. It is small so that the test does not stall other clients.
 const SELFTEST_ELEMENTS: u64 = 10_000;

@@ -6,12 +6,12 @@ pub mod debug;
 mod tests;
 
 use super::string::{announce_new, current, missed, read};
-use crate::base::notify::Class;
-use crate::data::exec::{Exec, Handler};
-use crate::data::key::Key;
-use crate::data::store::Deadline;
-use crate::data::types::hyperloglog::{self as hll, Corrupt, Encoding, REGISTERS};
-use crate::resp::Error;
+use crate::exec::{Exec, Handler};
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Deadline;
+use coreslot_storage::types::hyperloglog::{self as hll, Encoding, REGISTERS};
 
 /// The HyperLogLog commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[
@@ -21,12 +21,6 @@ pub const HANDLERS: &[(&str, Handler)] = &[
     ("pfmerge", pfmerge),
     ("pfselftest", debug::pfselftest),
 ];
-
-impl From<Corrupt> for Error {
-    fn from(_: Corrupt) -> Error {
-        Error::new("INVALIDOBJ Corrupted HLL object detected")
-    }
-}
 
 /// Returns the HyperLogLog encoding of `value`, or an error if it is not a HyperLogLog.
 fn encoding_of(value: &[u8]) -> Result<Encoding, Error> {

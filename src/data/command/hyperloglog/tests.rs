@@ -1,9 +1,9 @@
 //! Tests the HyperLogLog commands against a recorded session with redis-server.
 
 use super::HANDLERS;
-use crate::data::command::recorded::replay;
-use crate::data::command::testing::{Bench, run};
-use crate::data::command::{generic, list, string};
+use crate::recorded::replay;
+use crate::testing::{Bench, run};
+use crate::{generic, list, string};
 
 #[test]
 fn matches_redis_recording() {

@@ -3,10 +3,10 @@
 use super::get::Format;
 use super::write::{Rules, Update, value_at, write_length};
 use super::{Done, NO_ARRAY, integer, parse_value, path_at};
-use crate::data::exec::Exec;
-use crate::data::types::json::path::is_legacy;
-use crate::data::types::json::{Edit, Json, Member};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_resp::Error;
+use coreslot_storage::types::json::path::is_legacy;
+use coreslot_storage::types::json::{Edit, Json, Member};
 use smallvec::SmallVec;
 
 /// Returns the length of the value at `address`, if it is an array.

@@ -2,11 +2,11 @@
 
 use super::write::{Rules, Update, edit, value_at};
 use super::{Done, path_at};
-use crate::data::exec::Exec;
-use crate::data::types::json::scalar::unescape;
-use crate::data::types::json::select::Address;
-use crate::data::types::json::{Edit, Json, Node, path};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_resp::Error;
+use coreslot_storage::types::json::scalar::unescape;
+use coreslot_storage::types::json::select::Address;
+use coreslot_storage::types::json::{Edit, Json, Node, path};
 
 /// `JSON.DEL key [path]`. As in Redis, removing the last member of the root array or object also deletes the key.
 pub fn del(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {

@@ -1,13 +1,13 @@
 //! JSON.GET and JSON.MGET, and the formats in which values are returned.
 
 use super::{Done, NO_PATH, check_reply_size, read, write_text};
-use crate::data::exec::Exec;
-use crate::data::types::json::Node;
-use crate::data::types::json::path::{self, is_legacy};
-use crate::data::types::json::print::Layout;
-use crate::data::types::json::scalar::{Number, put_string, unescape};
-use crate::data::types::json::select::Selector;
-use crate::resp::{Error, Proto, Reply};
+use crate::exec::Exec;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_storage::types::json::Node;
+use coreslot_storage::types::json::path::{self, is_legacy};
+use coreslot_storage::types::json::print::Layout;
+use coreslot_storage::types::json::scalar::{Number, put_string, unescape};
+use coreslot_storage::types::json::select::Selector;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
 

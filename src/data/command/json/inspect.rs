@@ -2,12 +2,12 @@
 
 use super::get::Format;
 use super::{Done, NO_ARRAY, NO_KEY, NO_PATH, NOT_A_STRING, check_reply_size, integer, parse_value, path_at, read};
-use crate::data::exec::Exec;
-use crate::data::types::json::path::{self, is_legacy};
-use crate::data::types::json::scalar::unescape;
-use crate::data::types::json::select::Selector;
-use crate::data::types::json::{Json, Node};
-use crate::resp::{Error, Proto, Reply};
+use crate::exec::Exec;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_storage::types::json::path::{self, is_legacy};
+use coreslot_storage::types::json::scalar::unescape;
+use coreslot_storage::types::json::select::Selector;
+use coreslot_storage::types::json::{Json, Node};
 
 const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 

@@ -14,13 +14,11 @@ mod write;
 mod tests;
 
 use super::collection;
-use crate::base::number::parse_i64;
-use crate::data::exec::{Exec, Handler};
-use crate::data::types::json::parse::{Parsed, Precision, parse};
-use crate::data::types::json::path::SyntaxError;
-use crate::data::types::json::select::TooExpensive;
-use crate::data::types::json::{Json, MAX_SIZE, Node};
-use crate::resp::{Error, Reply};
+use crate::exec::{Exec, Handler};
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::types::json::parse::{Parsed, Precision, parse};
+use coreslot_storage::types::json::{Json, MAX_SIZE, Node};
 
 /// The handlers, by command name.
 pub const HANDLERS: &[(&str, Handler)] = &[
@@ -58,18 +56,6 @@ const NO_KEY: &str = "ERR could not perform this operation on a key that doesn't
 const NO_PATH: &str = "ERR Path does not exist";
 const NO_ARRAY: &str = "ERR Path does not exist or not an array";
 const NOT_A_STRING: &str = "WRONGTYPE wrong type of path value - expected string";
-
-impl From<SyntaxError> for Error {
-    fn from(error: SyntaxError) -> Error {
-        Error::new(format!("ERR {error}"))
-    }
-}
-
-impl From<TooExpensive> for Error {
-    fn from(error: TooExpensive) -> Error {
-        Error::new(format!("ERR {error}"))
-    }
-}
 
 /// Returns the path argument at `index`. If the argument is omitted, returns `.`, the legacy path of the root.
 fn path_at<'a>(args: &[&'a [u8]], index: usize) -> &'a [u8] {

@@ -3,12 +3,12 @@
 use super::get::write_number;
 use super::write::{Rules, Update, value_at, write_length};
 use super::{Done, NOT_A_STRING, parse_value};
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::types::json::path::is_legacy;
-use crate::data::types::json::scalar::Number;
-use crate::data::types::json::{Edit, Node};
-use crate::resp::{Error, Proto};
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Proto};
+use coreslot_storage::types::json::path::is_legacy;
+use coreslot_storage::types::json::scalar::Number;
+use coreslot_storage::types::json::{Edit, Node};
 use smallvec::SmallVec;
 
 /// The integer and floating-point versions of an arithmetic operation. The integer version returns `None` if it cannot produce an

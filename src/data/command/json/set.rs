@@ -2,16 +2,16 @@
 
 use super::write::{Rules, edit, path_to, report, value_at};
 use super::{Done, parse_value};
-use crate::base::notify::Class;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::Deadline;
-use crate::data::types::json::parse::{Parsed, Precision};
-use crate::data::types::json::path::{Step, is_root};
-use crate::data::types::json::select::{Dialect, Selector};
-use crate::data::types::json::{Edit, Json, Member, Node};
-use crate::data::types::value::Object;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Deadline;
+use coreslot_storage::types::json::parse::{Parsed, Precision};
+use coreslot_storage::types::json::path::{Step, is_root};
+use coreslot_storage::types::json::select::{Dialect, Selector};
+use coreslot_storage::types::json::{Edit, Json, Member, Node};
+use coreslot_storage::types::value::Object;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 

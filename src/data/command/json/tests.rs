@@ -1,8 +1,8 @@
 //! Tests the JSON commands against a recorded session with Redis 8.8. Also tests their limits, and replication from Valkey.
 
 use super::HANDLERS;
-use crate::data::command::testing::{Bench, run};
-use crate::data::command::{generic, recorded, string};
+use crate::testing::{Bench, run};
+use crate::{generic, recorded, string};
 
 fn bench_with(document: &str) -> Bench {
     let mut bench = Bench::new(&[HANDLERS, generic::HANDLERS, string::HANDLERS]);

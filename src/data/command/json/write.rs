@@ -1,14 +1,14 @@
 //! The steps that all writes share: finding the matches, enforcing the limits, and reporting the change.
 
 use super::{Done, NO_KEY};
-use crate::base::notify::Class;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::json::parse::Parsed;
-use crate::data::types::json::path::{Context, Step, Steps, is_legacy};
-use crate::data::types::json::select::{Address, Dialect, Selector, TooExpensive};
-use crate::data::types::json::{Json, MAX_DEPTH, MAX_SIZE, Node};
-use crate::resp::{Error, Reply};
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::types::json::parse::Parsed;
+use coreslot_storage::types::json::path::{Context, Step, Steps, is_legacy};
+use coreslot_storage::types::json::select::{Address, Dialect, Selector, TooExpensive};
+use coreslot_storage::types::json::{Json, MAX_DEPTH, MAX_SIZE, Node};
 use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

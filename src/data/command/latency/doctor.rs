@@ -2,7 +2,7 @@
 //! because users search for them. The advice is specific to coreslot.
 
 use super::{Monitor, Series};
-use crate::contract::settings::Settings;
+use coreslot_contract::settings::Settings;
 use std::fmt::Write;
 
 /// Returns the report on the events that `monitor` has recorded. `now` is in Unix milliseconds.

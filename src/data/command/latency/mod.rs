@@ -7,7 +7,7 @@ pub mod doctor;
 pub mod graph;
 
 use super::help;
-use crate::resp::{Error, Reply};
+use coreslot_resp::{Error, Reply};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The maximum number of samples in a series. Source: Redis 7.0 `LATENCY_TS_LEN`.
@@ -160,7 +160,7 @@ const HELP: &[&str] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Proto;
+    use coreslot_resp::Proto;
 
     fn reply_text(write: impl FnOnce(&mut Reply<'_>)) -> String {
         let mut out = Vec::new();

@@ -6,11 +6,11 @@
 use super::pop::{MultiPop, take_one};
 use super::transfer::{Ends, transfer};
 use super::{Done, exists, pop_name};
-use crate::data::command::timeout;
-use crate::data::exec::{Block, Exec, TimeoutReply};
-use crate::data::key::Key;
-use crate::data::types::list::End;
-use crate::resp::Error;
+use crate::exec::{Block, Exec, TimeoutReply};
+use crate::timeout;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::types::list::End;
 
 /// `BLPOP key [key ...] timeout`
 pub fn blpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {

@@ -13,11 +13,11 @@ mod transfer;
 mod tests;
 
 use super::collection::{edit_or_create, remove_emptied};
-use crate::base::notify::Class;
-use crate::data::exec::{Exec, Handler};
-use crate::data::key::Key;
-use crate::data::types::list::{End, Limits, List};
-use crate::resp::{Error, Reply};
+use crate::exec::{Exec, Handler};
+use coreslot_base::notify::Class;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::types::list::{End, Limits, List};
 
 /// The list commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[

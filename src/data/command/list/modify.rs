@@ -2,13 +2,13 @@
 
 use super::read::range;
 use super::{Done, edit, limits};
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::remove_emptied;
-use crate::data::exec::Exec;
-use crate::data::types::list::End;
-use crate::data::types::value::Object;
-use crate::resp::Error;
+use crate::collection::remove_emptied;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::list::End;
+use coreslot_storage::types::value::Object;
 
 /// `LSET key index element`
 pub fn lset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {

@@ -2,12 +2,12 @@
 
 use super::read::{not_negative, write};
 use super::{Done, edit, exists, finish_pop, parse_end, pop_name};
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::list::End;
-use crate::data::types::value::Object;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::types::list::End;
+use coreslot_storage::types::value::Object;
 
 /// `LPOP key [count]`
 pub fn lpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {

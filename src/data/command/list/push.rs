@@ -1,9 +1,9 @@
 //! LPUSH, RPUSH, LPUSHX, RPUSHX.
 
 use super::{Done, exists, push};
-use crate::base::notify::Class;
-use crate::data::exec::Exec;
-use crate::data::types::list::End;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_storage::types::list::End;
 
 /// `LPUSH key element [element ...]`
 pub fn lpush(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {

@@ -1,13 +1,13 @@
 //! LLEN, LINDEX, LRANGE, LPOS.
 
 use super::Done;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::{missed, read};
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::list::{End, List};
-use crate::data::types::listpack::Entry;
-use crate::resp::{Error, Reply};
+use crate::collection::{missed, read};
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::types::list::{End, List};
+use coreslot_storage::types::listpack::Entry;
 use std::ops::ControlFlow;
 
 /// Writes an element as a byte string.

@@ -1,11 +1,11 @@
 //! Checks that replies, keyspace events and replicated commands match redis-server 7.0.15.
 
 use super::HANDLERS;
-use crate::data::command::generic;
-use crate::data::command::testing::{Bench, run};
+use crate::generic;
+use crate::testing::{Bench, run};
 
 fn bench() -> Bench {
-    Bench::new(&[HANDLERS, generic::HANDLERS, crate::data::command::string::HANDLERS])
+    Bench::new(&[HANDLERS, generic::HANDLERS, crate::string::HANDLERS])
 }
 
 fn reply_to(bench: &mut Bench, line: &str) -> String {

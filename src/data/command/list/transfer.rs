@@ -1,11 +1,11 @@
 //! LMOVE and RPOPLPUSH: move an element between two lists, or within one list.
 
 use super::{Done, edit, exists, finish_pop, parse_end, push};
-use crate::base::notify::Class;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::list::End;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::types::list::End;
 
 /// The end to pop from and the end to push to.
 #[derive(Clone, Copy)]

@@ -1,15 +1,15 @@
 //! Set operations: SINTER, SUNION, SDIFF, their STORE variants, and SINTERCARD.
 
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::{missed, write_entry};
-use crate::data::exec::Exec;
-use crate::data::store::{Collection, Deadline, Stores};
-use crate::data::types::EncodingConfig;
-use crate::data::types::listpack::Entry;
-use crate::data::types::set::Set;
-use crate::data::types::value::Kind;
-use crate::resp::Error;
+use crate::collection::{missed, write_entry};
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::store::{Collection, Deadline, Stores};
+use coreslot_storage::types::EncodingConfig;
+use coreslot_storage::types::listpack::Entry;
+use coreslot_storage::types::set::Set;
+use coreslot_storage::types::value::Kind;
 
 /// `SINTER key [key ...]`
 pub fn sinter(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -99,7 +99,7 @@ pub fn sdiffstore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// The slot and handle of each input key, or `None` for a missing key.
 struct Sets(Vec<Option<Found>>);
 
-type Found = (crate::slot::Slot, crate::data::store::Handle);
+type Found = (coreslot_slot::Slot, coreslot_storage::store::Handle);
 
 impl Sets {
     /// Looks up all keys, and checks that each is a set or missing.

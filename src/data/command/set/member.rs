@@ -1,11 +1,11 @@
 //! Basic set commands: SADD, SREM, SMOVE, SISMEMBER, SMISMEMBER, SCARD, SMEMBERS.
 
-use crate::base::notify::Class;
-use crate::data::command::collection::{edit_or_create, missed, read, remove_emptied, write_entry};
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::set::Set;
-use crate::resp::Error;
+use crate::collection::{edit_or_create, missed, read, remove_emptied, write_entry};
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::types::set::Set;
 
 /// `SADD key member [member ...]`
 pub fn sadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -7,9 +7,9 @@ pub mod pop;
 #[cfg(test)]
 mod tests;
 
-use crate::data::exec::{Exec, Handler};
-use crate::data::types::set::Set;
-use crate::resp::Error;
+use crate::exec::{Exec, Handler};
+use coreslot_resp::Error;
+use coreslot_storage::types::set::Set;
 
 /// The set commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[

@@ -1,14 +1,14 @@
 //! Random members: SPOP and SRANDMEMBER.
 
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::base::random::Random;
-use crate::data::command::collection::{read, remove_emptied, write_entry};
-use crate::data::command::sample::{Wanted, draw_none, sample};
-use crate::data::exec::Exec;
-use crate::data::types::EncodingConfig;
-use crate::data::types::set::Set;
-use crate::resp::Error;
+use crate::collection::{read, remove_emptied, write_entry};
+use crate::exec::Exec;
+use crate::sample::{Wanted, draw_none, sample};
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_base::random::Random;
+use coreslot_resp::Error;
+use coreslot_storage::types::EncodingConfig;
+use coreslot_storage::types::set::Set;
 
 /// If the ratio of removed to remaining members reaches this value, SPOP builds a new set from randomly chosen members to keep.
 /// That is faster than removing members one by one.

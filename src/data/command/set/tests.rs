@@ -1,9 +1,9 @@
 //! Tests of the set commands: replies, events and replication.
 
 use super::HANDLERS;
-use crate::data::command::testing::{Bench, run};
-use crate::data::command::{generic, hash, string};
-use crate::resp::Proto;
+use crate::testing::{Bench, run};
+use crate::{generic, hash, string};
+use coreslot_resp::Proto;
 use std::collections::HashSet;
 
 fn bench() -> Bench {

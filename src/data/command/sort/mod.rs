@@ -1,6 +1,6 @@
 //! SORT and SORT_RO: sort the elements of a list, set or sorted set, by value or by external keys.
 //!
-//! On a standalone node with several cores, [`crate::data::route`] locks every shard for a command with a BY or GET pattern,
+//! On a standalone node with several cores, [`crate::route`] locks every shard for a command with a BY or GET pattern,
 //! because the keys that the pattern refers to are known only during execution.
 
 mod options;
@@ -11,17 +11,17 @@ mod tests;
 
 use super::collection::{missed, write_entry};
 use super::list;
-use crate::base::double;
-use crate::base::notify::Class;
-use crate::data::exec::{Exec, Handler};
-use crate::data::key::Key;
-use crate::data::store::{Collection, Deadline, Handle, Store};
-use crate::data::types::list::{End, List};
-use crate::data::types::listpack::Entry;
-use crate::data::types::set::Set;
-use crate::data::types::value::Kind;
-use crate::data::types::zset::Zset;
-use crate::resp::Error;
+use crate::exec::{Exec, Handler};
+use coreslot_base::double;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::{Collection, Deadline, Handle, Store};
+use coreslot_storage::types::list::{End, List};
+use coreslot_storage::types::listpack::Entry;
+use coreslot_storage::types::set::Set;
+use coreslot_storage::types::value::Kind;
+use coreslot_storage::types::zset::Zset;
 use options::{By, Options};
 use pattern::look_up;
 use std::cmp::Ordering;

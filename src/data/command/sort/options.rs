@@ -1,10 +1,10 @@
 //! Option parsing for SORT.
 
-use crate::base::number::parse_i64;
-use crate::data::command::keyspace::slot_of_pattern;
-use crate::data::command::spec::options::{Parsed, SortOption};
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::keyspace::slot_of_pattern;
+use crate::spec::options::{Parsed, SortOption};
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
 use std::ops::Range;
 
 /// The sort key.

@@ -1,10 +1,10 @@
 //! The BY and GET patterns of SORT, in which `*` is replaced by the element. `weight_*` refers to a string key,
 //! `object_*->name` to a hash field, and `#` to the element itself.
 
-use crate::data::command::collection::missed;
-use crate::data::exec::Exec;
-use crate::data::types::hash::Hash;
-use crate::data::types::listpack::Entry;
+use crate::collection::missed;
+use crate::exec::Exec;
+use coreslot_storage::types::hash::Hash;
+use coreslot_storage::types::listpack::Entry;
 
 /// Returns the value that `pattern` refers to for `element`.
 pub fn look_up(exec: &mut Exec<'_>, pattern: &[u8], element: &[u8]) -> Option<Vec<u8>> {

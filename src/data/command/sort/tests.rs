@@ -1,9 +1,9 @@
 //! Tests of SORT: orders, patterns and STORE.
 
 use super::HANDLERS;
-use crate::data::command::testing::{Bench, run};
-use crate::data::command::{hash, list, set, string, zset};
-use crate::resp::Proto;
+use crate::testing::{Bench, run};
+use crate::{hash, list, set, string, zset};
+use coreslot_resp::Proto;
 
 fn bench() -> Bench {
     Bench::new(&[HANDLERS, list::HANDLERS, set::HANDLERS, zset::HANDLERS, hash::HANDLERS, string::HANDLERS])

@@ -5,10 +5,10 @@
 use super::doc::{ARG_FLAG_NAMES, Arg};
 use super::keys::key_positions;
 use super::{Begin, Find, KeySpec, Spec, access, acl, commands, find_full, flag, lookup};
-use crate::base::glob;
-use crate::data::command::modules;
-use crate::data::command::spec::KeyUse;
-use crate::resp::{Error, Reply};
+use crate::modules;
+use crate::spec::KeyUse;
+use coreslot_base::glob;
+use coreslot_resp::{Error, Reply};
 
 /// Executes COMMAND or its subcommand `args[1]`. [`resolve`](super::resolve) must have validated `args`.
 pub fn command(args: &[&[u8]], reply: &mut Reply<'_>, visible: impl Fn(&Spec) -> bool) -> Result<(), Error> {
@@ -355,7 +355,7 @@ fn pair(name: &str, value: &str, reply: &mut Reply<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Proto;
+    use coreslot_resp::Proto;
 
     /// Runs `line` and returns the reply, with each CRLF replaced by a space.
     fn run(proto: Proto, line: &str, visible: impl Fn(&Spec) -> bool) -> String {

@@ -8,7 +8,7 @@ use super::Spec;
 use super::flags::access::{ACCESS, DELETE, OW, RM, RO, RW, UPDATE};
 use super::options::{MigrateOption, SortOption, XreadOption, georadius_destination};
 use super::row::{Begin, Find, KeySpec, KeyUse, KeyUses};
-use crate::base::number::parse_i64;
+use coreslot_base::number::parse_i64;
 
 /// Returns the argument index of the first key, for routing.
 #[inline]

@@ -22,7 +22,7 @@ pub use flags::{access, acl, flag};
 pub use row::{Begin, Find, KeyRange, KeySpec, KeyUse, KeyUses, Keys};
 pub use table::{COUNT, TOP_LEVEL, all, commands, find, find_full};
 
-use crate::resp::Error;
+use coreslot_resp::Error;
 use row::{INLINE_KEYS, Row};
 use smallvec::SmallVec;
 use std::fmt;

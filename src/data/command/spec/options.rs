@@ -3,7 +3,7 @@
 //! A command's handler and its key extraction function both parse options with [`scan`], so they cannot disagree about which
 //! arguments are keys. The handler rejects any option that is not listed here with a syntax error.
 
-use crate::resp::Error;
+use coreslot_resp::Error;
 
 /// A command's options. Each entry has the keyword, the value that identifies the option, and the number of arguments after the
 /// keyword.

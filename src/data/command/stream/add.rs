@@ -4,11 +4,11 @@ use super::Done;
 use super::args::{self, NewId};
 use super::idempotency::{self, Token};
 use super::references::Deleted;
-use crate::base::notify::Class;
-use crate::data::command::collection::edit_or_create;
-use crate::data::exec::Exec;
-use crate::data::types::stream::{Id, NodeLimits, Stream};
-use crate::resp::Error;
+use crate::collection::edit_or_create;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::types::stream::{Id, NodeLimits, Stream};
 use smallvec::SmallVec;
 
 /// The maximum number of expired idempotent IDs that one XADD frees.

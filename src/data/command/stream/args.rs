@@ -1,10 +1,10 @@
 //! Argument parsing for the stream commands: IDs, intervals and trimming options.
 
-use crate::base::bytes::to_lower;
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::types::stream::{Id, Keep, References};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::stream::{Id, Keep, References};
 
 const BAD_ID: Error =
     Error::Other(std::borrow::Cow::Borrowed("ERR Invalid stream ID specified as stream command argument"));

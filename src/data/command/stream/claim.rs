@@ -4,11 +4,11 @@ use super::pending::group_of;
 use super::{
     Claimed, Done, args, consumer_created, edit, no_group, pending_changed, replicate_group, write_entries, write_id,
 };
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::stream::{Id, Pending, Stream};
-use crate::resp::{Error, Reply};
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::types::stream::{Id, Pending, Stream};
 
 /// The parameters of a claim.
 struct Claim<'a> {

@@ -1,14 +1,14 @@
 //! XGROUP: groups and their consumers.
 
 use super::{Done, args, edit, replicate_group};
-use crate::base::bytes::to_lower;
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::edit_or_create;
-use crate::data::command::help::{self as usage, syntax_error};
-use crate::data::exec::Exec;
-use crate::data::types::stream::{Group, Id, Stream};
-use crate::resp::Error;
+use crate::collection::edit_or_create;
+use crate::exec::Exec;
+use crate::help::{self as usage, syntax_error};
+use coreslot_base::bytes::to_lower;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::stream::{Group, Id, Stream};
 
 const NO_KEY: &str = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
                       MKSTREAM option to create an empty stream automatically.";

@@ -5,14 +5,14 @@
 
 use super::args::{self, NewId};
 use super::{Done, edit, write_id};
-use crate::base::bytes::to_lower;
-use crate::base::number::parse_i64;
-use crate::contract::settings::IdempotencyLimits;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::Collection;
-use crate::data::types::stream::{Id, Idempotency, Stream};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::number::parse_i64;
+use coreslot_contract::settings::IdempotencyLimits;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Collection;
+use coreslot_storage::types::stream::{Id, Idempotency, Stream};
 use std::borrow::Cow;
 
 /// A producer ID and an idempotent ID (IID), which together identify a message across retries.

@@ -1,12 +1,12 @@
 //! XINFO: introspection of streams, groups and consumers.
 
 use super::{Done, write_array, write_entries, write_id};
-use crate::base::number::parse_i64;
-use crate::data::command::collection;
-use crate::data::command::help::{self as usage, syntax_error};
-use crate::data::exec::Exec;
-use crate::data::types::stream::{Group, Id, Idempotency, Stream};
-use crate::resp::{Error, Reply};
+use crate::collection;
+use crate::exec::Exec;
+use crate::help::{self as usage, syntax_error};
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::types::stream::{Group, Id, Idempotency, Stream};
 
 const ALL: (Id, Id) = (Id::ZERO, Id::MAX);
 

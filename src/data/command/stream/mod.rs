@@ -16,11 +16,11 @@ pub mod trim;
 #[cfg(test)]
 mod tests;
 
-use crate::base::notify::Class;
-use crate::data::exec::{Exec, Handler};
-use crate::data::key::Key;
-use crate::data::types::stream::{Group, Id, Stream, View};
-use crate::resp::{Error, Reply};
+use crate::exec::{Exec, Handler};
+use coreslot_base::notify::Class;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::types::stream::{Group, Id, Stream, View};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 

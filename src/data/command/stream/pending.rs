@@ -1,11 +1,11 @@
 //! XPENDING and XACK: list and acknowledge pending entries.
 
 use super::{Done, args, edit, no_group, write_id};
-use crate::base::number::parse_i64;
-use crate::data::command::collection;
-use crate::data::exec::Exec;
-use crate::data::types::stream::{Group, Id, Pending, Stream};
-use crate::resp::{Error, Reply};
+use crate::collection;
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::types::stream::{Group, Id, Pending, Stream};
 use smallvec::SmallVec;
 
 /// `XACK key group id [id ...]`

@@ -1,11 +1,11 @@
 //! XLEN, XRANGE and XREVRANGE.
 
 use super::{Done, args};
-use crate::base::number::parse_i64;
-use crate::data::command::collection;
-use crate::data::exec::Exec;
-use crate::data::types::stream::Stream;
-use crate::resp::Error;
+use crate::collection;
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::stream::Stream;
 
 /// `XLEN key`
 pub fn xlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {

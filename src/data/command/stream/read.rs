@@ -4,12 +4,12 @@ use super::{
     Claimed, Done, args, consumer_created, edit, pending_changed, replicate_group, write_array, write_contents,
     write_entry, write_id,
 };
-use crate::base::number::parse_i64;
-use crate::data::command::spec::options::{Parsed, XreadOption};
-use crate::data::command::{collection, timeout};
-use crate::data::exec::{Block, Exec, TimeoutReply};
-use crate::data::types::stream::{ConsumerNumber, Group, Id, Pending, Stream, View};
-use crate::resp::{Error, Proto, Reply};
+use crate::exec::{Block, Exec, TimeoutReply};
+use crate::spec::options::{Parsed, XreadOption};
+use crate::{collection, timeout};
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_storage::types::stream::{ConsumerNumber, Group, Id, Pending, Stream, View};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 

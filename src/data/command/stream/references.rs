@@ -3,12 +3,12 @@
 
 use super::args::{self, Trim};
 use super::{Done, edit};
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::types::stream::{Id, References, Stream};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::types::stream::{Id, References, Stream};
 
 /// The entries removed from a stream and from its groups' pending lists.
 #[derive(Default)]

@@ -2,11 +2,11 @@
 
 use super::pending::group_of;
 use super::{Claimed, Done, args, edit, no_group, pending_changed};
-use crate::base::bytes::to_lower;
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::types::stream::{Id, Pending, Stream};
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::stream::{Id, Pending, Stream};
 
 /// The parsed arguments of XNACK.
 struct Release {

@@ -1,7 +1,7 @@
 //! Tests of stream deletion, trimming and reads with consumer groups.
 
 use super::HANDLERS;
-use crate::data::command::testing::{Bench, run};
+use crate::testing::{Bench, run};
 
 /// Runs each command, and checks its reply (with CRLF replaced by a space) and the replicated commands.
 fn check(bench: &mut Bench, lines: &[(&str, &str, &[&str])]) {

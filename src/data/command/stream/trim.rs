@@ -3,12 +3,12 @@
 use super::Done;
 use super::args;
 use super::references::Deleted;
-use crate::base::bytes::to_lower;
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::types::stream::Id;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::stream::Id;
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]`
 pub fn xtrim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {

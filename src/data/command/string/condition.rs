@@ -2,10 +2,10 @@
 //! sending the value. The digest is 64-bit XXH3, as in Redis 8.4.
 
 use super::{current, exists, missed, read, remove};
-use crate::base::bytes::to_lower;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::bytes::to_lower;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The length of a digest in hexadecimal digits.

@@ -1,11 +1,11 @@
 //! Counters: INCR, INCRBY, DECR, DECRBY and INCRBYFLOAT.
 
 use super::{current, write};
-use crate::base::notify::Class;
-use crate::base::number::{LongDouble, parse_i64};
-use crate::data::exec::Exec;
-use crate::data::store::Deadline;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_base::number::{LongDouble, parse_i64};
+use coreslot_resp::Error;
+use coreslot_storage::store::Deadline;
 
 /// `INCR key`
 pub fn incr(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -2,13 +2,13 @@
 
 use super::set::reply_old_value;
 use super::{missed, read, remove, replace};
-use crate::base::notify::Class;
-use crate::base::simulation::Threshold;
-use crate::data::command::expiry_args::{Base, Expiry, deadline};
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::Deadline;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::expiry_args::{Base, Expiry, deadline};
+use coreslot_base::notify::Class;
+use coreslot_base::simulation::Threshold;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Deadline;
 
 /// `GET key`
 pub fn get(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,14 +1,14 @@
 //! INCREX: a counter with bounds and a TTL, for rate limiting.
 
 use super::{current, write};
-use crate::base::bytes::to_lower;
-use crate::base::notify::Class;
-use crate::base::number::{LongDouble, parse_i64};
-use crate::data::command::expiry_args::{Expiry, deadline};
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::Deadline;
-use crate::resp::{Error, Proto, Reply};
+use crate::exec::Exec;
+use crate::expiry_args::{Expiry, deadline};
+use coreslot_base::bytes::to_lower;
+use coreslot_base::notify::Class;
+use coreslot_base::number::{LongDouble, parse_i64};
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Deadline;
 
 /// The numeric type of a counter: integer or floating point.
 trait Number: Copy {

@@ -4,9 +4,9 @@
 //! limits its size. Backtracking breaks ties as Redis does, so that both return the same subsequence.
 
 use super::missed;
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::resp::{Error, Reply};
+use crate::exec::Exec;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Reply};
 use std::ops::RangeInclusive;
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`

@@ -15,13 +15,13 @@ pub mod set;
 #[cfg(test)]
 mod tests;
 
-use crate::base::ids::Db;
-use crate::base::notify::Class;
-use crate::data::exec::{Exec, Handler};
-use crate::data::key::Key;
-use crate::data::store::{Deadline, Stores};
-use crate::data::types::value::{Kind, Object};
-use crate::resp::Error;
+use crate::exec::{Exec, Handler};
+use coreslot_base::ids::Db;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::{Deadline, Stores};
+use coreslot_storage::types::value::{Kind, Object};
 
 /// The string commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[

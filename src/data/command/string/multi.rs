@@ -5,14 +5,14 @@
 use super::condition::Condition;
 use super::set::write_with_expiry;
 use super::{exists, missed, replace};
-use crate::base::ids::Db;
-use crate::base::number::parse_i64;
-use crate::data::command::expiry_args::{Expiry, deadline};
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::Deadline;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::expiry_args::{Expiry, deadline};
 use bumpalo::Bump;
+use coreslot_base::ids::Db;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Deadline;
 
 /// The number of keys per batch: roughly the number of outstanding cache misses that a CPU core supports.
 const BATCH: usize = 16;

@@ -1,11 +1,11 @@
 //! Parts of strings: APPEND, STRLEN, GETRANGE (and its old name SUBSTR), SETRANGE.
 
 use super::{announce_new, current, missed, read, write};
-use crate::base::notify::Class;
-use crate::base::number::parse_i64;
-use crate::data::exec::Exec;
-use crate::data::store::Deadline;
-use crate::resp::Error;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::store::Deadline;
 
 /// `APPEND key value`
 pub fn append(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -2,12 +2,12 @@
 
 use super::condition::Condition;
 use super::{exists, missed, read, replace};
-use crate::base::notify::Class;
-use crate::data::command::expiry_args::{Base, Expiry, Unit, deadline};
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::data::store::Deadline;
-use crate::resp::Error;
+use crate::exec::Exec;
+use crate::expiry_args::{Base, Expiry, Unit, deadline};
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
+use coreslot_storage::store::Deadline;
 
 /// `SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
 /// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`

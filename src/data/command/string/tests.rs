@@ -1,11 +1,11 @@
 //! Tests of the string commands against a recording of redis-server 7.0.15: replies, keyspace events and replication.
 
 use super::HANDLERS;
-use crate::base::ids::Db;
-use crate::data::command::recorded::replay;
-use crate::data::command::testing::{Bench, START, run, words};
-use crate::data::command::{generic, set};
-use crate::resp::Proto;
+use crate::recorded::replay;
+use crate::testing::{Bench, START, run, words};
+use crate::{generic, set};
+use coreslot_base::ids::Db;
+use coreslot_resp::Proto;
 use proptest::prelude::*;
 
 /// One command of `replies.txt`, with the reply, keyspace events and replicated commands that Redis produced.
@@ -245,7 +245,7 @@ fn keepttl_ignores_expired_key() {
 #[test]
 fn disabled_events_are_not_recorded() {
     let mut bench = Bench::new(&[HANDLERS]);
-    bench.settings.notify = crate::base::notify::Class::default();
+    bench.settings.notify = coreslot_base::notify::Class::default();
     run(&mut bench, "SET a 1 EX 1 GET");
     run(&mut bench, "MGET a b c");
     assert!(bench.events().is_empty());
@@ -305,7 +305,7 @@ proptest! {
         for ((name, _), arguments) in commands {
             let mut args = vec![name.as_bytes()];
             args.extend(arguments.iter().map(Vec::as_slice));
-            if let Ok(exact) = usize::try_from(crate::data::command::spec::lookup(&args).unwrap().arity()) {
+            if let Ok(exact) = usize::try_from(crate::spec::lookup(&args).unwrap().arity()) {
                 args.truncate(exact);
             }
             let reply = bench.run_args(&args);

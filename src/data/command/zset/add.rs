@@ -1,14 +1,14 @@
 //! ZADD and ZINCRBY.
 
 use super::current;
-use crate::base::double;
-use crate::base::limits::MAX_ZSET_MEMBERS;
-use crate::base::notify::Class;
-use crate::contract::settings::EncodingLimits;
-use crate::data::command::collection::edit_or_create;
-use crate::data::exec::Exec;
-use crate::data::types::zset::Zset;
-use crate::resp::Error;
+use crate::collection::edit_or_create;
+use crate::exec::Exec;
+use coreslot_base::double;
+use coreslot_base::limits::MAX_ZSET_MEMBERS;
+use coreslot_base::notify::Class;
+use coreslot_contract::settings::EncodingLimits;
+use coreslot_resp::Error;
+use coreslot_storage::types::zset::Zset;
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]`
 pub fn zadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,9 +1,9 @@
 //! Range bounds: by score (`5`, `(5`, `-inf`), by member (`[a`, `(a`, `-`, `+`) and by rank (`0`, `-1`).
 
-use crate::base::double;
-use crate::base::number::parse_i64;
-use crate::data::types::zset::{Cut, Zset};
-use crate::resp::Error;
+use coreslot_base::double;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::zset::{Cut, Zset};
 use std::ops::Range;
 
 /// The bounds of a range.

@@ -2,21 +2,21 @@
 
 use super::add::TOO_MANY;
 use super::{Shape, store_result, write_pair};
-use crate::base::bytes::to_lower;
-use crate::base::double;
-use crate::base::hash::{HashMap, HashSet};
-use crate::base::limits::MAX_ZSET_MEMBERS;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::missed;
-use crate::data::exec::Exec;
-use crate::data::store::{Handle, Stores};
-use crate::data::types::listpack::Entry;
-use crate::data::types::set::Set;
-use crate::data::types::value::Value;
-use crate::data::types::zset::Zset;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::collection::missed;
+use crate::exec::Exec;
 use bumpalo::Bump;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::double;
+use coreslot_base::hash::{HashMap, HashSet};
+use coreslot_base::limits::MAX_ZSET_MEMBERS;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_storage::store::{Handle, Stores};
+use coreslot_storage::types::listpack::Entry;
+use coreslot_storage::types::set::Set;
+use coreslot_storage::types::value::Value;
+use coreslot_storage::types::zset::Zset;
 use std::cmp::Ordering;
 
 /// `ZUNION numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM | MIN | MAX | COUNT] [WITHSCORES]`

@@ -1,10 +1,10 @@
 //! Score, rank and count queries: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK, ZCOUNT and ZLEXCOUNT.
 
 use super::bounds::Bounds;
-use crate::data::command::collection::{missed, read};
-use crate::data::exec::Exec;
-use crate::data::types::zset::Zset;
-use crate::resp::{Error, Reply};
+use crate::collection::{missed, read};
+use crate::exec::Exec;
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::types::zset::Zset;
 
 /// `ZCARD key`
 pub fn zcard(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

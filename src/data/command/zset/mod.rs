@@ -15,15 +15,15 @@ pub mod sample;
 #[cfg(test)]
 mod tests;
 
-use crate::base::ids::Db;
-use crate::base::notify::Class;
-use crate::data::command::collection::{remove_emptied, write_entry};
-use crate::data::exec::{Exec, Handler};
-use crate::data::key::Key;
-use crate::data::store::{Collection, Deadline, Stores};
-use crate::data::types::value::Kind;
-use crate::data::types::zset::{Pair, Zset};
-use crate::resp::{Error, Proto, Reply};
+use crate::collection::{remove_emptied, write_entry};
+use crate::exec::{Exec, Handler};
+use coreslot_base::ids::Db;
+use coreslot_base::notify::Class;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::store::{Collection, Deadline, Stores};
+use coreslot_storage::types::value::Kind;
+use coreslot_storage::types::zset::{Pair, Zset};
 
 /// The sorted set commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[
@@ -88,7 +88,7 @@ fn edit<R>(
 pub fn replicate_result(exec: &mut Exec<'_>, key: &Key<'_>, zset: &Zset) {
     exec.replicate_as(&[b"DEL", key.bytes]);
     for (member, score) in zset.iter() {
-        let (mut digits, mut text) = (crate::base::double::Buffer::new(), itoa::Buffer::new());
+        let (mut digits, mut text) = (coreslot_base::double::Buffer::new(), itoa::Buffer::new());
         exec.replicate_as(&[b"ZADD", key.bytes, digits.format(score), member.text(&mut text)]);
     }
 }

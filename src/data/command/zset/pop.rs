@@ -2,12 +2,12 @@
 
 use super::remove::remove_ranks;
 use super::{Shape, current, write_pairs};
-use crate::base::bytes::to_lower;
-use crate::base::number::parse_i64;
-use crate::data::command::timeout;
-use crate::data::exec::{Block, Exec, TimeoutReply};
-use crate::data::key::Key;
-use crate::resp::{Error, Proto};
+use crate::exec::{Block, Exec, TimeoutReply};
+use crate::timeout;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::{Error, Proto};
+use coreslot_storage::key::Key;
 
 /// The end of a sorted set to pop from.
 #[derive(Clone, Copy, PartialEq)]

@@ -2,12 +2,12 @@
 
 use super::bounds::{Bounds, Limit};
 use super::{Shape, store_result, write_pairs};
-use crate::base::bytes::to_lower;
-use crate::base::number::parse_i64;
-use crate::data::command::collection::{missed, read};
-use crate::data::exec::Exec;
-use crate::data::types::zset::Zset;
-use crate::resp::Error;
+use crate::collection::{missed, read};
+use crate::exec::Exec;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::number::parse_i64;
+use coreslot_resp::Error;
+use coreslot_storage::types::zset::Zset;
 
 #[derive(Clone, Copy, PartialEq)]
 enum By {

@@ -2,11 +2,11 @@
 
 use super::bounds::Bounds;
 use super::{current, edit};
-use crate::base::notify::Class;
-use crate::data::command::collection::remove_emptied;
-use crate::data::exec::Exec;
-use crate::data::key::Key;
-use crate::resp::Error;
+use crate::collection::remove_emptied;
+use crate::exec::Exec;
+use coreslot_base::notify::Class;
+use coreslot_resp::Error;
+use coreslot_storage::key::Key;
 use std::ops::Range;
 
 /// `ZREM key member [member ...]`

@@ -1,13 +1,13 @@
 //! ZRANDMEMBER and ZSCAN.
 
 use super::{Shape, write_pair};
-use crate::base::double;
-use crate::data::command::collection::{read, write_entry};
-use crate::data::command::sample::{Wanted, draw_none, sample};
-use crate::data::command::scan::{scan, without};
-use crate::data::exec::Exec;
-use crate::data::types::zset::Zset;
-use crate::resp::Error;
+use crate::collection::{read, write_entry};
+use crate::exec::Exec;
+use crate::sample::{Wanted, draw_none, sample};
+use crate::scan::{scan, without};
+use coreslot_base::double;
+use coreslot_resp::Error;
+use coreslot_storage::types::zset::Zset;
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
 pub fn zrandmember(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {

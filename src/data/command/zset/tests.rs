@@ -1,9 +1,9 @@
 //! Tests of the sorted set commands: a recording of redis-server, and cases that a recording cannot cover.
 
 use super::HANDLERS;
-use crate::data::command::recorded::replay;
-use crate::data::command::testing::{Bench, run};
-use crate::data::command::{generic, set, string};
+use crate::recorded::replay;
+use crate::testing::{Bench, run};
+use crate::{generic, set, string};
 
 fn bench() -> Bench {
     Bench::new(&[HANDLERS, generic::HANDLERS, set::HANDLERS, string::HANDLERS])

@@ -1,10 +1,10 @@
 //! Counts the multi-core waiters on each slot, across the node. A multi-core waiter is a blocked command whose keys belong to
 //! several cores.
 
-use crate::base::limits;
-use crate::data::plane::message::hop::Waiting;
-use crate::mesh::shared_stats::Counts;
-use crate::slot::Slot;
+use crate::message::hop::Waiting;
+use coreslot_base::limits;
+use coreslot_mesh::shared_stats::Counts;
+use coreslot_slot::Slot;
 
 /// The index of the total, which follows the per-slot counters.
 const TOTAL: usize = limits::SLOTS;

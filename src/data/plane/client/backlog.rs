@@ -1,8 +1,8 @@
 //! Replies that have not been written to a client's socket yet. This is unrelated to the replication backlog.
 
-use crate::base::limits;
-use crate::base::parcel::Parcel;
-use crate::base::simulation::Threshold;
+use coreslot_base::limits;
+use coreslot_base::parcel::Parcel;
+use coreslot_base::simulation::Threshold;
 use std::collections::VecDeque;
 
 /// A client's replies that are ready to be sent but have not been written to its socket yet.

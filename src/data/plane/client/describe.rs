@@ -1,13 +1,13 @@
 //! Formats and filters clients, for CLIENT LIST, CLIENT KILL and the log. Times are Unix milliseconds.
 
-use crate::base::{escape, user_data};
-use crate::data::plane::client::Client;
-use crate::data::plane::client::tracking::Mode;
-use crate::data::plane::message::client_filter::{ClientFilter, ClientType, Seen};
-use crate::data::plane::request::StallReason;
-use crate::resp::Proto;
-use crate::resp::parse::ProtocolError;
-use crate::resp::quote::quote;
+use crate::client::Client;
+use crate::client::tracking::Mode;
+use crate::message::client_filter::{ClientFilter, ClientType, Seen};
+use crate::request::StallReason;
+use coreslot_base::{escape, user_data};
+use coreslot_resp::Proto;
+use coreslot_resp::parse::ProtocolError;
+use coreslot_resp::quote::quote;
 
 impl Client {
     /// Returns the client's CLIENT LIST line.
@@ -16,7 +16,8 @@ impl Client {
     }
 
     /// Like `describe`, but respects `hide-user-data-from-log`.
-    pub(crate) fn describe_for_log(&self, now: u64) -> String {
+    #[doc(hidden)]
+    pub fn describe_for_log(&self, now: u64) -> String {
         self.describe_with(now, |name| user_data::show(name))
     }
 

@@ -4,8 +4,8 @@
 //! placeholder. The *driver* (the data core's event loop, in `cores`) may borrow the argument's buffer, so that the kernel
 //! receives directly into it. No other input arrives for the client until the buffer is returned.
 
-use crate::base::limits;
-use crate::resp::parse::{Span, worth_reserving};
+use coreslot_base::limits;
+use coreslot_resp::parse::{Span, worth_reserving};
 use std::sync::Arc;
 
 /// A long argument being received.

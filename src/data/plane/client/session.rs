@@ -1,18 +1,18 @@
 //! Per-connection session state.
 
-use crate::base::ids::{ClientId, Db};
-use crate::contract::ack_policy::AckPolicy;
-use crate::contract::replica_info::ReplicaInfo;
-use crate::contract::topology::Transport;
-use crate::data::acl::User;
-use crate::data::command::spec::{Spec, flag};
-use crate::data::plane::client::subscriptions::Subscriptions;
-use crate::data::plane::client::tracking::Tracking;
-use crate::data::plane::client::transaction::{Transaction, Watch};
-use crate::data::plane::message::Ends;
-use crate::data::plane::request::{Command, Outcome, Request, owned};
-use crate::data::route::SlotAccess;
-use crate::resp::{Error, Proto};
+use crate::client::subscriptions::Subscriptions;
+use crate::client::tracking::Tracking;
+use crate::client::transaction::{Transaction, Watch};
+use crate::message::Ends;
+use crate::request::{Command, Outcome, Request, owned};
+use coreslot_base::ids::{ClientId, Db};
+use coreslot_command::acl::User;
+use coreslot_command::route::SlotAccess;
+use coreslot_command::spec::{Spec, flag};
+use coreslot_contract::ack_policy::AckPolicy;
+use coreslot_contract::replica_info::ReplicaInfo;
+use coreslot_contract::topology::Transport;
+use coreslot_resp::{Error, Proto};
 use std::sync::Arc;
 
 /// The CLIENT REPLY mode.

@@ -1,6 +1,6 @@
 //! A client's pub/sub subscriptions.
 
-use crate::data::acl::User;
+use coreslot_command::acl::User;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

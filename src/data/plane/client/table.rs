@@ -1,7 +1,7 @@
 //! The clients of one core.
 
 use super::{Client, SCRIPT_CLIENT};
-use crate::base::ids::{ClientId, ClientRef, ClientSlot};
+use coreslot_base::ids::{ClientId, ClientRef, ClientSlot};
 
 /// The clients of one core, by index.
 #[derive(Default)]
@@ -125,9 +125,9 @@ impl Clients {
     /// Adds a RESP3 client, for unit tests of subsystems.
     pub fn connect(&mut self) -> ClientRef {
         let reference = ClientRef { index: ClientSlot(self.len() as u32), generation: 0 };
-        let user = crate::data::acl::Users::new(b"").default_user().clone();
+        let user = coreslot_command::acl::Users::new(b"").default_user().clone();
         let mut session = super::session::Session::new(ClientId(self.len() as u64), 0, user);
-        session.proto = crate::resp::Proto::Resp3;
+        session.proto = coreslot_resp::Proto::Resp3;
         self.insert(Client::new(reference, session));
         reference
     }

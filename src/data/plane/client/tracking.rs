@@ -1,7 +1,7 @@
 //! Per-client state of CLIENT TRACKING.
 
-use crate::base::ids::ClientId;
-use crate::data::origin::Origin;
+use coreslot_base::ids::ClientId;
+use coreslot_storage::origin::Origin;
 use std::collections::BTreeSet;
 
 /// A client's tracking options.

@@ -1,14 +1,14 @@
 //! A client's transaction, and the keys it watches.
 
-use crate::base::ids::{CoreId, Db};
-use crate::data::acl::User;
-use crate::data::command::spec::flag;
-use crate::data::plane::request::Command;
-use crate::data::store::Withdrawn;
-use crate::data::write_log::Unit;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::request::Command;
+use crate::write_log::Unit;
 use bumpalo::Bump;
+use coreslot_base::ids::{CoreId, Db};
+use coreslot_command::acl::User;
+use coreslot_command::spec::flag;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_storage::store::Withdrawn;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Withholds a client's replies until their `ack-policy` is confirmed (by an fsync or by replicas). Later replies queue behind
 //! them.
 
-use crate::contract::ack_policy::{AckPolicy, Shortfall};
-use crate::resp::frame::first_length;
-use crate::resp::{Error, Proto, Reply};
+use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
+use coreslot_resp::frame::first_length;
+use coreslot_resp::{Error, Proto, Reply};
 use std::collections::VecDeque;
 
 /// The confirmation that a reply needs before it is sent.

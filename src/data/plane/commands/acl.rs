@@ -1,13 +1,13 @@
 //! The ACL commands that a data core answers. The ACL commands that modify users run on the bus core instead.
 
-use crate::base::ids::ClientSlot;
-use crate::base::number;
-use crate::data::acl::{DenialLog, Denied, Selector};
-use crate::data::command::help;
-use crate::data::command::spec::{acl, all};
-use crate::data::plane::Plane;
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
-use crate::resp::{Error, Reply};
+use crate::Plane;
+use crate::request::{Done, Flow, Request, SessionHandler};
+use coreslot_base::ids::ClientSlot;
+use coreslot_base::number;
+use coreslot_command::acl::{DenialLog, Denied, Selector};
+use coreslot_command::help;
+use coreslot_command::spec::{acl, all};
+use coreslot_resp::{Error, Reply};
 
 /// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[

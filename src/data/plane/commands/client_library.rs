@@ -1,13 +1,13 @@
 //! CLIENT SETINFO, CAPA, NO-TOUCH, ACK-POLICY and ROUTE. Clients that do not use them incur no overhead.
 
 use super::connection::is_valid_name;
-use crate::base::ids::ClientSlot;
-use crate::base::number::parse_i64;
-use crate::contract::ack_policy::AckPolicy;
-use crate::data::plane::Plane;
-use crate::data::plane::commands::connection::either;
-use crate::data::plane::request::{Done, Request, Run, SessionHandler};
-use crate::resp::Error;
+use crate::Plane;
+use crate::commands::connection::either;
+use crate::request::{Done, Request, Run, SessionHandler};
+use coreslot_base::ids::ClientSlot;
+use coreslot_base::number::parse_i64;
+use coreslot_contract::ack_policy::AckPolicy;
+use coreslot_resp::Error;
 
 /// Handlers that run immediately on the client's core.
 pub const HANDLERS: &[(&str, SessionHandler)] = &[

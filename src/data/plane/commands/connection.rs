@@ -1,18 +1,18 @@
 //! Connection commands, such as PING, HELLO, AUTH, SELECT and CLIENT. They run on the client's core.
 
-use crate::base::ids::{ClientId, ClientSlot, Db};
-use crate::base::{limits, number};
-use crate::data::acl::DEFAULT;
-use crate::data::command::generic;
-use crate::data::command::{help, modules};
-use crate::data::plane::Plane;
-use crate::data::plane::client::session::{Login, ReplyMode};
-use crate::data::plane::commands::server::cluster_only;
-use crate::data::plane::holds;
-use crate::data::plane::message::client_filter::{ClientFilter, FilterContext};
-use crate::data::plane::message::query::{Answer, Pause, Query};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason};
-use crate::resp::{Error, Proto};
+use crate::Plane;
+use crate::client::session::{Login, ReplyMode};
+use crate::commands::server::cluster_only;
+use crate::holds;
+use crate::message::client_filter::{ClientFilter, FilterContext};
+use crate::message::query::{Answer, Pause, Query};
+use crate::request::{Done, Flow, Request, SessionHandler, StallReason};
+use coreslot_base::ids::{ClientId, ClientSlot, Db};
+use coreslot_base::{limits, number};
+use coreslot_command::acl::DEFAULT;
+use coreslot_command::generic;
+use coreslot_command::{help, modules};
+use coreslot_resp::{Error, Proto};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -9,9 +9,9 @@
 //! core, and clients are not notified of its port, so they could otherwise miss those keys. That would be worse than getting
 //! duplicate SCAN results.
 
-use crate::base::ids::ClientSlot;
-use crate::data::plane::Plane;
-use crate::data::plane::message::ThreadId;
+use crate::Plane;
+use crate::message::ThreadId;
+use coreslot_base::ids::ClientSlot;
 
 impl Plane {
     /// Returns whether the client sees this core as a separate primary. Always false on a replica, because replicas do not

@@ -1,19 +1,19 @@
 //! DEBUG subcommands for testing and troubleshooting, gated by `enable-debug-command`.
 
-use crate::base::ids::{ClientSlot, Db};
-use crate::base::number;
-use crate::base::user_data;
-use crate::data::command::debug::{listpack_text, object_line, table_text};
-use crate::data::command::{digest, help};
-use crate::data::plane::Plane;
-use crate::data::plane::message::query::Query;
-use crate::data::plane::message::{Notice, ThreadId};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler, owned};
-use crate::data::plane::shard::Shard;
-use crate::data::store::{Deadline, Store};
-use crate::data::types::list;
-use crate::resp::{Error, Proto};
-use crate::slot::Slot;
+use crate::Plane;
+use crate::message::query::Query;
+use crate::message::{Notice, ThreadId};
+use crate::request::{Done, Flow, Request, SessionHandler, owned};
+use crate::shard::Shard;
+use coreslot_base::ids::{ClientSlot, Db};
+use coreslot_base::number;
+use coreslot_base::user_data;
+use coreslot_command::debug::{listpack_text, object_line, table_text};
+use coreslot_command::{digest, help};
+use coreslot_resp::{Error, Proto};
+use coreslot_slot::Slot;
+use coreslot_storage::store::{Deadline, Store};
+use coreslot_storage::types::list;
 use std::time::Duration;
 
 /// Handlers that wait for all earlier replies of their client.

@@ -1,19 +1,19 @@
 //! FUNCTION commands. Every core has all libraries. Changes are made with all shards locked and broadcast before
 //! unlocking, so all cores apply them in the same order.
 
-use crate::base::glob::{self, Case};
-use crate::base::ids::{ClientSlot, Db};
-use crate::data::command::help;
-use crate::data::plane::Plane;
-use crate::data::plane::commands::script::kill;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::script::{Change, SlowScript};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
-use crate::data::plane::scripts::runtime::Attempt;
-use crate::data::rdb::dump;
-use crate::data::script::functions::Policy;
-use crate::data::script::registration::Flags;
-use crate::resp::{Error, Reply};
+use crate::Plane;
+use crate::commands::script::kill;
+use crate::message::Notice;
+use crate::message::script::{Change, SlowScript};
+use crate::request::{Done, Flow, Request, SessionHandler};
+use crate::scripts::runtime::Attempt;
+use coreslot_base::glob::{self, Case};
+use coreslot_base::ids::{ClientSlot, Db};
+use coreslot_command::help;
+use coreslot_resp::{Error, Reply};
+use coreslot_script::functions::Policy;
+use coreslot_script::registration::Flags;
+use coreslot_storage::rdb::dump;
 
 /// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[

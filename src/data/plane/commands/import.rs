@@ -5,10 +5,10 @@
 //! commands run with all shards locked, so that the ordinary paths for local and forwarded commands need not handle this special
 //! case.
 
-use crate::base::ids::ClientSlot;
-use crate::data::plane::Plane;
-use crate::data::plane::request::{Done, Request};
-use crate::resp::Error;
+use crate::Plane;
+use crate::request::{Done, Request};
+use coreslot_base::ids::ClientSlot;
+use coreslot_resp::Error;
 
 /// `CLIENT IMPORT-SOURCE ON | OFF`
 pub(super) fn import_source(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {

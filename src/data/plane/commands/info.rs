@@ -1,16 +1,16 @@
 //! Formats INFO from the metrics of all cores: the Redis sections, plus a `coreslot` section.
 
-use crate::base::ids::Db;
-use crate::base::limits::REDIS_VERSION;
-use crate::base::version;
-use crate::contract::topology::NO_NODE;
-use crate::data::acl::Reason;
-use crate::data::command::{modules, spec};
-use crate::data::plane::commands::memory;
-use crate::data::plane::commands::stats::field;
-use crate::data::plane::holds::{self, Scope};
-use crate::data::plane::message::stats::{CoreShare, NodeState, ProcessFacts, StatsReport};
-use crate::slot::Slot;
+use crate::commands::memory;
+use crate::commands::stats::field;
+use crate::holds::{self, Scope};
+use crate::message::stats::{CoreShare, NodeState, ProcessFacts, StatsReport};
+use coreslot_base::ids::Db;
+use coreslot_base::limits::REDIS_VERSION;
+use coreslot_base::version;
+use coreslot_command::acl::Reason;
+use coreslot_command::{modules, spec};
+use coreslot_contract::topology::NO_NODE;
+use coreslot_slot::Slot;
 use std::fmt::Write;
 
 /// The requested INFO sections.

@@ -1,16 +1,16 @@
 //! Introspection commands: COMMAND, SLOWLOG, COMMANDLOG, HOTKEYS, LATENCY and MEMORY.
 
-use crate::base::ids::ClientSlot;
-use crate::data::command::slowlog::Kind;
-use crate::data::command::{hotkeys, latency, slowlog, spec};
-use crate::data::plane::Plane;
-use crate::data::plane::commands::info;
-use crate::data::plane::commands::stats::reply_from_report;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler, borrowed, owned};
-use crate::data::plane::shard::has_slot;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::commands::info;
+use crate::commands::stats::reply_from_report;
+use crate::message::ThreadId;
+use crate::request::{Done, Flow, Request, SessionHandler, borrowed, owned};
+use crate::shard::has_slot;
+use coreslot_base::ids::ClientSlot;
+use coreslot_command::slowlog::Kind;
+use coreslot_command::{hotkeys, latency, slowlog, spec};
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 

@@ -7,12 +7,12 @@
 //! `allocator_allocated` includes the baseline. Fragmentation ratios are relative to `allocator_allocated`, because a nearly
 //! empty node would look badly fragmented if its RSS were compared with `used_memory`.
 
-use crate::base::ids::ClientSlot;
-use crate::contract::settings::EvictionPolicy;
-use crate::data::plane::Plane;
-use crate::data::plane::commands::stats::{field, reply_from_report};
-use crate::data::plane::message::stats::{NodeState, StatsReport};
-use crate::data::plane::request::{Done, Request, SessionHandler};
+use crate::Plane;
+use crate::commands::stats::{field, reply_from_report};
+use crate::message::stats::{NodeState, StatsReport};
+use crate::request::{Done, Request, SessionHandler};
+use coreslot_base::ids::ClientSlot;
+use coreslot_contract::settings::EvictionPolicy;
 
 /// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] =
@@ -176,7 +176,7 @@ fn memory_doctor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 
 /// Releases the allocator's free pages, and starts a defragmentation cycle on every core.
 pub(super) fn purge(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    crate::base::heap::purge();
+    coreslot_base::heap::purge();
     plane.options.common.heap.request_purge();
     plane.ok(at)
 }

@@ -1,6 +1,6 @@
 //! Commands that need the connection, the core or the whole node, one family per file.
 //!
-//! Each handler is listed in the [registry](crate::data::plane::registry::Registry) and writes one reply. Commands that
+//! Each handler is listed in the [registry](crate::registry::Registry) and writes one reply. Commands that
 //! need only their keys are in `data/command`.
 
 pub mod acl;

@@ -4,15 +4,15 @@
 //! contiguous slot range, all cores are queried in parallel, and each returns its own cursor. The scan resumes at the cursor with
 //! the lowest slot, so keys from later slots are dropped from the results.
 
-use crate::base::ids::{ClientSlot, Db};
-use crate::base::limits::SLOTS;
-use crate::data::command::keyspace::{self, KeyBatch, ScanOptions};
-use crate::data::plane::Plane;
-use crate::data::plane::request::{Done, Flow, Request};
-use crate::data::plane::shard::Shard;
-use crate::data::store::{cursor_at, slot_of_cursor};
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::request::{Done, Flow, Request};
+use crate::shard::Shard;
+use coreslot_base::ids::{ClientSlot, Db};
+use coreslot_base::limits::SLOTS;
+use coreslot_command::keyspace::{self, KeyBatch, ScanOptions};
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_storage::store::{cursor_at, slot_of_cursor};
 
 /// One core's part of a SCAN.
 #[derive(Clone)]

@@ -1,15 +1,15 @@
 //! SCRIPT subcommands.
 
-use crate::base::ids::ClientSlot;
-use crate::data::command::help;
-use crate::data::plane::Plane;
-use crate::data::plane::client::session::Debugging;
-use crate::data::plane::message::query::{Answer, Query};
-use crate::data::plane::message::script::Kill;
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
-use crate::data::plane::scripts::busy::{BUSY_FUNCTION, BUSY_SCRIPT};
-use crate::data::plane::scripts::runtime::NO_SCRIPT;
-use crate::resp::Error;
+use crate::Plane;
+use crate::client::session::Debugging;
+use crate::message::query::{Answer, Query};
+use crate::message::script::Kill;
+use crate::request::{Done, Flow, Request, SessionHandler};
+use crate::scripts::busy::{BUSY_FUNCTION, BUSY_SCRIPT};
+use crate::scripts::runtime::NO_SCRIPT;
+use coreslot_base::ids::ClientSlot;
+use coreslot_command::help;
+use coreslot_resp::Error;
 
 /// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[

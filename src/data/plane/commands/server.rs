@@ -1,20 +1,20 @@
 //! Node-wide commands, such as DBSIZE, KEYS, SCAN, FLUSHALL, INFO, CONFIG, CLUSTER and SHUTDOWN. They query every data
 //! core, or the bus core, and wait for the results.
 
-use crate::base::ids::{ClientRef, ClientSlot, Db};
-use crate::base::number;
-use crate::data::command::keyspace::{self, FlushMode, KeyBatch};
-use crate::data::command::{help, modules};
-use crate::data::plane::Plane;
-use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::commands::info;
-use crate::data::plane::commands::stats::reply_from_report;
-use crate::data::plane::message::query::{Query, StatsQuery};
-use crate::data::plane::message::{Notice, ThreadId};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler};
-use crate::data::plane::shard::{Shard, key_count};
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::client::SCRIPT_CLIENT;
+use crate::commands::info;
+use crate::commands::stats::reply_from_report;
+use crate::message::query::{Query, StatsQuery};
+use crate::message::{Notice, ThreadId};
+use crate::request::{Done, Flow, Request, SessionHandler};
+use crate::shard::{Shard, key_count};
+use coreslot_base::ids::{ClientRef, ClientSlot, Db};
+use coreslot_base::number;
+use coreslot_command::keyspace::{self, FlushMode, KeyBatch};
+use coreslot_command::{help, modules};
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
 use rand_xoshiro::rand_core::Rng;
 
 /// Handlers that wait for all earlier replies of their client.

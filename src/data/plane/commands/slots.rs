@@ -2,19 +2,19 @@
 //! TRIMSLOTS.
 
 use super::scan::write;
-use crate::base::ids::{ClientSlot, CoreId};
-use crate::base::limits::SLOTS;
-use crate::base::number::parse_i64;
-use crate::data::command::keyspace::{FlushMode, KeyBatch, ScanOptions, parse_slot, slot_of_pattern};
-use crate::data::key::KeyHasher;
-use crate::data::plane::Plane;
-use crate::data::plane::commands::scan::ScanPart;
-use crate::data::plane::commands::server::cluster_only;
-use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler};
-use crate::data::plane::shard::{Shard, has_slot};
-use crate::data::store::{cursor_at, slot_of_cursor};
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::commands::scan::ScanPart;
+use crate::commands::server::cluster_only;
+use crate::request::{Command, Done, Flow, Request, SessionHandler};
+use crate::shard::{Shard, has_slot};
+use coreslot_base::ids::{ClientSlot, CoreId};
+use coreslot_base::limits::SLOTS;
+use coreslot_base::number::parse_i64;
+use coreslot_command::keyspace::{FlushMode, KeyBatch, ScanOptions, parse_slot, slot_of_pattern};
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::store::{cursor_at, slot_of_cursor};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

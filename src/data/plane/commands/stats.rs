@@ -1,14 +1,14 @@
 //! Collects the metrics of one core's subsystems, and sums the metrics of all cores for INFO.
 
-use crate::base::escape;
-use crate::base::ids::{ClientSlot, CoreId};
-use crate::data::command::stats::CommandStats;
-use crate::data::plane::Plane;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::query::{Answer, Query, StatsQuery};
-use crate::data::plane::message::stats::{Counters, NodeReport, NodeState, SaveFacts, StatsReport};
-use crate::data::plane::request::Done;
-use crate::resp::Reply;
+use crate::Plane;
+use crate::message::ThreadId;
+use crate::message::query::{Answer, Query, StatsQuery};
+use crate::message::stats::{Counters, NodeReport, NodeState, SaveFacts, StatsReport};
+use crate::request::Done;
+use coreslot_base::escape;
+use coreslot_base::ids::{ClientSlot, CoreId};
+use coreslot_command::stats::CommandStats;
+use coreslot_resp::Reply;
 use std::fmt::Write;
 
 /// Adds a line of INFO: a field and its value.
@@ -22,7 +22,8 @@ const QUICK_SCAN_DATABASES: usize = 64;
 
 impl StatsReport {
     /// Sums the cores' reports.
-    pub(crate) fn merged(answers: Vec<Answer>) -> StatsReport {
+    #[doc(hidden)]
+    pub fn merged(answers: Vec<Answer>) -> StatsReport {
         let mut parts = Vec::new();
         let mut of_bus = None;
         for answer in answers {

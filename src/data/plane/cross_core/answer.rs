@@ -1,11 +1,11 @@
 //! Query handlers. The matches are exhaustive, so that no query goes unhandled.
 
-use crate::base::ids::CoreId;
-use crate::data::plane::Plane;
-use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::query::{Answer, Pause, Query, StatsQuery, StoreQuery};
-use crate::data::plane::shard::key_count;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::holds::{self, Reason};
+use crate::message::query::{Answer, Pause, Query, StatsQuery, StoreQuery};
+use crate::shard::key_count;
+use coreslot_base::ids::CoreId;
+use coreslot_slot::Slot;
 
 impl Plane {
     /// Executes a query on this core.

@@ -27,27 +27,27 @@
 
 pub mod clients;
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
-use crate::base::limits;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::data::acl::Denied;
-use crate::data::command::spec::flag;
-use crate::data::exec::Block;
-use crate::data::key::Key;
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::execute::Call;
-use crate::data::plane::holds::Reason;
-use crate::data::plane::message::hop::{HopCommand, SlowCommand, Waiting};
-use crate::data::plane::message::push::Listeners;
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{CommandLine, Flow, Request, Run, borrowed};
-use crate::data::plane::wakeups;
-use crate::data::route::SlotAccess;
-use crate::data::waiter::{Grant, Waiter, WaiterId};
-use crate::resp::{Error, Proto, Reply};
-use crate::slot::Slot;
+use crate::Plane;
+use crate::execute::Call;
+use crate::holds::Reason;
+use crate::message::hop::{HopCommand, SlowCommand, Waiting};
+use crate::message::push::Listeners;
+use crate::message::{Message, Notice, ThreadId};
+use crate::request::{CommandLine, Flow, Request, Run, borrowed};
+use crate::wakeups;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
+use coreslot_base::limits;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_command::acl::Denied;
+use coreslot_command::exec::Block;
+use coreslot_command::route::SlotAccess;
+use coreslot_command::spec::flag;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_slot::Slot;
+use coreslot_storage::key::Key;
+use coreslot_storage::origin::Origin;
+use coreslot_storage::waiter::{Grant, Waiter, WaiterId};
 use std::sync::Arc;
 
 impl Plane {

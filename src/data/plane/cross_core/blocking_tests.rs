@@ -1,7 +1,7 @@
 //! Blocking commands under random interleavings: no lost or duplicated element, no missed wake-up, FIFO order, no leaks.
 
-use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode, replies};
+use crate::testing::{Connection, Node, encode, replies};
+use coreslot_contract::settings::Settings;
 use proptest::prelude::*;
 use proptest::sample::select;
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! Delivers replies from other cores to each client in command order.
 
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::client::{Client, PendingReply};
-use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::output::Out;
+use crate::client::table::Clients;
+use crate::client::{Client, PendingReply};
+use crate::message::hop::HopBatch;
+use crate::output::Out;
 use std::sync::Arc;
 
 impl Out {

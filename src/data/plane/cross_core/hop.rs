@@ -3,29 +3,29 @@
 //! Commands forwarded to the same core in one event-loop turn are sent as one batch, which comes back with the replies. Batches
 //! and queues are FIFO, so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
 
-use crate::base::ids::{ClientRef, ClientSlot, CoreId};
-use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::log::Place;
-use crate::data::command::spec::flag;
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::client::PendingReply;
-use crate::data::plane::execute::Call;
-use crate::data::plane::message::hop::{HopBatch, HopCommand};
-use crate::data::plane::message::push::RoundPosition;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::push::tracking::reads;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, StallReason};
-use crate::data::plane::scripts::job::LockedShards;
-use crate::data::plane::scripts::late_lock::slots_of;
-use crate::data::plane::shard_lock::Holder;
-use crate::data::plane::shard_lock::Purpose;
-use crate::data::plane::wakeups;
-use crate::data::route::SlotAccess;
-use crate::data::waiter::{Grant, WaiterId};
-use crate::resp::Error;
-use crate::resp::parse::Span;
+use crate::Plane;
+use crate::client::PendingReply;
+use crate::execute::Call;
+use crate::message::hop::{HopBatch, HopCommand};
+use crate::message::push::RoundPosition;
+use crate::message::{Message, ThreadId};
+use crate::push::tracking::reads;
+use crate::request::{Command, Flow, Outcome, Request, Run, StallReason};
+use crate::scripts::job::LockedShards;
+use crate::scripts::late_lock::slots_of;
+use crate::shard_lock::Holder;
+use crate::shard_lock::Purpose;
+use crate::wakeups;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_command::route::SlotAccess;
+use coreslot_command::spec::flag;
+use coreslot_contract::log::Place;
+use coreslot_resp::Error;
+use coreslot_resp::parse::Span;
+use coreslot_storage::origin::Origin;
+use coreslot_storage::waiter::{Grant, WaiterId};
 
 /// `hop_simple` does not read the clock for input of up to this many bytes, because that would cost more than forwarding the
 /// commands. The time spent forwarding is then charged to the next command.

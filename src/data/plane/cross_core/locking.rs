@@ -1,12 +1,12 @@
 //! Shard locking: work that needs the keys of several cores locks their shards and runs on one core.
 //!
 //! Granting a lock moves the store to the requesting core, so the work is atomic without shared memory. All shards are
-//! requested at once, in an [ordered flush](crate::mesh::Endpoint::order_next_flush). Every shard therefore queues any
+//! requested at once, in an [ordered flush](coreslot_mesh::Endpoint::order_next_flush). Every shard therefore queues any
 //! two requests in the same order, which prevents deadlocks. Only a running script may break that order: see
-//! [`late_lock`](crate::data::plane::scripts::late_lock).
+//! [`late_lock`](crate::scripts::late_lock).
 //!
-//! The state is in [`ShardLock`](crate::data::plane::shard_lock::ShardLock) and
-//! [`LockRequests`](crate::data::plane::shard_lock::LockRequests). This file drives the requesting side, and `grant.rs` the
+//! The state is in [`ShardLock`](crate::shard_lock::ShardLock) and
+//! [`LockRequests`](crate::shard_lock::LockRequests). This file drives the requesting side, and `grant.rs` the
 //! granting side. `catch_up.rs` brings the locked shards to one consistent point in time, and `group.rs` runs many commands under
 //! one request.
 
@@ -16,20 +16,20 @@ mod group;
 #[cfg(test)]
 mod tests;
 
-use crate::base::gate::Pass;
-use crate::base::ids::{BorrowId, ClientRef, ClientSlot, CoreId, Db};
-use crate::contract::log::LogEnd;
-use crate::data::plane::Plane;
-use crate::data::plane::client::transaction::Queue;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::request::{Done, Flow, Request, Run, StallReason, borrowed, owned};
-use crate::data::plane::scripts::job::LockedShards;
-use crate::data::plane::shard_lock::{Holder, Purpose};
-use crate::data::plane::wakeups;
-use crate::data::store::Store;
-use crate::mesh::Cut;
-use crate::resp::Error;
+use crate::Plane;
+use crate::client::transaction::Queue;
+use crate::message::{Message, ThreadId};
+use crate::request::{Done, Flow, Request, Run, StallReason, borrowed, owned};
+use crate::scripts::job::LockedShards;
+use crate::shard_lock::{Holder, Purpose};
+use crate::wakeups;
 use bumpalo::Bump;
+use coreslot_base::gate::Pass;
+use coreslot_base::ids::{BorrowId, ClientRef, ClientSlot, CoreId, Db};
+use coreslot_contract::log::LogEnd;
+use coreslot_mesh::Cut;
+use coreslot_resp::Error;
+use coreslot_storage::store::Store;
 
 impl Plane {
     /// Locks the shards of `cores`, which are in ascending order, and then runs `purpose`.

@@ -10,7 +10,7 @@
 //!   unlock, reply
 //! ```
 //!
-//! The data core does the network I/O itself ([`links`](crate::data::plane::links)). The bus core only resolves host names.
+//! The data core does the network I/O itself ([`links`](crate::links)). The bus core only resolves host names.
 //!
 //! The shards stay locked during the transfer, so that no write is lost and no client sees a key on both nodes or neither. Unlike
 //! in Redis, work that does not need those shards continues. Connecting can take the full timeout, so the locks are released
@@ -26,16 +26,16 @@ mod transfer;
 
 pub use state::Migrations;
 
-use crate::base::ids::{ClientSlot, CoreId, Db};
-use crate::base::notify::Class;
-use crate::data::exec::Event;
-use crate::data::plane::Plane;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason, borrowed};
-use crate::data::plane::shard_lock::Purpose;
-use crate::resp::Error;
+use crate::Plane;
+use crate::message::{Message, ThreadId};
+use crate::request::{Done, Flow, Request, SessionHandler, StallReason, borrowed};
+use crate::shard_lock::Purpose;
 use args::MigrateArgs;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientSlot, CoreId, Db};
+use coreslot_base::notify::Class;
+use coreslot_command::exec::Event;
+use coreslot_resp::Error;
 use state::{Finished, Issuer, Locked, Progress};
 
 /// Handlers that wait for all earlier replies of their client.

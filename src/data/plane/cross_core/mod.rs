@@ -20,16 +20,16 @@ mod blocking_tests;
 #[cfg(test)]
 mod quiesce_tests;
 
-use crate::base::gate::{Gate, Pass};
-use crate::base::ids::{ClientSlot, CoreId, QueryId};
-use crate::base::simulation::Threshold;
-use crate::data::command::spec::Spec;
-use crate::data::plane::client::awaited::AwaitedSlots;
-use crate::data::plane::cross_core::migrate::Migrations;
-use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::message::{Message, Stalled, ThreadId};
-use crate::data::plane::{shard_lock, wakeups};
-use crate::slot::Slot;
+use crate::client::awaited::AwaitedSlots;
+use crate::cross_core::migrate::Migrations;
+use crate::message::hop::HopBatch;
+use crate::message::{Message, Stalled, ThreadId};
+use crate::{shard_lock, wakeups};
+use coreslot_base::gate::{Gate, Pass};
+use coreslot_base::ids::{ClientSlot, CoreId, QueryId};
+use coreslot_base::simulation::Threshold;
+use coreslot_command::spec::Spec;
+use coreslot_slot::Slot;
 use std::collections::HashMap;
 use std::rc::Rc;
 
@@ -65,7 +65,8 @@ pub struct CrossCore {
     /// Whether slots have been reassigned between cores since the node started.
     pub(crate) has_new_owners: bool,
     /// MIGRATE state.
-    pub(crate) migrations: Migrations,
+    #[doc(hidden)]
+    pub migrations: Migrations,
 }
 
 impl CrossCore {
@@ -114,7 +115,7 @@ impl CrossCore {
 #[cfg(test)]
 mod apply_tests {
     use super::*;
-    use crate::data::command::spec;
+    use coreslot_command::spec;
 
     #[test]
     fn a_read_does_not_overtake_deferred_writes_of_the_primary() {

@@ -3,18 +3,18 @@
 //! The client stalls while its core sends the query and collects the answers in core order. A core answers itself
 //! synchronously, so a single data core needs no round trip.
 
-use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db, QueryId};
-use crate::data::plane::Plane;
-use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::cross_core::slot_changes::followers_of;
-use crate::data::plane::message::query::{Answer, BusCommand, Query, StoreQuery};
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::request::{Done, Flow, StallReason};
-use crate::data::plane::shard::{Shard, key_count};
-use crate::data::store::Store;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::client::SCRIPT_CLIENT;
+use crate::client::table::Clients;
+use crate::cross_core::slot_changes::followers_of;
+use crate::message::query::{Answer, BusCommand, Query, StoreQuery};
+use crate::message::{Message, ThreadId};
+use crate::request::{Done, Flow, StallReason};
+use crate::shard::{Shard, key_count};
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientRef, ClientSlot, CoreId, Db, QueryId};
+use coreslot_slot::Slot;
+use coreslot_storage::store::Store;
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@
 //!
 //! A lock holder must never wait for a thread that waits for its locks. To answer a transaction's query, the bus core may need
 //! the locked shards, or need a deferred change to be applied. In that case it sends
-//! [`Notice::ReleaseLocks`](crate::data::plane::message::Notice::ReleaseLocks), and the transaction releases its locks:
+//! [`Notice::ReleaseLocks`](crate::message::Notice::ReleaseLocks), and the transaction releases its locks:
 //!
 //! ```text
 //! transaction's core                bus core                          a core whose shard is locked
@@ -15,15 +15,15 @@
 //!   locks again       <-- OK ------
 //! ```
 
-use crate::base::ids::{ClientId, ClientRef, QueryId};
-use crate::base::simulation::RarePath;
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::client::Client;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::message::query::{Answer, Query};
-use crate::data::plane::message::{Message, ThreadId};
+use crate::Plane;
+use crate::client::Client;
+use crate::client::table::Clients;
+use crate::message::query::{Answer, Query};
+use crate::message::{Message, ThreadId};
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientId, ClientRef, QueryId};
+use coreslot_base::simulation::RarePath;
+use coreslot_storage::origin::Origin;
 use std::collections::VecDeque;
 
 /// Node state changes that wait for atomic work (a script or transaction) to finish.

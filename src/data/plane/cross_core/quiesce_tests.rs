@@ -1,13 +1,13 @@
 //! Tests of multi-turn transactions and scripts under concurrent state changes.
 
-use crate::base::ids::QueryId;
-use crate::contract::node_state::{NodeState, PausedClients};
-use crate::contract::settings::{EvictionPolicy, Settings};
-use crate::data::command::testing::START;
-use crate::data::plane::Plane;
-use crate::data::plane::message::query::{Answer, Pause, Query, StoreQuery};
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::testing::{Connection, Node, encode, replies};
+use crate::Plane;
+use crate::message::query::{Answer, Pause, Query, StoreQuery};
+use crate::message::{Message, Notice, ThreadId};
+use crate::testing::{Connection, Node, encode, replies};
+use coreslot_base::ids::QueryId;
+use coreslot_command::testing::START;
+use coreslot_contract::node_state::{NodeState, PausedClients};
+use coreslot_contract::settings::{EvictionPolicy, Settings};
 use proptest::prelude::*;
 use proptest::sample::select;
 use std::sync::Arc;
@@ -258,7 +258,7 @@ fn script_completes_despite_slot_loss() {
     let settings = Settings { cluster_enabled: true, ..Settings::default() };
     let (mut node, client) = node_with_script(2, settings);
     let mut topology = (*node.planes[0].topology).clone();
-    topology.owners.fill(crate::contract::topology::NO_NODE);
+    topology.owners.fill(coreslot_contract::topology::NO_NODE);
     ask_all(&mut node, &Query::Adopt(None, Some(Arc::new(topology))));
     node.settle();
     assert_eq!(node.take_replies(client), b"$4\r\ndone\r\n");

@@ -8,13 +8,13 @@
 //! **Rule.** A client's commands in flight either all target one core or all belong to one *round*: the batches that its core
 //! sent at the end of one turn. A command that would break this rule waits for the replies to those in flight. A local command
 //! that follows a hop is also sent as a hop, to the client's own core, so that it can join the round. A round is sent with an
-//! [ordered flush](crate::mesh::Endpoint::order_next_flush).
+//! [ordered flush](coreslot_mesh::Endpoint::order_next_flush).
 //!
 //! **Serializability.** All cores execute rounds in the same order, without interleaving their batches. Consider a serial
 //! schedule that runs the rounds in that order, and the commands of each round in input order. A command that belongs to no round
 //! is scheduled between the two rounds that its core executed before and after it. Each key sees the same sequence of commands in
 //! this schedule as in the real execution. A client that reacts to part of a round observes all of it, because delivery is causal
-//! ([`mesh`](crate::mesh)) and locked shards catch up (`locking/catch_up.rs`). The log records the same order
+//! ([`mesh`](coreslot_mesh)) and locked shards catch up (`locking/catch_up.rs`). The log records the same order
 //! (`replication/sequencer.rs`), and subscribers see it (`push/order.rs`). A round without writes bypasses the log, so that reads
 //! do not take the log's node-wide lock.
 //!
@@ -22,15 +22,15 @@
 //! write therefore waits for its client's commands on other cores, and the client's later commands wait for the write. As a
 //! result, the write can wait for shard locks without delaying any round.
 
-use crate::base::ids::CoreId;
-use crate::contract::log::Share;
-use crate::data::command::spec::flag;
-use crate::data::plane::client::{Client, Hops};
-use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::message::push::{Listeners, RoundId};
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::outbox::Outbox;
-use crate::data::subscribers::cores_in;
+use crate::client::{Client, Hops};
+use crate::message::hop::HopBatch;
+use crate::message::push::{Listeners, RoundId};
+use crate::message::{Message, Notice, ThreadId};
+use crate::outbox::Outbox;
+use crate::subscribers::cores_in;
+use coreslot_base::ids::CoreId;
+use coreslot_command::spec::flag;
+use coreslot_contract::log::Share;
 
 /// The hops of the current turn.
 #[derive(Default)]

@@ -4,9 +4,9 @@
 //! reclaim the slot in between. The first command is therefore sent together with the following ones, whose replies are
 //! buffered in the transaction.
 
-use crate::data::plane::access::Access;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::request::{Command, owned};
+use crate::access::Access;
+use crate::client::session::Session;
+use crate::request::{Command, owned};
 
 /// Returns whether a command can be batched. The accepted commands do not depend on keys, and have one-line replies.
 fn is_slot_change<'a>(command: &Command, mut args: impl Iterator<Item = &'a [u8]>) -> bool {

@@ -4,13 +4,13 @@
 //! handlers cannot access those stores, as if another core had locked them. As a result, nothing can modify the stores or log a
 //! write in the middle of the work.
 
-use crate::base::ids::ClientSlot;
-use crate::data::plane::Plane;
-use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::scripts::Scripts;
-use crate::data::store::Withdrawn;
-use crate::data::write_log::Unit;
+use crate::Plane;
+use crate::client::SCRIPT_CLIENT;
+use crate::client::table::Clients;
+use crate::scripts::Scripts;
+use crate::write_log::Unit;
+use coreslot_base::ids::ClientSlot;
+use coreslot_storage::store::Withdrawn;
 
 impl Plane {
     /// Runs a step of a client's asynchronous command, with the stores and the log unit of its script or transaction, if any.

@@ -6,25 +6,25 @@
 //! WATCH records the key's version, which the owning core increments on each change. A write therefore sends no messages to the
 //! watching clients.
 
-use crate::base::ids::{ClientSlot, CoreId, Db};
-use crate::base::limits;
-use crate::base::number::parse_i64;
-use crate::base::simulation::RarePath;
-use crate::data::command::spec::flag;
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::client::transaction::Watch;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::query::{Answer, Query, StoreQuery};
-use crate::data::plane::request::{Command, Done, Flow, Request, Run, SessionHandler};
-use crate::data::plane::scripts::job::LockedShards;
-use crate::data::plane::shard::check_other_database;
-use crate::data::plane::shard_lock::Purpose;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::client::transaction::Watch;
+use crate::message::Notice;
+use crate::message::ThreadId;
+use crate::message::query::{Answer, Query, StoreQuery};
+use crate::request::{Command, Done, Flow, Request, Run, SessionHandler};
+use crate::scripts::job::LockedShards;
+use crate::shard::check_other_database;
+use crate::shard_lock::Purpose;
 use arrayvec::ArrayVec;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientSlot, CoreId, Db};
+use coreslot_base::limits;
+use coreslot_base::number::parse_i64;
+use coreslot_base::simulation::RarePath;
+use coreslot_command::spec::flag;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_storage::origin::Origin;
 use indexmap::IndexSet;
 use std::collections::BTreeMap;
 use std::sync::Arc;

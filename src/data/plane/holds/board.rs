@@ -5,9 +5,9 @@
 //! shard, replies whose writes are not yet committed, and an overdue tick.
 
 use super::{Holds, Reason};
-use crate::base::ids::CoreId;
-use crate::base::limits::MAX_CORES;
-use crate::mesh::shared_stats::SharedStats;
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits::MAX_CORES;
+use coreslot_mesh::shared_stats::SharedStats;
 
 /// Waits that are part of normal operation are reported only once they last this long.
 const MIN_REPORTED_WAIT_NS: u64 = 1_000_000_000;
@@ -140,7 +140,7 @@ impl HoldBoard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::plane::holds::{Hold, Scope};
+    use crate::holds::{Hold, Scope};
 
     const SECOND: u64 = 1_000_000_000;
 

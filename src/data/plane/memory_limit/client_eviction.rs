@@ -5,14 +5,14 @@
 //! client in the highest class evicts first; on a tie, the higher-numbered core does. Any core that finds the node over the limit
 //! notifies the core that must evict.
 
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::contract::settings::Settings;
-use crate::data::plane::Plane;
-use crate::data::plane::client::MeasuredMemory;
-use crate::data::plane::client::session::ReplyMode;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::memory_limit::usage::NodeUsage;
-use crate::data::plane::message::Notice;
+use crate::Plane;
+use crate::client::MeasuredMemory;
+use crate::client::session::ReplyMode;
+use crate::client::table::Clients;
+use crate::memory_limit::usage::NodeUsage;
+use crate::message::Notice;
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_contract::settings::Settings;
 
 /// Memory usage of this core's clients.
 #[derive(Default)]

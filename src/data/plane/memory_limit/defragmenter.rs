@@ -5,10 +5,10 @@
 //! `maxmemory`, an *urgent* cycle starts even below the threshold. Its effort begins at [`URGENT_EFFORT`] and grows with the
 //! excess memory. A higher effort leaves less time for clients, which slows down the writes that cause the fragmentation.
 
-use crate::base::heap::{HeapStats, Relocator};
-use crate::contract::settings::{DefragSettings, Settings};
-use crate::data::store::{HeapCursor, Store};
-use crate::mesh::shared_stats::{Counts, SharedStats};
+use coreslot_base::heap::{HeapStats, Relocator};
+use coreslot_contract::settings::{DefragSettings, Settings};
+use coreslot_mesh::shared_stats::{Counts, SharedStats};
+use coreslot_storage::store::{HeapCursor, Store};
 
 /// The percentage of CPU time spent on defragmentation when the node is above `maxmemory`, or after MEMORY PURGE.
 pub const URGENT_EFFORT: u64 = 75;

@@ -10,12 +10,12 @@
 
 use super::allowance;
 use super::usage::NodeUsage;
-use crate::base::ids::CoreId;
-use crate::base::limits;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::settings::Settings;
-use crate::data::script::texts::Gauge;
-use crate::data::store::{Rank, Store, Stores};
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_contract::settings::Settings;
+use coreslot_script::texts::Gauge;
+use coreslot_storage::store::{Rank, Store, Stores};
 
 /// The maximum number of eviction steps for one write. One large value can displace thousands of small keys.
 const MAX_STEPS: usize = 256;
@@ -270,10 +270,10 @@ impl Evictor {
 mod tests {
     use super::super::usage::{SharedState, Usage};
     use super::*;
-    use crate::base::ids::Db;
-    use crate::contract::settings::EvictionPolicy;
-    use crate::data::key::KeyHasher;
-    use crate::data::store::{Deadline, StoreOptions};
+    use coreslot_base::ids::Db;
+    use coreslot_contract::settings::EvictionPolicy;
+    use coreslot_storage::key::KeyHasher;
+    use coreslot_storage::store::{Deadline, StoreOptions};
 
     #[test]
     fn empty_core_asks_every_core_coldest_first() {

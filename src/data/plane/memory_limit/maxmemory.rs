@@ -3,11 +3,11 @@
 use super::MemoryLimits;
 use super::defragmenter::NodeSize;
 use super::evictor::{Evictor, Memory};
-use crate::base::ids::CoreId;
-use crate::data::command::spec::flag;
-use crate::data::plane::Plane;
-use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::{Notice, ThreadId};
+use crate::Plane;
+use crate::holds::{self, Reason};
+use crate::message::{Notice, ThreadId};
+use coreslot_base::ids::CoreId;
+use coreslot_command::spec::flag;
 
 impl Plane {
     /// Schedules a `maxmemory` check for the end of this turn.

@@ -1,11 +1,11 @@
 //! Tests of `maxmemory` with clients and keys on different cores.
 
-use crate::base::ids::{CoreId, Db, QueryId};
-use crate::contract::settings::{EvictionPolicy, Settings};
-use crate::data::plane::message::query::Query;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::testing::{Connection, Node, encode};
-use crate::slot::Slot;
+use crate::message::query::Query;
+use crate::message::{Message, ThreadId};
+use crate::testing::{Connection, Node, encode};
+use coreslot_base::ids::{CoreId, Db, QueryId};
+use coreslot_contract::settings::{EvictionPolicy, Settings};
+use coreslot_slot::Slot;
 use std::sync::Arc;
 
 const VALUE: usize = 2000;
@@ -23,7 +23,7 @@ fn used(node: &Node) -> u64 {
 
 /// Returns keys that belong to `core` on a node with `cores` cores.
 fn keys(core: u8, cores: usize) -> impl Iterator<Item = String> {
-    let owners = crate::slot::owner::OwnerMap::even(cores);
+    let owners = coreslot_slot::owner::OwnerMap::even(cores);
     (0..).map(|n| format!("key:{n}")).filter(move |key| owners.of(Slot::of_key(key.as_bytes())) == CoreId(core))
 }
 

@@ -12,7 +12,7 @@ pub mod usage;
 #[cfg(test)]
 mod maxmemory_tests;
 
-use crate::base::ids::CoreId;
+use coreslot_base::ids::CoreId;
 
 /// One core's state for the memory limits.
 pub struct MemoryLimits {

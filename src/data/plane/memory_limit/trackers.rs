@@ -5,10 +5,10 @@
 //! removes an entry that is still needed. It does remove entries that appear after their client was dropped, which happens when a
 //! command was still in flight or a slot moved between cores.
 
-use crate::base::ids::{ClientRef, CoreId};
-use crate::data::origin::Origin;
-use crate::data::plane::client::table::Clients;
-use crate::data::store::Store;
+use crate::client::table::Clients;
+use coreslot_base::ids::{ClientRef, CoreId};
+use coreslot_storage::origin::Origin;
+use coreslot_storage::store::Store;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 

@@ -6,16 +6,16 @@
 use super::allowance;
 use super::defragmenter::HeapGauge;
 use super::trackers::Connected;
-use crate::base::ids::CoreId;
-use crate::base::limits::MAX_CORES;
-use crate::data::plane::Plane;
-use crate::data::plane::client::awaited::AwaitedSlots;
-use crate::data::plane::holds::board::HoldBoard;
-use crate::data::script::texts::Texts;
-use crate::data::store::Rank;
-use crate::data::subscribers::Subscribers;
-use crate::mesh::shared_stats::Counts;
-use crate::mesh::shared_stats::{Permit, Quota, Sequence, SharedStats};
+use crate::Plane;
+use crate::client::awaited::AwaitedSlots;
+use crate::holds::board::HoldBoard;
+use crate::subscribers::Subscribers;
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits::MAX_CORES;
+use coreslot_mesh::shared_stats::Counts;
+use coreslot_mesh::shared_stats::{Permit, Quota, Sequence, SharedStats};
+use coreslot_script::texts::Texts;
+use coreslot_storage::store::Rank;
 use std::ops::Add;
 
 /// State shared by all data cores.
@@ -95,7 +95,7 @@ pub struct Usage {
     pub keys: u64,
     /// Bytes used by the core's clients.
     pub clients: u64,
-    /// The size [`class`](crate::data::plane::memory_limit::client_eviction::class) of its largest evictable client.
+    /// The size [`class`](crate::memory_limit::client_eviction::class) of its largest evictable client.
     pub largest_client: u64,
     /// The rank of the core's eviction candidates (the lowest rank is evicted first), and the core's ID. `None` if no key is
     /// evictable. The sum of two `Usage` values has the lower of their ranks.

@@ -1,10 +1,10 @@
 //! Filters for CLIENT LIST and CLIENT KILL. A client matches if it meets all conditions. Most conditions can be negated with
 //! `NOT-`.
 
-use crate::base::ids::{ClientId, Db};
-use crate::base::number;
-use crate::data::acl::Users;
-use crate::resp::Error;
+use coreslot_base::ids::{ClientId, Db};
+use coreslot_base::number;
+use coreslot_command::acl::Users;
+use coreslot_resp::Error;
 
 /// Kinds of connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,19 +1,19 @@
 //! Batches of commands forwarded to the core that owns their keys, and their replies.
 
-use crate::base::hash::HashMap;
-use crate::base::ids::{ClientRef, CoreId, Db};
-use crate::base::limits;
-use crate::contract::log::{Place, Share};
-use crate::data::acl::User;
-use crate::data::exec::TimeoutReply;
-use crate::data::key::Key;
-use crate::data::plane::message::push::{Listeners, RoundId, RoundPosition};
-use crate::data::route::SlotAccess;
-use crate::data::waiter::Grant;
-use crate::resp::Proto;
-use crate::resp::parse::Span;
-use crate::slot::Slot;
+use crate::message::push::{Listeners, RoundId, RoundPosition};
 use bumpalo::Bump;
+use coreslot_base::hash::HashMap;
+use coreslot_base::ids::{ClientRef, CoreId, Db};
+use coreslot_base::limits;
+use coreslot_command::acl::User;
+use coreslot_command::exec::TimeoutReply;
+use coreslot_command::route::SlotAccess;
+use coreslot_contract::log::{Place, Share};
+use coreslot_resp::Proto;
+use coreslot_resp::parse::Span;
+use coreslot_slot::Slot;
+use coreslot_storage::key::Key;
+use coreslot_storage::waiter::Grant;
 use std::sync::Arc;
 
 /// One command of a batch.
@@ -73,7 +73,7 @@ pub struct HopBatch {
     /// The version of the ACL user table against which the commands were authorized.
     pub(crate) acl_version: u64,
     /// A token that counts this batch as work in flight on the sending core.
-    pub(crate) pass: Option<crate::base::gate::Pass>,
+    pub(crate) pass: Option<coreslot_base::gate::Pass>,
     /// The union of the commands' flags.
     pub(crate) flags: u32,
     /// Whether the batch's only command may wake a blocked command that needs several cores. If so, the issuing client's later

@@ -11,23 +11,23 @@ pub mod replication;
 pub mod script;
 pub mod stats;
 
-use crate::base::ids::{BorrowId, ClientId, ClientRef, CoreId, Db, QueryId};
-use crate::contract::ack_policy::{AckPolicy, Shortfall};
-use crate::contract::log::{LogBatch, LogEnd};
-use crate::contract::publications::Publications;
-use crate::data::acl::Denied;
-use crate::data::origin::Origin;
-use crate::data::plane::message::hop::{HopBatch, SlowCommand};
-use crate::data::plane::message::push::{Invalidation, Line, RoundId, Source, SourcedMessages};
-use crate::data::plane::message::query::{Answer, Query};
-use crate::data::plane::message::replication::{ApplyBatch, ReplicaHandoff, SnapshotPart};
-use crate::data::plane::message::script::{BusyStatus, Change, LateLock};
-use crate::data::store::{Prefixes, Store};
-use crate::data::waiter::{Waiter, WaiterId};
-use crate::mesh::{Cut, Link};
-use crate::resp::Error;
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::message::hop::{HopBatch, SlowCommand};
+use crate::message::push::{Invalidation, Line, RoundId, Source, SourcedMessages};
+use crate::message::query::{Answer, Query};
+use crate::message::replication::{ApplyBatch, ReplicaHandoff, SnapshotPart};
+use crate::message::script::{BusyStatus, Change, LateLock};
+use coreslot_base::ids::{BorrowId, ClientId, ClientRef, CoreId, Db, QueryId};
+use coreslot_command::acl::Denied;
+use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
+use coreslot_contract::log::{LogBatch, LogEnd};
+use coreslot_contract::publications::Publications;
+use coreslot_mesh::{Cut, Link};
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
+use coreslot_storage::origin::Origin;
+use coreslot_storage::store::{Prefixes, Store};
+use coreslot_storage::waiter::{Waiter, WaiterId};
 use std::any::Any;
 use std::os::fd::{OwnedFd, RawFd};
 use std::sync::Arc;
@@ -175,7 +175,7 @@ pub struct ListenerKind {
     pub is_shared: bool,
     /// Whether the connections use TLS.
     pub tls: bool,
-    /// Whether the connections are [proxied](crate::data::plane::proxy).
+    /// Whether the connections are [proxied](crate::proxy).
     pub is_proxied: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Cross-core payloads for pub/sub, MONITOR and CLIENT TRACKING.
 
-use crate::base::ids::{ClientRef, CoreId};
-use crate::contract::publications::{Publications, Published};
-use crate::data::origin::Origin;
+use coreslot_base::ids::{ClientRef, CoreId};
+use coreslot_contract::publications::{Publications, Published};
+use coreslot_storage::origin::Origin;
 use std::sync::Arc;
 
 /// Invalidations for one core's clients.
@@ -28,7 +28,7 @@ pub struct Line {
     pub(crate) text: Vec<u8>,
 }
 
-/// Identifies a [round](crate::data::plane::cross_core::round).
+/// Identifies a [round](crate::cross_core::round).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoundId {
     /// The core that sent the round.

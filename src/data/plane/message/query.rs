@@ -1,18 +1,18 @@
 //! Cross-core queries and their answers.
 
-use crate::base::ids::{ClientId, CoreId, Db};
-use crate::contract::node_state::NodeState;
-use crate::contract::settings::Settings;
-use crate::contract::topology::Topology;
-use crate::data::acl::Users;
-use crate::data::plane::Plane;
-use crate::data::plane::message::client_filter::ClientFilter;
-use crate::data::plane::message::script::Kill;
-use crate::data::plane::message::stats::{NodeReport, SaveFacts, StatsReport};
-use crate::data::store::Store;
-use crate::resp::{Error, Proto};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::Plane;
+use crate::message::client_filter::ClientFilter;
+use crate::message::script::Kill;
+use crate::message::stats::{NodeReport, SaveFacts, StatsReport};
+use coreslot_base::ids::{ClientId, CoreId, Db};
+use coreslot_command::acl::Users;
+use coreslot_contract::node_state::NodeState;
+use coreslot_contract::settings::Settings;
+use coreslot_contract::topology::Topology;
+use coreslot_resp::{Error, Proto};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
+use coreslot_storage::store::Store;
 use std::any::Any;
 use std::sync::Arc;
 

@@ -1,18 +1,18 @@
 //! Messages between the bus core and the data cores for slot reassignment, which moves slots between the cores of one node.
 
-use crate::base::ids::Db;
-use crate::contract::node_state::NodeState;
-use crate::contract::settings::Settings;
-use crate::contract::topology::Topology;
-use crate::data::acl::Users;
-use crate::data::plane::Plane;
-use crate::data::store::Store;
-use crate::data::waiter::Waiter;
-use crate::slot::owner::OwnerMap;
+use crate::Plane;
+use coreslot_base::ids::Db;
+use coreslot_command::acl::Users;
+use coreslot_contract::node_state::NodeState;
+use coreslot_contract::settings::Settings;
+use coreslot_contract::topology::Topology;
+use coreslot_slot::owner::OwnerMap;
+use coreslot_storage::store::Store;
+use coreslot_storage::waiter::Waiter;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// A step of the [`reassign`](crate::data::plane::reassign) protocol.
+/// A step of the [`reassign`](crate::reassign) protocol.
 pub enum Step {
     /// Do not start any new commands.
     Halt,

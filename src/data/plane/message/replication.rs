@@ -1,12 +1,12 @@
 //! Replication and snapshot messages between data cores and the bus core.
 
-use crate::base::ids::{ClientId, CoreId, Db};
-use crate::contract::log::Share;
-use crate::contract::replica_info::ReplicaInfo;
-use crate::data::acl::User;
-use crate::data::store::Step;
-use crate::resp::parse::Span;
 use bytes::Bytes;
+use coreslot_base::ids::{ClientId, CoreId, Db};
+use coreslot_command::acl::User;
+use coreslot_contract::log::Share;
+use coreslot_contract::replica_info::ReplicaInfo;
+use coreslot_resp::parse::Span;
+use coreslot_storage::store::Step;
 use std::any::Any;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Cross-core messages about scripts and functions.
 
-use crate::base::ids::BorrowId;
-use crate::data::plane::message::ThreadId;
-use crate::data::script::functions::Policy;
+use crate::message::ThreadId;
+use coreslot_base::ids::BorrowId;
+use coreslot_script::functions::Policy;
 use std::sync::Arc;
 
 /// A running script's request for a shard lock.

@@ -1,15 +1,15 @@
 //! Metrics that cores report for INFO and related commands.
 
-use crate::base::certificate::CertificateInfo;
-use crate::base::ids::Db;
-use crate::contract::settings::Settings;
-use crate::contract::topology::Topology;
-use crate::data::command::keyspace::KeyspaceCounts;
-use crate::data::command::stats::{CommandStats, ErrorStats};
-use crate::data::plane::holds::Hold;
-use crate::data::plane::holds::board::ActiveHold;
-use crate::data::store::{Store, StoreStats};
-use crate::slot::owner::OwnerMap;
+use crate::holds::Hold;
+use crate::holds::board::ActiveHold;
+use coreslot_base::certificate::CertificateInfo;
+use coreslot_base::ids::Db;
+use coreslot_command::keyspace::KeyspaceCounts;
+use coreslot_command::stats::{CommandStats, ErrorStats};
+use coreslot_contract::settings::Settings;
+use coreslot_contract::topology::Topology;
+use coreslot_slot::owner::OwnerMap;
+use coreslot_storage::store::{Store, StoreStats};
 use std::sync::Arc;
 
 /// Counters of one core since startup or the last CONFIG RESETSTAT.
@@ -475,7 +475,7 @@ pub struct NodeReport {
     /// Resident bytes of the process before any data was loaded.
     pub own_memory: u64,
     /// The last measurement of the heap.
-    pub heap: crate::base::heap::HeapStats,
+    pub heap: coreslot_base::heap::HeapStats,
     /// Atomic slot migrations.
     pub migrations: MigrationStats,
     /// Bytes buffered by slot imports and by slot exports.

@@ -1,12 +1,12 @@
 //! Tests the order of pub/sub messages and tracking invalidations, with the cores scheduled from a random seed.
 
-use crate::base::ids::QueryId;
-use crate::base::notify::Class;
-use crate::contract::node_state::NodeState;
-use crate::contract::settings::Settings;
-use crate::data::plane::message::query::Query;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::testing::{Connection, Node, encode, encode_args, replies};
+use crate::message::query::Query;
+use crate::message::{Message, ThreadId};
+use crate::testing::{Connection, Node, encode, encode_args, replies};
+use coreslot_base::ids::QueryId;
+use coreslot_base::notify::Class;
+use coreslot_contract::node_state::NodeState;
+use coreslot_contract::settings::Settings;
 use std::collections::HashMap;
 use std::sync::Arc;
 

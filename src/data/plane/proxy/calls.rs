@@ -6,15 +6,15 @@
 use super::Relay;
 use super::forwarder::{Call, Forwarder, Kind, Sink, State, Target, Wave};
 use super::links::{Expected, Identity, Purpose, encode};
-use crate::base::hash::HashMap;
-use crate::base::ids::ClientSlot;
-use crate::base::limits;
-use crate::base::simulation::RarePath;
-use crate::contract::topology::{NO_NODE, NodeFlags, NodeView};
-use crate::data::plane::client::tracking::Mode;
-use crate::data::plane::links::LinkId;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::client::tracking::Mode;
+use crate::links::LinkId;
+use coreslot_base::hash::HashMap;
+use coreslot_base::ids::ClientSlot;
+use coreslot_base::limits;
+use coreslot_base::simulation::RarePath;
+use coreslot_contract::topology::{NO_NODE, NodeFlags, NodeView};
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 

@@ -8,19 +8,19 @@ use super::forwarder::{Forwarder, Gather, Kind, Sink, Target};
 use super::links::{Purpose, encode};
 use super::merge::Merge;
 use super::{Effect, Relay};
-use crate::base::hash::HashMap;
-use crate::base::ids::ClientSlot;
-use crate::base::limits::SLOTS;
-use crate::base::simulation::Threshold;
-use crate::contract::topology::NO_NODE;
-use crate::data::command::keyspace::parse_cursor;
-use crate::data::command::spec::flag;
-use crate::data::command::spec::options::xread_blocks;
-use crate::data::plane::request::{Command, Flow, Request, Run, StallReason};
-use crate::data::script::known::sha_of;
-use crate::data::store::slot_of_cursor;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::request::{Command, Flow, Request, Run, StallReason};
+use coreslot_base::hash::HashMap;
+use coreslot_base::ids::ClientSlot;
+use coreslot_base::limits::SLOTS;
+use coreslot_base::simulation::Threshold;
+use coreslot_command::keyspace::parse_cursor;
+use coreslot_command::spec::flag;
+use coreslot_command::spec::options::xread_blocks;
+use coreslot_contract::topology::NO_NODE;
+use coreslot_resp::Error;
+use coreslot_script::known::sha_of;
+use coreslot_slot::Slot;
+use coreslot_storage::store::slot_of_cursor;
 
 /// Prefixes of directives that affect how data is handled. A CONFIG SET that changes only these directives is sent to all nodes.
 const DATA_DIRECTIVES: [&str; 9] =

@@ -2,14 +2,14 @@
 
 use super::dispatch::{Plan, plan};
 use super::{Effect, Relay};
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::data::plane::Plane;
-use crate::data::plane::cross_core::transaction::WATCH_INSIDE_MULTI;
-use crate::data::plane::holds::Reason;
-use crate::data::plane::push::pubsub::admit_subscriber;
-use crate::data::plane::request::{Command, Flow, Request, StallReason};
-use crate::resp::Error;
+use crate::Plane;
+use crate::cross_core::transaction::WATCH_INSIDE_MULTI;
+use crate::holds::Reason;
+use crate::push::pubsub::admit_subscriber;
+use crate::request::{Command, Flow, Request, StallReason};
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_resp::Error;
 
 impl Plane {
     /// Runs `work` on the proxy, then applies its effects.

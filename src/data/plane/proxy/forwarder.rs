@@ -10,11 +10,11 @@
 
 use super::links::Identity;
 use super::merge::Merge;
-use crate::base::ids::ClientRef;
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::data::plane::links::LinkId;
-use crate::slot::Slot;
+use crate::links::LinkId;
+use coreslot_base::ids::ClientRef;
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_slot::Slot;
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -5,13 +5,13 @@
 //! Commands are sent only after the handshake, so if a link fails before its handshake completes, none of its commands can have
 //! run.
 
-use crate::base::hash::HashMap;
-use crate::base::ids::{ClientRef, Db};
-use crate::contract::ack_policy::AckPolicy;
-use crate::contract::topology::NodeId;
-use crate::data::plane::links::{LinkId, Order};
-use crate::resp::frame::Framer;
-use crate::resp::{Proto, Reply};
+use crate::links::{LinkId, Order};
+use coreslot_base::hash::HashMap;
+use coreslot_base::ids::{ClientRef, Db};
+use coreslot_contract::ack_policy::AckPolicy;
+use coreslot_contract::topology::NodeId;
+use coreslot_resp::frame::Framer;
+use coreslot_resp::{Proto, Reply};
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -10,12 +10,12 @@ use super::dispatch::Part;
 use super::forwarder::{Forwarder, Kind, Target};
 use super::links::{Purpose, encode};
 use super::merge::Merge;
-use crate::base::ids::ClientRef;
-use crate::contract::topology::Topology;
-use crate::data::plane::client::tracking::Mode;
-use crate::data::plane::links::{LinkId, Order};
-use crate::resp::frame::{content, elements};
-use crate::slot::Slot;
+use crate::client::tracking::Mode;
+use crate::links::{LinkId, Order};
+use coreslot_base::ids::ClientRef;
+use coreslot_contract::topology::Topology;
+use coreslot_resp::frame::{content, elements};
+use coreslot_slot::Slot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

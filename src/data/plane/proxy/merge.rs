@@ -1,10 +1,10 @@
 //! Merges the replies of several nodes into the single reply that a standalone server would send.
 
-use crate::base::limits::SLOTS;
-use crate::data::store::{cursor_at, slot_of_cursor};
-use crate::resp::frame::{content, elements, integer};
-use crate::resp::{Proto, Reply};
-use crate::slot::Slot;
+use coreslot_base::limits::SLOTS;
+use coreslot_resp::frame::{content, elements, integer};
+use coreslot_resp::{Proto, Reply};
+use coreslot_slot::Slot;
+use coreslot_storage::store::{cursor_at, slot_of_cursor};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

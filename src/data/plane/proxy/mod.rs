@@ -25,16 +25,16 @@ mod merge;
 mod replies;
 mod transaction;
 
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::contract::settings::ProxySettings;
-use crate::contract::topology::Topology;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::message::stats::ProxyStats;
-use crate::data::plane::output::Out;
-use crate::data::plane::push::invalidation::Keys;
-use crate::data::route::Routes;
-use crate::data::script::known::Known;
-use crate::resp::Error;
+use crate::client::table::Clients;
+use crate::message::stats::ProxyStats;
+use crate::output::Out;
+use crate::push::invalidation::Keys;
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_command::route::Routes;
+use coreslot_contract::settings::ProxySettings;
+use coreslot_contract::topology::Topology;
+use coreslot_resp::Error;
+use coreslot_script::known::Known;
 use forwarder::Forwarder;
 use links::Links;
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -144,15 +144,15 @@ impl Relay<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contract::settings::Settings;
-    use crate::data::key::KeyHasher;
-    use crate::data::plane::links::{LinkId, Order};
-    use crate::data::plane::registry::Registry;
-    use crate::data::plane::request::Outcome;
-    use crate::data::plane::request::Request;
-    use crate::data::plane::testing::topology;
-    use crate::slot::owner::OwnerMap;
+    use crate::links::{LinkId, Order};
+    use crate::registry::Registry;
+    use crate::request::Outcome;
+    use crate::request::Request;
+    use crate::testing::topology;
     use bumpalo::Bump;
+    use coreslot_contract::settings::Settings;
+    use coreslot_slot::owner::OwnerMap;
+    use coreslot_storage::key::KeyHasher;
     use rand_xoshiro::rand_core::SeedableRng;
     use std::sync::LazyLock;
 

@@ -5,12 +5,12 @@ use super::calls::{UNREACHABLE, is_unavailable};
 use super::forwarder::{Forwarder, Kind, Sink, State, Target};
 use super::links::{Expected, Link, Purpose};
 use super::{Effect, Relay};
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::data::plane::links::{LinkId, Order};
-use crate::resp::frame::{Framer, NoReply, elements, integer};
-use crate::resp::{Error, Reply};
+use crate::links::{LinkId, Order};
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_resp::frame::{Framer, NoReply, elements, integer};
+use coreslot_resp::{Error, Reply};
 use rand_xoshiro::rand_core::Rng;
 
 /// The timeout for a call whose reply is not essential (`Kind::Optional`).

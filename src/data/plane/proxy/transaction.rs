@@ -7,12 +7,12 @@ use super::Relay;
 use super::dispatch::{Plan, common_slot, plan};
 use super::forwarder::{Forwarder, Kind, Sink, Target};
 use super::links::{Expected, encode};
-use crate::base::ids::ClientSlot;
-use crate::data::command::spec::flag;
-use crate::data::plane::client::transaction::Transaction;
-use crate::data::plane::request::Flow;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::client::transaction::Transaction;
+use crate::request::Flow;
+use coreslot_base::ids::ClientSlot;
+use coreslot_command::spec::flag;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
 
 impl Relay<'_> {
     /// Forwards a transaction. Returns `None` if it is handled locally because it has no keys or was aborted.

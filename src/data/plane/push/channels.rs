@@ -1,16 +1,16 @@
 //! The subscriptions of one core's clients, and the delivery of messages to those clients.
 
-use crate::base::glob::{self, Case};
-use crate::base::heap;
-use crate::base::ids::{ClientSlot, CoreId};
-use crate::base::limits;
-use crate::contract::publications::Published;
-use crate::data::plane::client::Client;
-use crate::data::plane::client::subscriptions::Kind;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::output::Out;
-use crate::data::subscribers::Subscribers;
-use crate::resp::{Error, Proto, Reply};
+use crate::client::Client;
+use crate::client::subscriptions::Kind;
+use crate::client::table::Clients;
+use crate::output::Out;
+use crate::subscribers::Subscribers;
+use coreslot_base::glob::{self, Case};
+use coreslot_base::heap;
+use coreslot_base::ids::{ClientSlot, CoreId};
+use coreslot_base::limits;
+use coreslot_contract::publications::Published;
+use coreslot_resp::{Error, Proto, Reply};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! Records the keys of the commands that tracking clients have forwarded to other cores. An invalidation may be sent ahead of the
 //! replies to those commands only if none of them uses the invalidated key.
 
-use crate::base::hash::HashMap;
-use crate::base::ids::ClientRef;
-use crate::data::plane::client::Client;
+use crate::client::Client;
+use coreslot_base::hash::HashMap;
+use coreslot_base::ids::ClientRef;
 use std::collections::VecDeque;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -1,12 +1,12 @@
 //! The receiving side of pub/sub on a data core: delivers messages in [`order`](super::order).
 
 use super::order::{MAX_BYTES, MessageOrder};
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::contract::publications::{Publications, Published};
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::push::{RoundId, Source};
+use crate::Plane;
+use crate::message::Notice;
+use crate::message::push::{RoundId, Source};
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_contract::publications::{Publications, Published};
+use coreslot_storage::origin::Origin;
 
 enum Item {
     Message(Publications),

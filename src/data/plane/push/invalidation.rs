@@ -12,20 +12,20 @@
 //! stale value. It is sent before the other pending replies. Those may reflect writes made after the key changed, and the client
 //! must not see such a write while it still caches the key's old value.
 
-use crate::base::ids::{ClientRef, CoreId};
-use crate::base::limits;
-use crate::base::simulation::RarePath;
-use crate::data::origin::Origin;
-use crate::data::plane::client::Client;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::client::tracking::{Mode, Tracking};
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::push::{ChangedKey, Invalidation};
-use crate::data::plane::output::Out;
-use crate::data::plane::push::in_flight::KeysInFlight;
-use crate::data::plane::request::StallReason;
-use crate::data::store::{Cause, Change, Prefixes, Stores};
-use crate::resp::{Proto, Reply};
+use crate::client::Client;
+use crate::client::table::Clients;
+use crate::client::tracking::{Mode, Tracking};
+use crate::message::Notice;
+use crate::message::push::{ChangedKey, Invalidation};
+use crate::output::Out;
+use crate::push::in_flight::KeysInFlight;
+use crate::request::StallReason;
+use coreslot_base::ids::{ClientRef, CoreId};
+use coreslot_base::limits;
+use coreslot_base::simulation::RarePath;
+use coreslot_resp::{Proto, Reply};
+use coreslot_storage::origin::Origin;
+use coreslot_storage::store::{Cause, Change, Prefixes, Stores};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -348,9 +348,9 @@ fn is_blocked(client: &Client) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::Db;
-    use crate::data::key::KeyHasher;
-    use crate::data::store::{Deadline, Store, StoreOptions};
+    use coreslot_base::ids::Db;
+    use coreslot_storage::key::KeyHasher;
+    use coreslot_storage::store::{Deadline, Store, StoreOptions};
 
     #[test]
     fn a_write_reaches_local_broadcast_clients_and_remote_readers_but_not_its_author() {

@@ -13,8 +13,8 @@ pub mod tracking;
 #[cfg(test)]
 mod tracking_tests;
 
-use crate::base::ids::CoreId;
-use crate::data::subscribers::Subscribers;
+use crate::subscribers::Subscribers;
+use coreslot_base::ids::CoreId;
 
 /// One core's push message state.
 pub struct Push {

@@ -6,20 +6,20 @@
 //!
 //! Without monitors, commands stay on the fast path and never reach this code.
 
-use crate::base::ids::{ClientRef, ClientSlot, CoreId, Db};
-use crate::data::command::redact::redacted;
-use crate::data::command::spec::flag;
-use crate::data::plane::Plane;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::holds::Reason;
-use crate::data::plane::message::push::Line;
-use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::outbox::Outbox;
-use crate::data::plane::output::Out;
-use crate::data::plane::request::{CommandLine, Done, Flow, Request, Run, SessionHandler};
-use crate::resp::Error;
-use crate::resp::quote::quote;
+use crate::Plane;
+use crate::client::session::Session;
+use crate::client::table::Clients;
+use crate::holds::Reason;
+use crate::message::push::Line;
+use crate::message::{Message, Notice};
+use crate::outbox::Outbox;
+use crate::output::Out;
+use crate::request::{CommandLine, Done, Flow, Request, Run, SessionHandler};
+use coreslot_base::ids::{ClientRef, ClientSlot, CoreId, Db};
+use coreslot_command::redact::redacted;
+use coreslot_command::spec::flag;
+use coreslot_resp::Error;
+use coreslot_resp::quote::quote;
 use std::sync::Arc;
 
 /// Handlers that wait for all earlier replies of their client.
@@ -219,8 +219,8 @@ impl Plane {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::contract::settings::Settings;
-    use crate::data::plane::testing::{Node, encode};
+    use crate::testing::{Node, encode};
+    use coreslot_contract::settings::Settings;
 
     fn line(at: u64) -> Line {
         Line { at, text: Vec::new() }

@@ -12,12 +12,12 @@
 //! It is delivered earlier only if a later message from the same connection or shard would otherwise overtake it. The order per
 //! connection and per shard is therefore preserved.
 
-use crate::base::hash::HashMap;
-use crate::base::simulation::RarePath;
-use crate::contract::publications::Publications;
-use crate::data::origin::Origin;
-use crate::data::plane::message::push::{RoundId, RoundPosition, Source, SourcedMessages};
-use crate::data::subscribers::cores_in;
+use crate::message::push::{RoundId, RoundPosition, Source, SourcedMessages};
+use crate::subscribers::cores_in;
+use coreslot_base::hash::HashMap;
+use coreslot_base::simulation::RarePath;
+use coreslot_contract::publications::Publications;
+use coreslot_storage::origin::Origin;
 use std::collections::BTreeMap;
 
 /// The limit on the total size of held messages. If it is exceeded, all are released without waiting for their rounds to end.

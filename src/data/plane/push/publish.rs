@@ -3,22 +3,22 @@
 //! A publisher does not wait for delivery. The mesh guarantees that a message arrives before anything that causally
 //! follows the PUBLISH reply. Receivers restore the [`order`](super::order) of a pipeline that ran on several cores.
 
-use crate::base::ids::ClientSlot;
-use crate::base::simulation::Threshold;
-use crate::contract::log::Audience;
-use crate::contract::publications::Published;
-use crate::data::exec::Event;
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::message::push::{Listeners, RoundId, RoundPosition, Source, SourcedMessages};
-use crate::data::plane::message::query::Query;
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::outbox::Outbox;
-use crate::data::plane::request::{Done, Request};
-use crate::data::subscribers::{Receivers, cores_in};
-use crate::data::write_log::Publication;
-use crate::resp::Error;
+use crate::Plane;
+use crate::client::SCRIPT_CLIENT;
+use crate::message::push::{Listeners, RoundId, RoundPosition, Source, SourcedMessages};
+use crate::message::query::Query;
+use crate::message::{Message, Notice, ThreadId};
+use crate::outbox::Outbox;
+use crate::request::{Done, Request};
+use crate::subscribers::{Receivers, cores_in};
+use crate::write_log::Publication;
+use coreslot_base::ids::ClientSlot;
+use coreslot_base::simulation::Threshold;
+use coreslot_command::exec::Event;
+use coreslot_contract::log::Audience;
+use coreslot_contract::publications::Published;
+use coreslot_resp::Error;
+use coreslot_storage::origin::Origin;
 use std::sync::Arc;
 
 /// The per-message overhead in bytes, counted for backpressure.

@@ -1,15 +1,15 @@
 //! The pub/sub commands. `channels.rs` has the subscriptions, and `publish.rs` routes messages between cores.
 
 use super::publish::publish;
-use crate::base::ids::ClientSlot;
-use crate::contract::publications::Published;
-use crate::data::command::help;
-use crate::data::plane::Plane;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::client::subscriptions::Kind;
-use crate::data::plane::request::{Command, Done, Flow, Request, SessionHandler, StallReason, owned};
-use crate::data::route::SlotAccess;
-use crate::resp::{Error, Proto};
+use crate::Plane;
+use crate::client::session::Session;
+use crate::client::subscriptions::Kind;
+use crate::request::{Command, Done, Flow, Request, SessionHandler, StallReason, owned};
+use coreslot_base::ids::ClientSlot;
+use coreslot_command::help;
+use coreslot_command::route::SlotAccess;
+use coreslot_contract::publications::Published;
+use coreslot_resp::{Error, Proto};
 use std::collections::BTreeSet;
 
 /// Handlers that run immediately on the client's core.

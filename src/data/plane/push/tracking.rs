@@ -1,18 +1,18 @@
 //! CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO. These update the session.
-//! [`invalidation`](crate::data::plane::push::invalidation) sends the messages.
+//! [`invalidation`](crate::push::invalidation) sends the messages.
 
 use super::invalidation::{Invalidations, Recipients};
-use crate::base::ids::{ClientId, ClientSlot};
-use crate::base::{limits, number};
-use crate::data::command::spec::flag;
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::client::tracking::{Caching, Mode, Redirect, TrackedCommands, Tracking};
-use crate::data::plane::message::Notice;
-use crate::data::plane::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler};
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::client::session::Session;
+use crate::client::tracking::{Caching, Mode, Redirect, TrackedCommands, Tracking};
+use crate::message::Notice;
+use crate::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler};
+use coreslot_base::ids::{ClientId, ClientSlot};
+use coreslot_base::{limits, number};
+use coreslot_command::spec::flag;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_storage::origin::Origin;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 

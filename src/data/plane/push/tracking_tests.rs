@@ -1,7 +1,7 @@
 //! Client-side caching on several cores.
 
-use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode};
+use crate::testing::{Connection, Node, encode};
+use coreslot_contract::settings::Settings;
 use std::collections::{HashMap, VecDeque};
 
 /// A client that caches the values it reads, and drops them when they are invalidated.

@@ -3,11 +3,11 @@
 //! Each core owns slots from all over the slot range, so an imbalance comes from a few hot slots that share a core. Data cores
 //! sample every [`PERIOD`]th command, and the bus core evaluates the samples each second.
 
-use crate::base::ids::CoreId;
-use crate::base::limits::SLOTS;
-use crate::data::plane::sampler::PERIOD;
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
+use crate::sampler::PERIOD;
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits::SLOTS;
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
 use std::collections::BTreeMap;
 
 /// The number of samples per second above which a core is considered busy. Below it, the core has spare capacity and an imbalance

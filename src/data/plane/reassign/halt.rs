@@ -2,16 +2,16 @@
 //! waits until every data core is *quiescent*, which means that it has no work in flight that depends on slot owners or the core
 //! count. It then collects the stores, makes the changes and resumes the cores.
 
-use crate::base::ids::CoreId;
-use crate::base::simulation::RarePath;
-use crate::data::plane::memory_limit::usage::SharedState;
-use crate::data::plane::message::reassign::{Changed, InitialState, ShardState, Step};
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::store::Store;
-use crate::data::waiter::Waiter;
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
-use crate::slot::set::SlotSet;
+use crate::memory_limit::usage::SharedState;
+use crate::message::reassign::{Changed, InitialState, ShardState, Step};
+use crate::message::{Message, Notice, ThreadId};
+use coreslot_base::ids::CoreId;
+use coreslot_base::simulation::RarePath;
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
+use coreslot_slot::set::SlotSet;
+use coreslot_storage::store::Store;
+use coreslot_storage::waiter::Waiter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

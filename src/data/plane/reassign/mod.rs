@@ -23,17 +23,17 @@ pub mod relocation;
 #[cfg(test)]
 mod tests;
 
-use crate::base::ids::CoreId;
-use crate::data::command::hotkeys::Order;
-use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::reassign::{Changed, InitialState, ShardState, Step};
-use crate::data::plane::message::script::Change;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::registry::Registry;
-use crate::data::plane::shard_lock::Holder;
-use crate::data::plane::{Plane, PlaneOptions};
-use crate::data::store::{Store, StoreOptions};
+use crate::holds::{self, Reason};
+use crate::message::reassign::{Changed, InitialState, ShardState, Step};
+use crate::message::script::Change;
+use crate::message::{Message, ThreadId};
+use crate::registry::Registry;
+use crate::shard_lock::Holder;
+use crate::{Plane, PlaneOptions};
 use bumpalo::Bump;
+use coreslot_base::ids::CoreId;
+use coreslot_command::hotkeys::Order;
+use coreslot_storage::store::{Store, StoreOptions};
 
 impl Plane {
     /// Creates an empty core with the current node-wide state.

@@ -13,18 +13,18 @@
 //! every core. If B answers before the client arrives, the query reaches A before B's acknowledgement does, so A still reports
 //! the client. Both cores may report the client, under the same ID.
 
-use crate::base::ids::{ClientRef, ClientSlot, CoreId};
-use crate::data::plane::Plane;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::client::{Client, NO_SEGMENT};
-use crate::data::plane::message::{Message, Notice, Relocated};
-use crate::data::plane::request::StallReason;
-use crate::mesh::shared_stats::Counts;
-use crate::resp::parse::ParseState;
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
+use crate::Plane;
+use crate::client::session::Session;
+use crate::client::table::Clients;
+use crate::client::{Client, NO_SEGMENT};
+use crate::message::{Message, Notice, Relocated};
+use crate::request::StallReason;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_mesh::shared_stats::Counts;
+use coreslot_resp::parse::ParseState;
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
 use std::any::Any;
 use std::os::fd::OwnedFd;
 

@@ -1,8 +1,8 @@
 //! Tests that slot reassignment and new cores are invisible to clients.
 
-use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode, encode_args};
-use crate::slot::Slot;
+use crate::testing::{Connection, Node, encode, encode_args};
+use coreslot_contract::settings::Settings;
+use coreslot_slot::Slot;
 use std::collections::BTreeSet;
 
 fn node(cores: usize) -> (Node, Connection) {

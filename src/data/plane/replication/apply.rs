@@ -4,28 +4,28 @@
 //! it. Relative TTLs, which Redis sent until 6.2, count from the real time. A transaction remains one atomic unit in this
 //! node's log.
 
-use crate::base::ids::Db;
-use crate::base::user_data;
-use crate::contract::log::Place;
-use crate::contract::publications::Published;
-use crate::contract::replica_info::FOR_SLOTS;
-use crate::data::command::foreign::{self, Foreign};
-use crate::data::command::keyspace;
-use crate::data::command::spec::flag;
-use crate::data::exec::Handler;
-use crate::data::plane::commands::{function, slots};
-use crate::data::plane::holds::Reason;
-use crate::data::plane::message::push::Source;
-use crate::data::plane::message::replication::ApplyBatch;
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::plane::request::{Command, Outcome, Request, Run};
-use crate::data::plane::scripts::job::{Call, Caller, Ended};
-use crate::data::plane::scripts::runtime::Attempt;
-use crate::data::plane::{Plane, execute};
-use crate::data::rdb::shown;
-use crate::data::write_log::Unit;
-use crate::resp::{Error, Proto};
+use crate::commands::{function, slots};
+use crate::holds::Reason;
+use crate::message::push::Source;
+use crate::message::replication::ApplyBatch;
+use crate::message::{Message, Notice, ThreadId};
+use crate::request::{Command, Outcome, Request, Run};
+use crate::scripts::job::{Call, Caller, Ended};
+use crate::scripts::runtime::Attempt;
+use crate::write_log::Unit;
+use crate::{Plane, execute};
 use bumpalo::Bump;
+use coreslot_base::ids::Db;
+use coreslot_base::user_data;
+use coreslot_command::exec::Handler;
+use coreslot_command::foreign::{self, Foreign};
+use coreslot_command::keyspace;
+use coreslot_command::spec::flag;
+use coreslot_contract::log::Place;
+use coreslot_contract::publications::Published;
+use coreslot_contract::replica_info::FOR_SLOTS;
+use coreslot_resp::{Error, Proto};
+use coreslot_storage::rdb::shown;
 
 /// The number of commands whose keys are prefetched together.
 const PREFETCH_COMMANDS: usize = 16;

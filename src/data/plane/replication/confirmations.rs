@@ -12,15 +12,15 @@
 //! While a reply is withheld, its client's later commands keep running, and other clients do not wait.
 
 use super::sync_group::SyncGroup;
-use crate::base::hash::HashMap;
-use crate::base::ids::ClientRef;
-use crate::base::simulation::RarePath;
-use crate::contract::ack_policy::{AckPolicy, Shortfall};
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::client::withheld::Guard;
-use crate::data::plane::client::{Client, NO_SEGMENT, PendingReply};
-use crate::data::plane::message::stats::AckStats;
-use crate::data::plane::output::Out;
+use crate::client::table::Clients;
+use crate::client::withheld::Guard;
+use crate::client::{Client, NO_SEGMENT, PendingReply};
+use crate::message::stats::AckStats;
+use crate::output::Out;
+use coreslot_base::hash::HashMap;
+use coreslot_base::ids::ClientRef;
+use coreslot_base::simulation::RarePath;
+use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
 
 /// The clients that wait for each confirmation.
 #[derive(Default)]

@@ -17,12 +17,12 @@ mod node_state_tests;
 #[cfg(test)]
 mod snapshot_tests;
 
-use crate::base::ids::{CoreId, Db};
-use crate::base::limits;
-use crate::data::plane::message::replication::ApplyBatch;
-use crate::data::plane::message::{Notice, ThreadId};
-use crate::data::plane::outbox::Outbox;
-use crate::data::write_log::Log;
+use crate::message::replication::ApplyBatch;
+use crate::message::{Notice, ThreadId};
+use crate::outbox::Outbox;
+use crate::write_log::Log;
+use coreslot_base::ids::{CoreId, Db};
+use coreslot_base::limits;
 use std::collections::HashSet;
 
 /// One core's replication and persistence state.
@@ -31,7 +31,8 @@ pub struct Replication {
     pub(crate) log: Log,
     /// Replies that wait for an fsync, for replica acknowledgements or for the lease of `read-policy lease` (a majority's promise
     /// not to elect another primary).
-    pub(crate) confirmations: confirmations::Confirmations,
+    #[doc(hidden)]
+    pub confirmations: confirmations::Confirmations,
     /// Whether the current command comes from a primary, the AOF or a slot import, rather than from a client.
     pub(crate) applying: bool,
     /// Whether the current command belongs to a slot import, which suppresses keyspace events.

@@ -1,13 +1,13 @@
 //! Applies role changes, and executes the operations that the bus core requests on all shards at once.
 
-use crate::base::ids::{Db, QueryId};
-use crate::contract::node_state::NodeState;
-use crate::data::plane::Plane;
-use crate::data::plane::message::query::Answer;
-use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
-use crate::data::script::functions::Policy;
-use crate::data::store::Store;
-use crate::resp::Error;
+use crate::Plane;
+use crate::message::query::Answer;
+use crate::message::{GlobalOp, Message, Notice, ThreadId};
+use coreslot_base::ids::{Db, QueryId};
+use coreslot_contract::node_state::NodeState;
+use coreslot_resp::Error;
+use coreslot_script::functions::Policy;
+use coreslot_storage::store::Store;
 use std::sync::Arc;
 
 impl Plane {

@@ -1,11 +1,11 @@
 //! Tests for node state changes that have reached only some cores, and for replicas that attach during a transaction.
 
-use crate::base::ids::QueryId;
-use crate::contract::node_state::{NodeState, PausedClients};
-use crate::contract::settings::Settings;
-use crate::data::plane::message::query::Query;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::testing::{Node, encode};
+use crate::message::query::Query;
+use crate::message::{Message, ThreadId};
+use crate::testing::{Node, encode};
+use coreslot_base::ids::QueryId;
+use coreslot_contract::node_state::{NodeState, PausedClients};
+use coreslot_contract::settings::Settings;
 use std::sync::Arc;
 
 fn set_state(node: &mut Node, core: u16, node_state: NodeState) {
@@ -92,7 +92,7 @@ fn psync_waits_for_running_transaction() {
     let replica = node.connect(1);
     let is_handed_off =
         |node: &Node| node.planes[1].clients.get(replica.client).is_none_or(|client| client.handoff.is_some());
-    node.planes[1].lock_own_shard(crate::data::plane::shard_lock::Holder::Script);
+    node.planes[1].lock_own_shard(crate::shard_lock::Holder::Script);
     node.send(replica, &encode("PSYNC ? -1"));
     assert!(!is_handed_off(&node));
     node.planes[1].unlock();

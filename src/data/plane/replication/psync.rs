@@ -1,19 +1,19 @@
 //! The data core's side of the replication commands. It records REPLCONF options, and hands the connection to the bus core on
 //! PSYNC or SYNC. WAIT, REPLICAOF and ROLE are forwarded to the bus core.
 
-use crate::base::ids::{ClientRef, ClientSlot};
-use crate::base::number;
-use crate::contract::replica_info::snapshot_kind;
-use crate::contract::settings::Settings;
-use crate::data::command::timeout;
-use crate::data::plane::Plane;
-use crate::data::plane::client::Client;
-use crate::data::plane::commands::server::cluster_only;
-use crate::data::plane::cross_core::query;
-use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::data::plane::message::{Notice, ThreadId};
-use crate::data::plane::request::{Done, Flow, Request, SessionHandler, StallReason, owned};
-use crate::resp::Error;
+use crate::Plane;
+use crate::client::Client;
+use crate::commands::server::cluster_only;
+use crate::cross_core::query;
+use crate::message::replication::ReplicaHandoff;
+use crate::message::{Notice, ThreadId};
+use crate::request::{Done, Flow, Request, SessionHandler, StallReason, owned};
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_base::number;
+use coreslot_command::timeout;
+use coreslot_contract::replica_info::snapshot_kind;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::Error;
 
 /// Handlers that wait for all earlier replies of their client.
 pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[

@@ -6,17 +6,17 @@
 //! Steps are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
 
 use super::snapshot_budget::SnapshotBudget;
-use crate::base::checksum::checksum;
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::contract::replica_info::snapshot_kind;
-use crate::contract::settings::{EvictionPolicy, Settings};
-use crate::data::plane::message::replication::SnapshotPart;
-use crate::data::rdb::write;
-use crate::data::rdb::write::{Style, Usage};
-use crate::data::script::functions::Libraries;
-use crate::data::store::{Progress, Step, Store, Stores};
-use crate::slot::set::SlotSet;
+use crate::message::replication::SnapshotPart;
+use coreslot_base::checksum::checksum;
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_contract::replica_info::snapshot_kind;
+use coreslot_contract::settings::{EvictionPolicy, Settings};
+use coreslot_script::functions::Libraries;
+use coreslot_slot::set::SlotSet;
+use coreslot_storage::rdb::write;
+use coreslot_storage::rdb::write::{Style, Usage};
+use coreslot_storage::store::{Progress, Step, Store, Stores};
 use std::sync::Arc;
 
 /// Outstanding requests for snapshot parts.

@@ -5,8 +5,8 @@
 //! nothing for a second, its receiver has stalled or is receiving one huge value, so delaying writers does not help. The limit is
 //! then raised above the budget by a fixed amount, the *reserve*.
 
-use crate::base::limits;
-use crate::base::simulation::Threshold;
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
 
 const STALL_TIMEOUT_NS: u64 = 1_000_000_000;
 

@@ -1,10 +1,10 @@
 //! Tests for starting, running and cancelling snapshots while clients contend for the shard locks.
 
-use crate::base::ids::QueryId;
-use crate::contract::settings::Settings;
-use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
-use crate::data::plane::testing::{Node, encode};
-use crate::data::store::Progress;
+use crate::message::{GlobalOp, Message, Notice, ThreadId};
+use crate::testing::{Node, encode};
+use coreslot_base::ids::QueryId;
+use coreslot_contract::settings::Settings;
+use coreslot_storage::store::Progress;
 
 const CORES: u16 = 3;
 

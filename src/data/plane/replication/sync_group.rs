@@ -3,7 +3,7 @@
 //! An fsync costs as much as hundreds of writes. Without batching, the first few clients would get an fsync of their own and
 //! delay the rest. A busy core therefore delays the fsync to let the clients that recently needed one send their next writes.
 
-use crate::base::ids::ClientSlot;
+use coreslot_base::ids::ClientSlot;
 
 /// The length of the periods in which clients are counted. A client is considered recent during the period in which it joined the
 /// group, and during the next period.

@@ -1,20 +1,20 @@
-//! Logs the changes made by commands in the core's [write log](crate::data::write_log), and commits one batch per turn.
+//! Logs the changes made by commands in the core's [write log](crate::write_log), and commits one batch per turn.
 //!
 //! A turn's replies wait until its batch has reached the replicas' sockets and the AOF ([`Plane::awaited_batch`]). Otherwise a
 //! primary that is killed under load would lose a few acknowledged writes.
 
-use crate::base::ids::Db;
-use crate::base::notify::Class;
-use crate::contract::log::Audience;
-use crate::contract::settings::Settings;
-use crate::data::command::spec::flag;
-use crate::data::exec::{Effects, Event};
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::holds::{self, Reason};
-use crate::data::plane::message::{Message, Notice, ThreadId};
-use crate::data::store::Removed;
-use crate::data::write_log::{Log, Unit};
+use crate::Plane;
+use crate::holds::{self, Reason};
+use crate::message::{Message, Notice, ThreadId};
+use crate::write_log::{Log, Unit};
+use coreslot_base::ids::Db;
+use coreslot_base::notify::Class;
+use coreslot_command::exec::{Effects, Event};
+use coreslot_command::spec::flag;
+use coreslot_contract::log::Audience;
+use coreslot_contract::settings::Settings;
+use coreslot_storage::origin::Origin;
+use coreslot_storage::store::Removed;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -215,11 +215,11 @@ fn removal_events(settings: &Settings, removed: Vec<Removed>) -> Vec<Event> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::QueryId;
-    use crate::contract::node_state::NodeState;
-    use crate::contract::settings::Settings;
-    use crate::data::plane::message::query::Query;
-    use crate::data::plane::testing::Node;
+    use crate::message::query::Query;
+    use crate::testing::Node;
+    use coreslot_base::ids::QueryId;
+    use coreslot_contract::node_state::NodeState;
+    use coreslot_contract::settings::Settings;
 
     #[test]
     fn aof_backpressure_delays_only_new_writes() {

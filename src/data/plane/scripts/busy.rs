@@ -1,4 +1,4 @@
-//! *Busy* scripts: those that have run for longer than `busy-reply-threshold`. Part of [`run`](crate::data::plane::scripts::run).
+//! *Busy* scripts: those that have run for longer than `busy-reply-threshold`. Part of [`run`](crate::scripts::run).
 //!
 //! As in Redis, every connection gets BUSY until the script ends or is killed, so the script's core notifies the other cores. A
 //! handshake ensures that no core replies BUSY once a client can know that the script has ended:
@@ -10,18 +10,18 @@
 //!   reply, unlock -- Over ---->  resume stalled clients
 //! ```
 
-use crate::base::ids::ClientRef;
-use crate::contract::settings::Settings;
-use crate::data::plane::Plane;
-use crate::data::plane::holds::Reason;
-use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::message::query::Query;
-use crate::data::plane::message::script::{BusyStatus, Kill, SlowScript};
-use crate::data::plane::message::{Message, Notice, Stalled, ThreadId};
-use crate::data::plane::scripts::Scripts;
-use crate::data::plane::scripts::job::{Ended, Job};
-use crate::resp::Error;
+use crate::Plane;
+use crate::holds::Reason;
+use crate::message::hop::HopBatch;
+use crate::message::query::Query;
+use crate::message::script::{BusyStatus, Kill, SlowScript};
+use crate::message::{Message, Notice, Stalled, ThreadId};
+use crate::scripts::Scripts;
+use crate::scripts::job::{Ended, Job};
 use bumpalo::Bump;
+use coreslot_base::ids::ClientRef;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::Error;
 use std::sync::Arc;
 
 /// One core's view of the busy scripts on all cores.

@@ -1,26 +1,26 @@
-//! Commands called by scripts. Part of [`run`](crate::data::plane::scripts::run).
+//! Commands called by scripts. Part of [`run`](crate::scripts::run).
 //!
 //! Commands on keys call their handlers directly. Commands that need a connection run on a pseudo-client. A permanent
 //! [`PendingReply::Waiting`] at the front of its reply queue keeps the replies queued until the script takes them.
 
-use crate::base::ids::{ClientId, ClientRef, ClientSlot};
-use crate::contract::log::Audience;
-use crate::data::acl::User;
-use crate::data::command::spec::flag;
-use crate::data::exec::Handler;
-use crate::data::plane::Plane;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::client::{Client, PendingReply, SCRIPT_CLIENT};
-use crate::data::plane::execute::Call;
-use crate::data::plane::push::tracking::reads;
-use crate::data::plane::request::{Command, Flow, Outcome, Request, Run, borrowed};
-use crate::data::plane::scripts::job::Job;
-use crate::data::plane::scripts::late_lock::{restart_reply, slots_of};
-use crate::data::route::SlotAccess;
-use crate::data::script::reach::concerns_all_keys;
-use crate::resp::{Error, Proto};
-use crate::slot::Slot;
+use crate::Plane;
+use crate::client::session::Session;
+use crate::client::{Client, PendingReply, SCRIPT_CLIENT};
+use crate::execute::Call;
+use crate::push::tracking::reads;
+use crate::request::{Command, Flow, Outcome, Request, Run, borrowed};
+use crate::scripts::job::Job;
+use crate::scripts::late_lock::{restart_reply, slots_of};
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientId, ClientRef, ClientSlot};
+use coreslot_command::acl::User;
+use coreslot_command::exec::Handler;
+use coreslot_command::route::SlotAccess;
+use coreslot_command::spec::flag;
+use coreslot_contract::log::Audience;
+use coreslot_resp::{Error, Proto};
+use coreslot_script::reach::concerns_all_keys;
+use coreslot_slot::Slot;
 
 const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
 

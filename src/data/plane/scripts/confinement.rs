@@ -2,13 +2,13 @@
 //! *unconfined* script has run, but has no such proof. A *multi-core* script has actually needed another core's shard.
 //! [`late_lock`](super::late_lock) explains how each class is run.
 
-use crate::base::bytes::to_lower;
-use crate::base::limits;
-use crate::data::plane::request::CommandLine;
-use crate::data::plane::scripts::job::{Job, Reach};
-use crate::data::plane::scripts::runtime::Runtime;
-use crate::data::script::known::Known;
-use crate::data::script::reach::{avoids_whole_keyspace, keeps_to_keys};
+use crate::request::CommandLine;
+use crate::scripts::job::{Job, Reach};
+use crate::scripts::runtime::Runtime;
+use coreslot_base::bytes::to_lower;
+use coreslot_base::limits;
+use coreslot_script::known::Known;
+use coreslot_script::reach::{avoids_whole_keyspace, keeps_to_keys};
 use std::collections::HashSet;
 
 /// The minimum interval between log lines about scripts that accessed keys outside their slot.
@@ -121,7 +121,7 @@ fn is_provably_confined(job: &Job, runtime: &Runtime) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::plane::registry::Registry;
+    use crate::registry::Registry;
 
     #[test]
     fn a_redefined_function_is_analyzed_again_but_stays_multi_core() {

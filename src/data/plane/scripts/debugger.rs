@@ -1,4 +1,4 @@
-//! SCRIPT DEBUG: the Redis Lua debugger. Part of [`run`](crate::data::plane::scripts::run).
+//! SCRIPT DEBUG: the Redis Lua debugger. Part of [`run`](crate::scripts::run).
 //!
 //! The script runs on its client's core with all shards locked, so other clients wait, as in Redis's SYNC mode. It
 //! stops before its first line. At each stop the client gets the debugger's output and sends a command. At the end it
@@ -8,19 +8,19 @@
 //!
 //! Invariant: `Job::session` is set if and only if the engine is debugging the job's script.
 
-use crate::base::ids::{ClientRef, ClientSlot, Db};
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::data::command::spec::flag;
-use crate::data::key::KeyHasher;
-use crate::data::plane::Plane;
-use crate::data::plane::request::CommandLine;
-use crate::data::plane::scripts::Scripts;
-use crate::data::plane::scripts::job::Job;
-use crate::data::script::engine::debugger::Lines;
-use crate::data::store::Stores;
-use crate::resp::parse::{self, Limits, ParseState, Parsed};
+use crate::Plane;
+use crate::request::CommandLine;
+use crate::scripts::Scripts;
+use crate::scripts::job::Job;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientRef, ClientSlot, Db};
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_command::spec::flag;
+use coreslot_resp::parse::{self, Limits, ParseState, Parsed};
+use coreslot_script::engine::debugger::Lines;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::store::Stores;
 
 impl Job {
     /// Returns whether the script is waiting for a debugger command.

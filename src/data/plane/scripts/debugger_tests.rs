@@ -1,7 +1,7 @@
 //! SCRIPT DEBUG on several cores.
 
-use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode};
+use crate::testing::{Connection, Node, encode};
+use coreslot_contract::settings::Settings;
 
 const SCRIPT: &str =
     "redis.call('set',KEYS[1],'new')\nredis.call('rpush',KEYS[2],'x')\nreturn\tredis.call('get',KEYS[1])";

@@ -1,24 +1,24 @@
 //! The running script.
 
-use crate::base::gate::Pass;
-use crate::base::ids::{BorrowId, ClientRef, CoreId, Db};
-use crate::data::command::spec::flag;
-use crate::data::origin::Origin;
-use crate::data::plane::client::session::Debugging;
-use crate::data::plane::client::transaction::WriteChecks;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::hop::{HopBatch, RunAs};
-use crate::data::plane::message::script::{Priority, SlowScript};
-use crate::data::plane::request::{Command, Run};
-use crate::data::route::SlotAccess;
-use crate::data::script::known::Sha;
-use crate::data::script::registration::{Defined, Flags};
-use crate::data::store::{DetachedValue, Stores, Withdrawn};
-use crate::data::subscribers::cores_in;
-use crate::data::write_log::Unit;
-use crate::mesh::shared_stats::HeldPermit;
-use crate::resp::{Error, Proto};
-use crate::slot::Slot;
+use crate::client::session::Debugging;
+use crate::client::transaction::WriteChecks;
+use crate::message::ThreadId;
+use crate::message::hop::{HopBatch, RunAs};
+use crate::message::script::{Priority, SlowScript};
+use crate::request::{Command, Run};
+use crate::subscribers::cores_in;
+use crate::write_log::Unit;
+use coreslot_base::gate::Pass;
+use coreslot_base::ids::{BorrowId, ClientRef, CoreId, Db};
+use coreslot_command::route::SlotAccess;
+use coreslot_command::spec::flag;
+use coreslot_mesh::shared_stats::HeldPermit;
+use coreslot_resp::{Error, Proto};
+use coreslot_script::known::Sha;
+use coreslot_script::registration::{Defined, Flags};
+use coreslot_slot::Slot;
+use coreslot_storage::origin::Origin;
+use coreslot_storage::store::{DetachedValue, Stores, Withdrawn};
 use std::collections::HashMap;
 use std::rc::Rc;
 

@@ -1,5 +1,5 @@
-//! Late locks: a running script locks further shards. Part of [`run`](crate::data::plane::scripts::run) and
-//! [`locking`](crate::data::plane::cross_core::locking).
+//! Late locks: a running script locks further shards. Part of [`run`](crate::scripts::run) and
+//! [`locking`](crate::cross_core::locking).
 //!
 //! A script may access undeclared keys in any local slot. By then it already holds shards, so it cannot request all its locks at
 //! once, which is how other work avoids deadlocks. The new shards may also reflect a later point in time than those that it has
@@ -14,11 +14,11 @@
 //!   <-- Granted ---   on unlock, ahead of the queue
 //! ```
 //!
-//! If two scripts need each other's shards, [`Priority`](crate::data::plane::message::script::Priority) decides: the holder of
+//! If two scripts need each other's shards, [`Priority`](crate::message::script::Priority) decides: the holder of
 //! the permit (see below) wins, and otherwise the script on the lower-numbered core. The loser's call fails. To avoid such
 //! conflicts, the following rules ensure that of the scripts that may need more shards, only one at a time is writing:
 //! - A script that has needed another shard before is *multi-core*, and locks all shards up front.
-//! - A script that [static analysis](crate::data::script::reach) or `cluster-confine-scripts` confines to its slot never needs
+//! - A script that [static analysis](coreslot_script::reach) or `cluster-confine-scripts` confines to its slot never needs
 //!   another shard.
 //! - Any other script takes the node's single *permit* before its first write. This needs no messages, and delays only
 //!   other scripts that need the permit. If the permit stays unavailable, the script restarts with all shards locked, because
@@ -27,20 +27,20 @@
 //! There is no deadlock: a late lock waits only for running work or another late lock. If a request would complete a cycle of
 //! waiting scripts, its recall reaches a script that is itself waiting, and one of those two scripts yields.
 
-use crate::base::ids::{BorrowId, CoreId};
-use crate::base::simulation::{RarePath, Threshold};
-use crate::data::plane::Plane;
-use crate::data::plane::message::script::LateLock;
-use crate::data::plane::message::{Message, Notice};
-use crate::data::plane::request::{Command, Request, Run};
-use crate::data::plane::scripts::job::{Caller, Job, Reach};
-use crate::data::plane::shard_lock::Holder;
-use crate::data::plane::shard_lock::Purpose;
-use crate::data::script::Step;
-use crate::data::script::reach::concerns_all_keys;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::Plane;
+use crate::message::script::LateLock;
+use crate::message::{Message, Notice};
+use crate::request::{Command, Request, Run};
+use crate::scripts::job::{Caller, Job, Reach};
+use crate::shard_lock::Holder;
+use crate::shard_lock::Purpose;
 use bumpalo::Bump;
+use coreslot_base::ids::{BorrowId, CoreId};
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_resp::Error;
+use coreslot_script::Step;
+use coreslot_script::reach::concerns_all_keys;
+use coreslot_slot::Slot;
 use smallvec::SmallVec;
 
 impl Plane {

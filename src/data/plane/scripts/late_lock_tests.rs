@@ -1,7 +1,7 @@
 //! Concurrent scripts that use undeclared keys of other cores, in cluster mode.
 
-use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Connection, Node, encode, encode_args, replies};
+use crate::testing::{Connection, Node, encode, encode_args, replies};
+use coreslot_contract::settings::Settings;
 use proptest::prelude::*;
 use proptest::sample::select;
 
@@ -158,7 +158,7 @@ fn first_undeclared_access_does_not_abort_script() {
 #[test]
 fn a_script_that_builds_keys_in_its_slot_sends_no_message_to_another_core() {
     let mut node = Node::new(3, 1, Settings { cluster_enabled: true, ..Settings::default() });
-    let core = node.planes[0].routes.owners().of(crate::slot::Slot::of_key(b"q")).index();
+    let core = node.planes[0].routes.owners().of(coreslot_slot::Slot::of_key(b"q")).index();
     let (client, call) = (node.connect(core), "EVAL return\tredis.call('incr',ARGV[1]..':id') 1 {q} {q}jobs");
     assert_eq!(node.call(client, call), ":1\r\n");
     let plane = &mut node.planes[core];

@@ -18,22 +18,22 @@ mod exploit_tests;
 #[cfg(test)]
 mod late_lock_tests;
 
-use crate::base::ids::QueryId;
-use crate::base::limits;
-use crate::contract::settings::Settings;
-use crate::data::plane::client::Client;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::query::Query;
-use crate::data::plane::message::script::Change;
-use crate::data::plane::request::CommandLine;
-use crate::data::plane::scripts::job::Job;
-use crate::data::plane::scripts::runtime::Attempt;
-use crate::data::script::known::Known;
-use crate::data::script::registration::Flags;
-use crate::data::script::texts::Texts;
-use crate::resp::Error;
+use crate::client::Client;
+use crate::client::table::Clients;
+use crate::message::ThreadId;
+use crate::message::query::Query;
+use crate::message::script::Change;
+use crate::request::CommandLine;
+use crate::scripts::job::Job;
+use crate::scripts::runtime::Attempt;
 use bumpalo::Bump;
+use coreslot_base::ids::QueryId;
+use coreslot_base::limits;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::Error;
+use coreslot_script::known::Known;
+use coreslot_script::registration::Flags;
+use coreslot_script::texts::Texts;
 
 /// One core's scripting state.
 pub struct Scripts {

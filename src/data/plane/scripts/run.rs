@@ -12,33 +12,33 @@
 //!
 //! Invariant: `Scripts::job` is set if and only if the engine is running a script.
 
-use crate::base::ids::{ClientRef, ClientSlot, CoreId};
-use crate::base::limits;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::data::command::slowlog::{Kind, SlowLog};
-use crate::data::command::spec::flag;
-use crate::data::origin::Origin;
-use crate::data::plane::Plane;
-use crate::data::plane::client::SCRIPT_CLIENT;
-use crate::data::plane::client::transaction::WriteChecks;
-use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::message::{Notice, ThreadId};
-use crate::data::plane::request::{Command, Flow, Outcome, Request, StallReason, owned};
-use crate::data::plane::scripts::debugger;
-use crate::data::plane::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
-use crate::data::plane::scripts::late_lock::restart_reply;
-use crate::data::plane::scripts::runtime::Prepared;
-use crate::data::plane::scripts::verbatim;
-use crate::data::plane::shard_lock::Holder;
-use crate::data::plane::shard_lock::Purpose;
-use crate::data::plane::stats::Stats;
-use crate::data::route::{Route, SlotAccess, SlotService};
-use crate::data::script::registration::Flags;
-use crate::data::script::{Invocation, Step, engine};
-use crate::data::write_log::Unit;
-use crate::resp::{Error, Reply};
-use crate::slot::Slot;
+use crate::Plane;
+use crate::client::SCRIPT_CLIENT;
+use crate::client::transaction::WriteChecks;
+use crate::message::hop::HopBatch;
+use crate::message::{Notice, ThreadId};
+use crate::request::{Command, Flow, Outcome, Request, StallReason, owned};
+use crate::scripts::debugger;
+use crate::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
+use crate::scripts::late_lock::restart_reply;
+use crate::scripts::runtime::Prepared;
+use crate::scripts::verbatim;
+use crate::shard_lock::Holder;
+use crate::shard_lock::Purpose;
+use crate::stats::Stats;
+use crate::write_log::Unit;
 use bumpalo::Bump;
+use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_base::limits;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_command::route::{Route, SlotAccess, SlotService};
+use coreslot_command::slowlog::{Kind, SlowLog};
+use coreslot_command::spec::flag;
+use coreslot_resp::{Error, Reply};
+use coreslot_script::registration::Flags;
+use coreslot_script::{Invocation, Step, engine};
+use coreslot_slot::Slot;
+use coreslot_storage::origin::Origin;
 
 /// The commands that run scripts.
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];

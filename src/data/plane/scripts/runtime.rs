@@ -1,19 +1,19 @@
 //! One core's interpreter, script cache and function libraries.
 
-use crate::base::{limits, number};
-use crate::contract::settings::Settings;
-use crate::data::command::spec::flag;
-use crate::data::plane::client::session::Session;
-use crate::data::plane::message::script::Change;
-use crate::data::plane::message::stats::ScriptFacts;
-use crate::data::plane::request::{Command, CommandLine, Run};
-use crate::data::plane::scripts::job::Name;
-use crate::data::script::Engine;
-use crate::data::script::functions::{Libraries, Policy};
-use crate::data::script::known::{Known, Sha, shebang};
-use crate::data::script::registration::{Flags, Kept};
-use crate::data::script::texts::Gauge;
-use crate::resp::Error;
+use crate::client::session::Session;
+use crate::message::script::Change;
+use crate::message::stats::ScriptFacts;
+use crate::request::{Command, CommandLine, Run};
+use crate::scripts::job::Name;
+use coreslot_base::{limits, number};
+use coreslot_command::spec::flag;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::Error;
+use coreslot_script::Engine;
+use coreslot_script::functions::{Libraries, Policy};
+use coreslot_script::known::{Known, Sha, shebang};
+use coreslot_script::registration::{Flags, Kept};
+use coreslot_script::texts::Gauge;
 
 /// A resolved script and its arguments.
 pub(crate) struct Prepared<'a> {

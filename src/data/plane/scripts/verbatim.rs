@@ -1,8 +1,8 @@
 //! Scripts that Redis 6.2 or earlier propagates verbatim (`lua-replicate-commands no`) instead of as their effects.
 
-use crate::data::script::Engine;
-use crate::resp::parse::{Args, Limits, ParseState, Parsed, parse};
-use crate::resp::{Proto, Reply};
+use coreslot_resp::parse::{Args, Limits, ParseState, Parsed, parse};
+use coreslot_resp::{Proto, Reply};
+use coreslot_script::Engine;
 
 /// The commands whose replies Redis sorts for such a script, so that it has the same effect on every server.
 const UNORDERED: [&[u8]; 7] = [b"hkeys", b"hvals", b"keys", b"sdiff", b"sinter", b"smembers", b"sunion"];

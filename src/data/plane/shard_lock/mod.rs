@@ -1,6 +1,6 @@
 //! The lock on one core's shard: its holder, the queued lock requests, and the messages deferred until it is released.
 //!
-//! Only the owning core accesses the lock, so it needs no atomics. [`locking`](crate::data::plane::cross_core::locking)
+//! Only the owning core accesses the lock, so it needs no atomics. [`locking`](crate::cross_core::locking)
 //! describes the protocol.
 
 mod purpose;
@@ -10,9 +10,9 @@ pub(crate) use purpose::{GroupMember, Purpose};
 pub use requests::LockRequests;
 pub(crate) use requests::bits_of;
 
-use crate::base::ids::BorrowId;
-use crate::data::plane::message::script::LateLock;
-use crate::data::plane::message::{Stalled, ThreadId};
+use crate::message::script::LateLock;
+use crate::message::{Stalled, ThreadId};
+use coreslot_base::ids::BorrowId;
 use std::collections::VecDeque;
 
 /// The holder of a shard lock.
@@ -145,7 +145,7 @@ impl ShardLock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::plane::message::Message;
+    use crate::message::Message;
 
     #[test]
     fn new_work_cannot_overtake_deferred_messages() {

@@ -1,10 +1,10 @@
 //! The kinds of work that lock shards.
 
-use crate::base::ids::{ClientRef, QueryId};
-use crate::data::plane::message::hop::HopBatch;
-use crate::data::plane::message::{GlobalOp, ThreadId};
-use crate::data::plane::request::Work;
-use crate::data::plane::wakeups::ParkedKey;
+use crate::message::hop::HopBatch;
+use crate::message::{GlobalOp, ThreadId};
+use crate::request::Work;
+use crate::wakeups::ParkedKey;
+use coreslot_base::ids::{ClientRef, QueryId};
 
 /// A client that shares a lock request.
 pub(crate) struct GroupMember {

@@ -1,4 +1,4 @@
-//! A core's requests for shard locks, each with a purpose `P`. [`locking`](crate::data::plane::cross_core::locking)
+//! A core's requests for shard locks, each with a purpose `P`. [`locking`](crate::cross_core::locking)
 //! describes the protocol.
 //!
 //! ```text
@@ -13,10 +13,10 @@
 //!
 //! A restart changes the ID, so that late messages about the old attempt, such as grants, no longer match a request.
 
-use crate::base::hash::HashMap;
-use crate::base::ids::{BorrowId, CoreId};
-use crate::data::subscribers::cores_in;
-use crate::mesh::Cut;
+use crate::subscribers::cores_in;
+use coreslot_base::hash::HashMap;
+use coreslot_base::ids::{BorrowId, CoreId};
+use coreslot_mesh::Cut;
 
 struct Request<P> {
     cores: Vec<CoreId>,
@@ -182,7 +182,7 @@ impl<P> LockRequests<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::Mesh;
+    use coreslot_mesh::Mesh;
 
     /// Queues one request for each bit set in `wanted`, and ends the turn. Returns the bit sets of the requests left after
     /// merging.

@@ -1,14 +1,14 @@
 //! Slot reassignment and core addition for the mock bus core. Both happen during a *halt*, which pauses all data cores.
 
 use super::{Node, REGISTRY};
-use crate::base::ids::CoreId;
-use crate::data::plane::message::ThreadId;
-use crate::data::plane::message::reassign::{InitialState, Step};
-use crate::data::plane::reassign::halt::{Halt, Progress};
-use crate::data::plane::{Plane, PlaneOptions};
-use crate::mesh::Mesh;
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
+use crate::message::ThreadId;
+use crate::message::reassign::{InitialState, Step};
+use crate::reassign::halt::{Halt, Progress};
+use crate::{Plane, PlaneOptions};
+use coreslot_base::ids::CoreId;
+use coreslot_mesh::Mesh;
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
 
 /// The mock bus core's reassignment state.
 pub(super) struct Reassigning {

@@ -3,9 +3,9 @@
 //! At every stop, the script yields with output for the client ([`Step::Stop`]), and is resumed with the client's next command.
 //! If the client disconnects, the script continues without stopping.
 
-use crate::data::script::bridge::{self, Bridge, Resume, Suspend};
-use crate::data::script::engine::{Engine, Step};
-use crate::data::script::native::failure;
+use crate::bridge::{self, Bridge, Resume, Suspend};
+use crate::engine::{Engine, Step};
+use crate::native::failure;
 use mlua::{Function, Lua, Table};
 use std::rc::Rc;
 
@@ -104,7 +104,7 @@ impl Engine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::script::engine::{self, Outcome};
+    use crate::engine::{self, Outcome};
 
     fn text(lines: Lines) -> String {
         lines.iter().map(|line| String::from_utf8_lossy(line)).collect::<Vec<_>>().join("\n")

@@ -1,6 +1,6 @@
 //! `bit`: operations on 32-bit integers, compatible with LuaBitOp.
 
-use crate::data::script::native;
+use crate::native;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 /// Creates the table of `bit` functions.

@@ -2,9 +2,9 @@
 //! because lua-cjson treats strings as bytes, chooses between array and object by a table's keys, and prints numbers with 14
 //! significant digits.
 
-use crate::base::limits;
-use crate::data::script::native;
-use crate::resp::double;
+use crate::native;
+use coreslot_base::limits;
+use coreslot_resp::double;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;

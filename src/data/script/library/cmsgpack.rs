@@ -1,6 +1,6 @@
 //! `cmsgpack`: MessagePack, compatible with Redis's lua-cmsgpack 0.4.
 
-use crate::data::script::native;
+use crate::native;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 /// The maximum nesting depth. Deeper tables are packed as nil.

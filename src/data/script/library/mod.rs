@@ -5,8 +5,8 @@ pub mod cjson;
 pub mod cmsgpack;
 pub mod structs;
 
-use crate::base::simulation::Threshold;
-use crate::data::script::native;
+use crate::native;
+use coreslot_base::simulation::Threshold;
 use mlua::{Lua, Result, Table};
 
 /// Adds each library's functions to `functions` and its constants to `values`. Both tables are keyed by library name.

@@ -3,7 +3,7 @@
 //! Formats: `>` `<` `=` byte order, `!n` alignment, `x` a padding byte, `b/B` `h/H` `l/L` `T` `i/In` integers, `f` `d`
 //! floats, `s` a NUL-terminated string, `cn` n bytes (`c0`: the previous value is the length). Spaces are ignored.
 
-use crate::data::script::native;
+use crate::native;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
 /// The maximum integer size and alignment, in bytes.

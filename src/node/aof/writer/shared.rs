@@ -6,12 +6,12 @@
 
 use super::Task;
 use super::thread::Thread;
-use crate::base::lock::{lock, wait_until};
-use crate::base::simulation::{RarePath, Threshold};
-use crate::cores::commit::GroupCommit;
-use crate::replication::commit::disk::DiskSink;
-use crate::replication::commit::{Effort, SharedLog, Sink};
 use bytes::Bytes;
+use coreslot_base::lock::{lock, wait_until};
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_cores::commit::GroupCommit;
+use coreslot_replication::commit::disk::DiskSink;
+use coreslot_replication::commit::{Effort, SharedLog, Sink};
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Tests of the AOF writer, with real files.
 
 use super::*;
-use crate::cores::wake;
+use coreslot_cores::wake;
 
 fn names(dir: &std::path::Path) -> Names {
     Names { dir: dir.to_owned(), folder: "logs".into(), file: "a".into() }

@@ -2,16 +2,16 @@
 
 use super::deferred::Deferred;
 use super::{Event, Incr, Sizes, Task};
-use crate::base::lock::lock;
-use crate::base::simulation::{RarePath, Threshold};
-use crate::contract::settings::Fsync;
-use crate::cores::commit::GroupCommit;
-use crate::node::aof::directory::{Directory, Names, Outcome};
-use crate::node::aof::moving::Moving;
-use crate::node::aof::tickets::Tickets;
-use crate::node::folder;
-use crate::node::log::last_words;
+use crate::aof::directory::{Directory, Names, Outcome};
+use crate::aof::moving::Moving;
+use crate::aof::tickets::Tickets;
+use crate::folder;
+use crate::log::last_words;
 use bytes::{Buf, Bytes};
+use coreslot_base::lock::lock;
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_contract::settings::Fsync;
+use coreslot_cores::commit::GroupCommit;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::fs::File;

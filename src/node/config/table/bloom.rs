@@ -1,9 +1,9 @@
 //! The defaults of new Bloom filters. Names and bounds follow Redis 8.8.
 
-use crate::base::double;
-use crate::contract::settings::BloomSettings;
-use crate::node::config::directive::{Directive, number, text};
-use crate::node::config::value::Value;
+use crate::config::directive::{Directive, number, text};
+use crate::config::value::Value;
+use coreslot_base::double;
+use coreslot_contract::settings::BloomSettings;
 
 pub(super) const ROWS: &[Directive] = &[
     text("bf-error-rate", "0.01", "Default false positive rate of a Bloom filter; rates above 0.25 count as 0.25.")

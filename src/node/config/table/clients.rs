@@ -1,8 +1,8 @@
 //! Client limits and access control.
 
 use super::{LONG, MIB, NO_MODULES, UINT};
-use crate::node::config::directive::{Directive, choice, flag, memory, number, special, text};
-use crate::node::config::value::Kind;
+use crate::config::directive::{Directive, choice, flag, memory, number, special, text};
+use crate::config::value::Kind;
 
 const PROTECTED: &[&str] = &["no", "yes", "local"];
 

@@ -1,8 +1,8 @@
 //! Redis Cluster.
 
 use super::{INT, LONG, PORT, ULONG};
-use crate::node::config::directive::{Directive, choice, flag, memory, number, text};
-use crate::node::config::value::Value;
+use crate::config::directive::{Directive, choice, flag, memory, number, text};
+use crate::config::value::Value;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 const ENDPOINTS: &[&str] = &["ip", "hostname", "unknown-endpoint"];

@@ -1,9 +1,9 @@
 //! Directives specific to coreslot that control how it uses the machine's CPUs.
 
 use super::{INT, PORT};
-use crate::base::limits::MAX_CORES;
-use crate::node::config::directive::{Directive, choice, flag, number, special};
-use crate::node::config::value::Kind;
+use crate::config::directive::{Directive, choice, flag, number, special};
+use crate::config::value::Kind;
+use coreslot_base::limits::MAX_CORES;
 
 pub(super) const ROWS: &[Directive] = &[
     number(

@@ -1,8 +1,8 @@
 //! Slow log and latency.
 
 use super::{INT, LONG};
-use crate::node::config::directive::{Directive, flag, memory, number, special};
-use crate::node::config::value::Kind;
+use crate::config::directive::{Directive, flag, memory, number, special};
+use crate::config::value::Kind;
 
 pub(super) const ROWS: &[Directive] = &[
     number("slowlog-log-slower-than", -1, LONG, "10000", "Slow log threshold in microseconds; 0 logs all, -1 none.")

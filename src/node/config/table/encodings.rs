@@ -2,8 +2,8 @@
 
 use super::newer::newer;
 use super::{INT, INT_MIN, LONG};
-use crate::contract::settings::IdempotencyLimits;
-use crate::node::config::directive::{Directive, memory, number};
+use crate::config::directive::{Directive, memory, number};
+use coreslot_contract::settings::IdempotencyLimits;
 
 pub(super) const ROWS: &[Directive] = &[
     number("hash-max-listpack-entries", 0, LONG, "512", "Maximum fields in a listpack-encoded hash.")

@@ -1,7 +1,7 @@
 //! File-only directives, which are not parameters and are not available through CONFIG.
 
-use crate::node::config::directive::{Directive, special};
-use crate::node::config::value::{Kind, Line};
+use crate::config::directive::{Directive, special};
+use crate::config::value::{Kind, Line};
 
 const OBSOLETE: &str = "Redis 7.0 ignores it too";
 

@@ -1,8 +1,8 @@
 //! Memory limits, eviction, expiry and freeing.
 
 use super::{FREED_IN_STEPS, INT, LONG, OWN_SCHEDULING};
-use crate::node::config::directive::{Directive, choice, flag, memory, number, special};
-use crate::node::config::value::Kind;
+use crate::config::directive::{Directive, choice, flag, memory, number, special};
+use crate::config::value::Kind;
 
 const POLICIES: &[&str] = &[
     "volatile-lru",

@@ -91,7 +91,7 @@ const OWN_SCHEDULING: &str = "coreslot schedules its own background work";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::value::Kind;
+    use crate::config::value::Kind;
     use std::collections::HashSet;
 
     #[test]

@@ -1,8 +1,8 @@
 //! Listening and connections.
 
 use super::{INT, PORT, UINT};
-use crate::node::config::directive::{Directive, choice, flag, number, special, text};
-use crate::node::config::value::Kind;
+use crate::config::directive::{Directive, choice, flag, number, special, text};
+use crate::config::value::Kind;
 
 pub(super) const ROWS: &[Directive] = &[
     number("port", 0, PORT, "6379", "The TCP port for clients; 0 means none."),

@@ -2,7 +2,7 @@
 //! configuration files load.
 
 use super::{OWN_SCHEDULING, OWN_THREADS};
-use crate::node::config::directive::{Directive, text};
+use crate::config::directive::{Directive, text};
 
 const OWN_IO: &str = "coreslot sizes its own I/O batches and buffers";
 const ONE_LINK: &str = "a full synchronization uses one connection";

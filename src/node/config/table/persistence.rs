@@ -1,8 +1,8 @@
 //! Databases and persistence.
 
 use super::{INT, INT_MIN, LONG};
-use crate::node::config::directive::{Directive, choice, flag, memory, number, special, text};
-use crate::node::config::value::{Kind, Value};
+use crate::config::directive::{Directive, choice, flag, memory, number, special, text};
+use crate::config::value::{Kind, Value};
 
 const FSYNC: &[&str] = &["everysec", "always", "no"];
 

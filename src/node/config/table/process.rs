@@ -1,8 +1,8 @@
 //! Process management, logging and operating system settings.
 
 use super::{INT, NO_FORK, OWN_THREADS};
-use crate::node::config::directive::{Directive, choice, flag, number, special, text};
-use crate::node::config::value::{Kind, Value};
+use crate::config::directive::{Directive, choice, flag, number, special, text};
+use crate::config::value::{Kind, Value};
 
 const FACILITIES: &[&str] = &["user", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"];
 const SHUTDOWN: &[&str] = &["default", "save", "nosave", "now", "force", "safe", "failover"];

@@ -1,9 +1,9 @@
 //! Replication settings for primaries and replicas.
 
 use super::{FREED_IN_STEPS, INT, LONG, PORT};
-use crate::base::limits;
-use crate::node::config::directive::{Directive, choice, flag, memory, number, special, text};
-use crate::node::config::value::Kind;
+use crate::config::directive::{Directive, choice, flag, memory, number, special, text};
+use crate::config::value::Kind;
+use coreslot_base::limits;
 
 const DISKLESS_LOAD_MODES: &[&str] = &["disabled", "on-empty-db", "swapdb"];
 const ON_ERROR: &[&str] = &["ignore", "panic", "panic-on-replicas"];

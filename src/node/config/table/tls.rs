@@ -1,7 +1,7 @@
 //! TLS. Values have the same meaning as in OpenSSL.
 
 use super::{INT, PORT};
-use crate::node::config::directive::{Directive, choice, flag, number, text};
+use crate::config::directive::{Directive, choice, flag, number, text};
 
 pub(super) const ROWS: &[Directive] = &[
     number("tls-port", 0, PORT, "0", "The TCP port for TLS clients; 0 means none."),

@@ -3,10 +3,10 @@
 mod memory;
 mod special;
 
-use crate::base::notify::Class;
-use crate::contract::ack_policy::AckPolicy;
-use crate::contract::settings::OutputLimit;
-use crate::resp::quote::{quote, quote_if_needed};
+use coreslot_base::notify::Class;
+use coreslot_contract::ack_policy::AckPolicy;
+use coreslot_contract::settings::OutputLimit;
+use coreslot_resp::quote::{quote, quote_if_needed};
 use std::borrow::Cow;
 use std::path::Path;
 
@@ -322,7 +322,7 @@ pub enum Line {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::config::table;
+    use crate::config::table;
     use proptest::prelude::*;
 
     fn read(name: &str, args: &[&str]) -> Result<String, String> {

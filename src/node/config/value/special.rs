@@ -1,8 +1,8 @@
 //! Parsers for each kind of value, including those with several arguments.
 
 use super::{Refusal, Value, enterable, memory};
-use crate::base::notify::Class;
-use crate::contract::settings::OutputLimit;
+use coreslot_base::notify::Class;
+use coreslot_contract::settings::OutputLimit;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 

@@ -2,20 +2,20 @@
 
 mod rewrite;
 
-use crate::base::lock::lock;
-use crate::base::simulation::RarePath;
-use crate::contract::settings::Fsync;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::stats::LogFacts;
-use crate::node::aof::directory::{Directory, Names};
-use crate::node::aof::moving;
-use crate::node::aof::writer::{Event, LogWriter, Task};
-use crate::node::config::{Config, key};
-use crate::node::controller::rdb::header::empty_snapshot;
-use crate::node::controller::{FanOut, Then, seconds};
-use crate::replication::commit::{Effort, SharedLog};
-use crate::slot::set::SlotSet;
+use crate::aof::directory::{Directory, Names};
+use crate::aof::moving;
+use crate::aof::writer::{Event, LogWriter, Task};
+use crate::config::{Config, key};
+use crate::controller::rdb::header::empty_snapshot;
+use crate::controller::{FanOut, Then, seconds};
+use coreslot_base::lock::lock;
+use coreslot_base::simulation::RarePath;
+use coreslot_contract::settings::Fsync;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::Notice;
+use coreslot_plane::message::stats::LogFacts;
+use coreslot_replication::commit::{Effort, SharedLog};
+use coreslot_slot::set::SlotSet;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -1,14 +1,14 @@
 //! Delays the control plane's actions until the writes of nodes.conf that they depend on have completed.
 
-use crate::cluster::command::Facts;
-use crate::cluster::{Action, Cluster, Replication as Status};
-use crate::data::plane::message::query::BusCommand;
-use crate::node::controller::replication::role::current_primary;
-use crate::node::controller::{Requester, Then, borrowed, now};
-use crate::node::saver::{Outlives, Saver};
-use crate::replication::Replication;
-use crate::replication::divergence::Cause;
-use crate::resp::{Error, Reply};
+use crate::controller::replication::role::current_primary;
+use crate::controller::{Requester, Then, borrowed, now};
+use crate::saver::{Outlives, Saver};
+use coreslot_cluster::command::Facts;
+use coreslot_cluster::{Action, Cluster, Replication as Status};
+use coreslot_plane::message::query::BusCommand;
+use coreslot_replication::Replication;
+use coreslot_replication::divergence::Cause;
+use coreslot_resp::{Error, Reply};
 use std::collections::VecDeque;
 use std::io;
 

@@ -3,27 +3,27 @@
 //! A core starts in two steps. `prepare` spawns its thread and acquires its resources, which can fail. The thread then waits
 //! until `launch` connects it to the mesh, which cannot fail.
 
-use crate::base::ids::CoreId;
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::cores::acceptor::Acceptor;
-use crate::cores::clock;
-use crate::cores::commit::GroupCommit;
-use crate::cores::data_core::{DataCore, Parts};
-use crate::cores::wake::{self, Waker};
-use crate::data::plane::memory_limit::usage::SharedState;
-use crate::data::plane::message::Message;
-use crate::data::plane::message::reassign::InitialState;
-use crate::data::plane::registry::Registry;
-use crate::data::plane::{Plane, PlaneOptions};
-use crate::mesh::{Endpoint, Mesh};
-use crate::node::listeners::Share;
-use crate::node::log::last_words;
-use crate::node::pinning::Pinning;
-use crate::node::start_error::StartError;
-use crate::ring::{Backend, Ring, RingOptions, Unavailable};
-use crate::slot::owner::OwnerMap;
-use crate::tls::Identity;
+use crate::listeners::Share;
+use crate::log::last_words;
+use crate::pinning::Pinning;
+use crate::start_error::StartError;
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_cores::acceptor::Acceptor;
+use coreslot_cores::clock;
+use coreslot_cores::commit::GroupCommit;
+use coreslot_cores::data_core::{DataCore, Parts};
+use coreslot_cores::wake::{self, Waker};
+use coreslot_mesh::{Endpoint, Mesh};
+use coreslot_plane::memory_limit::usage::SharedState;
+use coreslot_plane::message::Message;
+use coreslot_plane::message::reassign::InitialState;
+use coreslot_plane::registry::Registry;
+use coreslot_plane::{Plane, PlaneOptions};
+use coreslot_ring::{Backend, Ring, RingOptions, Unavailable};
+use coreslot_slot::owner::OwnerMap;
+use coreslot_tls::Identity;
 use std::collections::VecDeque;
 use std::os::fd::RawFd;
 use std::sync::{Arc, mpsc};

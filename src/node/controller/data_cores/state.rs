@@ -2,24 +2,24 @@
 //! is aborted if the commands in flight do not finish in time.
 
 use super::starter::Starter;
-use crate::base::ids::CoreId;
-use crate::base::limits;
-use crate::base::simulation::Threshold;
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::clock;
-use crate::data::plane::holds::board::HoldBoard;
-use crate::data::plane::message::reassign::{InitialState, Step};
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::reassign::balancer::Balancer;
-use crate::data::plane::reassign::halt::{Halt, Halted, Progress};
-use crate::data::subscribers::Subscribers;
-use crate::node::config::Config;
-use crate::node::controller::now;
-use crate::node::listeners::{Listeners, Share};
-use crate::node::start_error::StartError;
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
-use crate::slot::set::SlotSet;
+use crate::config::Config;
+use crate::controller::now;
+use crate::listeners::{Listeners, Share};
+use crate::start_error::StartError;
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::clock;
+use coreslot_plane::holds::board::HoldBoard;
+use coreslot_plane::message::reassign::{InitialState, Step};
+use coreslot_plane::message::{Message, ThreadId};
+use coreslot_plane::reassign::balancer::Balancer;
+use coreslot_plane::reassign::halt::{Halt, Halted, Progress};
+use coreslot_plane::subscribers::Subscribers;
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
+use coreslot_slot::set::SlotSet;
 use std::collections::VecDeque;
 
 /// The interval between halts. Each consecutive aborted halt adds `RETRY_MS`.
@@ -49,7 +49,7 @@ pub struct CoreResizer {
 }
 
 impl CoreResizer {
-    pub(crate) fn backend(&self) -> crate::ring::Backend {
+    pub(crate) fn backend(&self) -> coreslot_ring::Backend {
         self.starter.backend()
     }
 

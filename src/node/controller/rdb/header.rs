@@ -1,10 +1,10 @@
 //! The header and auxiliary fields of the RDB files that this node writes.
 
-use crate::base::limits;
-use crate::data::rdb::write;
-use crate::node::config::{Config, key};
-use crate::node::controller::seconds;
-use crate::replication::SnapshotFacts;
+use crate::config::{Config, key};
+use crate::controller::seconds;
+use coreslot_base::limits;
+use coreslot_replication::SnapshotFacts;
+use coreslot_storage::rdb::write;
 
 /// Encodes the RDB header and auxiliary fields. `version` is the value of `rdb-version`, `facts` is the replication position to
 /// record, and `base` marks the file as an AOF base.
@@ -45,7 +45,7 @@ pub(crate) fn header_for_replicas(version: u16) -> fn(&SnapshotFacts, bool) -> V
 pub(crate) fn empty_snapshot(config: &Config) -> Vec<u8> {
     let mut bytes = header(config.rdb_version(), None, true);
     write::end(&mut bytes);
-    let mut sum = crate::data::rdb::checksum::Checksum::default();
+    let mut sum = coreslot_storage::rdb::checksum::Checksum::default();
     sum.update(&bytes);
     bytes.extend(if config.flag(key!("rdbchecksum")) { sum.value() } else { 0 }.to_le_bytes());
     bytes

@@ -1,10 +1,10 @@
 //! Tracks the progress and backpressure of the running snapshot, which may be for a file, a replica or a slot export.
 //! Backpressure delays client writes while the old values that a core preserves for the snapshot exceed their memory budget.
 
-use crate::base::silence::Silence;
-use crate::base::simulation::RarePath;
-use crate::data::plane::message::ThreadId;
-use crate::node::progress::ProgressLog;
+use crate::progress::ProgressLog;
+use coreslot_base::silence::Silence;
+use coreslot_base::simulation::RarePath;
+use coreslot_plane::message::ThreadId;
 
 /// A snapshot is aborted if it blocks writes and its receiver makes no progress for this long.
 const STALL_MS: u64 = 5000;

@@ -10,8 +10,8 @@
 
 use super::Controller;
 use super::state::Purpose;
-use crate::cores::bus::driver::Outgoing;
-use crate::replication::Replication;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_replication::Replication;
 
 /// The user of the running snapshot.
 #[derive(Clone, Copy)]

@@ -5,11 +5,11 @@
 //! elect a successor) is checked last: a lease that is still valid proves that this node was the primary when it executed the
 //! commands.
 
-use crate::cluster::lease::LeaseState;
-use crate::contract::ack_policy::{AckPolicy, Shortfall};
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::{Notice, ThreadId};
-use crate::replication::commit::ConfirmRequest;
+use coreslot_cluster::lease::LeaseState;
+use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::{Notice, ThreadId};
+use coreslot_replication::commit::ConfirmRequest;
 use std::collections::VecDeque;
 
 /// The bit that marks a *ticket* (the ID of an fsync request to the AOF writer) as belonging to a confirmation. WAITAOF uses

@@ -1,16 +1,16 @@
 //! Full syncs. A replica loads the primary's snapshot on a thread, then installs the new stores.
 
-use crate::base::ids::{Db, QueryId};
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::clock;
-use crate::cores::wake::Waker;
-use crate::data::load::{Loaded, Plan};
-use crate::data::plane::message::{GlobalOp, Notice, ThreadId};
-use crate::node::config::{Config, key};
-use crate::node::controller::rdb::state::has_save_points;
-use crate::node::controller::{FanOut, RdbState, Then, snapshot_path};
-use crate::node::loader::{Event, SnapshotLoader, Spool};
-use crate::replication::upstream::LoadedSnapshot;
+use crate::config::{Config, key};
+use crate::controller::rdb::state::has_save_points;
+use crate::controller::{FanOut, RdbState, Then, snapshot_path};
+use crate::loader::{Event, SnapshotLoader, Spool};
+use coreslot_base::ids::{Db, QueryId};
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::clock;
+use coreslot_cores::wake::Waker;
+use coreslot_plane::message::{GlobalOp, Notice, ThreadId};
+use coreslot_replication::upstream::LoadedSnapshot;
+use coreslot_storage::load::{Loaded, Plan};
 use std::io;
 use std::sync::Arc;
 

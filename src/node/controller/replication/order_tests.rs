@@ -1,10 +1,10 @@
 //! Tests that any prefix of the merged log contains a prefix of each client's writes, treating transactions as atomic.
 
 use super::tests::{digest, execute, logging_replica, put_in_state, sequenced, settings};
-use crate::contract::node_state::NodeState;
-use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Node, encode};
-use crate::replication::commit::CommitLog;
+use coreslot_contract::node_state::NodeState;
+use coreslot_contract::settings::Settings;
+use coreslot_plane::testing::{Node, encode};
+use coreslot_replication::commit::CommitLog;
 
 const CLIENTS: usize = 4;
 

@@ -1,16 +1,16 @@
 //! Manages the node's replication role: the role at startup, REPLICAOF, and the requests that wait for a role change.
 
-use crate::cluster::Cluster;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::load::Facts;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::node::config::{Config, key};
-use crate::node::controller::loading::state::Resumption;
-use crate::node::controller::{Requester, now, parse_number};
-use crate::replication::divergence::Cause;
-use crate::replication::{Replication, SnapshotFacts};
-use crate::resp::Error;
+use crate::config::{Config, key};
+use crate::controller::loading::state::Resumption;
+use crate::controller::{Requester, now, parse_number};
+use coreslot_cluster::Cluster;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::Notice;
+use coreslot_plane::message::replication::ReplicaHandoff;
+use coreslot_replication::divergence::Cause;
+use coreslot_replication::{Replication, SnapshotFacts};
+use coreslot_resp::Error;
+use coreslot_storage::load::Facts;
 
 /// The host and port to replicate from, or `None` for a primary.
 pub type Primary = Option<(String, u16)>;

@@ -1,10 +1,10 @@
 //! Spools a primary's snapshot to a temporary file, for replicas that need its length in advance. A background thread does the
 //! I/O.
 
-use crate::cores::unpinned;
-use crate::cores::wake::Waker;
-use crate::replication::LinkId;
 use bytes::Bytes;
+use coreslot_cores::unpinned;
+use coreslot_cores::wake::Waker;
+use coreslot_replication::LinkId;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;

@@ -1,27 +1,27 @@
 //! Tests that replaying the cores' merged log, or a snapshot and the log after it, reproduces the dataset. The tests use complete
 //! data planes, without threads or sockets.
 
-use crate::base::ids::{CoreId, Db, QueryId};
-use crate::base::lock::lock;
-use crate::contract::node_state::NodeState;
-use crate::contract::settings::Settings;
-use crate::data::key::KeyHasher;
-use crate::data::load::{Loader, Plan};
-use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::data::plane::message::{GlobalOp, Message, Notice, ThreadId};
-use crate::data::plane::registry::Registry;
-use crate::data::plane::testing::{Node, encode, encode_args, next_moment};
-use crate::data::store::Progress;
-use crate::node::controller::rdb::header::header;
-use crate::node::controller::windows::{make_round, router, spread};
-use crate::replication::SnapshotFacts;
-use crate::replication::commit::disk::DiskSink;
-use crate::replication::commit::{CommitLog, Effort, Sink};
-use crate::replication::framer::Framer;
-use crate::replication::router::Cursor;
-use crate::replication::sequencer::batch::Prepared;
-use crate::slot::owner::OwnerMap;
+use crate::controller::rdb::header::header;
+use crate::controller::windows::{make_round, router, spread};
 use bytes::Bytes;
+use coreslot_base::ids::{CoreId, Db, QueryId};
+use coreslot_base::lock::lock;
+use coreslot_contract::node_state::NodeState;
+use coreslot_contract::settings::Settings;
+use coreslot_plane::message::query::{Query, StoreQuery};
+use coreslot_plane::message::{GlobalOp, Message, Notice, ThreadId};
+use coreslot_plane::registry::Registry;
+use coreslot_plane::testing::{Node, encode, encode_args, next_moment};
+use coreslot_replication::SnapshotFacts;
+use coreslot_replication::commit::disk::DiskSink;
+use coreslot_replication::commit::{CommitLog, Effort, Sink};
+use coreslot_replication::framer::Framer;
+use coreslot_replication::router::Cursor;
+use coreslot_replication::sequencer::batch::Prepared;
+use coreslot_slot::owner::OwnerMap;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::load::{Loader, Plan};
+use coreslot_storage::store::Progress;
 use proptest::prelude::*;
 use proptest::sample::select;
 use std::sync::{Arc, LazyLock, Mutex};

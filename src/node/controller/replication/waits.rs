@@ -1,12 +1,12 @@
 //! The clients in WAIT and WAITAOF. Each wait is identified by a *ticket*: a client ID, or the number of a slot import, which
 //! waits in the same way for its data to become durable.
 
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::BusCommand;
-use crate::node::controller::{Requester, Then, parse_number};
-use crate::replication::Replication;
-use crate::replication::primary::{DiskWait, OwnDisk};
-use crate::resp::Error;
+use crate::controller::{Requester, Then, parse_number};
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::query::BusCommand;
+use coreslot_replication::Replication;
+use coreslot_replication::primary::{DiskWait, OwnDisk};
+use coreslot_resp::Error;
 use std::collections::HashMap;
 
 const AOF_DISABLED: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";

@@ -1,13 +1,13 @@
 //! The shutdown state machine. It decides the next step; the controller performs it.
 
-use crate::cluster::failover::step_down::StepDown;
-use crate::cluster::now::Now;
-use crate::cluster::{Action, Cluster};
-use crate::cores::bus::driver::Signal;
-use crate::node::config::{Config, key};
-use crate::node::controller::Requester;
-use crate::node::controller::rdb::state::has_save_points;
-use crate::resp::Error;
+use crate::config::{Config, key};
+use crate::controller::Requester;
+use crate::controller::rdb::state::has_save_points;
+use coreslot_cluster::failover::step_down::StepDown;
+use coreslot_cluster::now::Now;
+use coreslot_cluster::{Action, Cluster};
+use coreslot_cores::bus::driver::Signal;
+use coreslot_resp::Error;
 
 /// How long a shutdown without a save waits for in-flight writes. The wait is bounded because a script may never finish.
 pub const DRAIN_TIMEOUT_MS: u64 = 500;

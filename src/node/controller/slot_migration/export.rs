@@ -8,26 +8,26 @@
 pub(super) mod changes;
 
 use super::{HEARTBEAT_MS, Job, MAX_ARG_BYTES, syncslots};
-use crate::base::ids::{CoreId, Db};
-use crate::base::limits;
-use crate::base::silence::Silence;
-use crate::base::simulation::Threshold;
-use crate::cluster::Cluster;
-use crate::cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
-use crate::contract::log::select;
-use crate::contract::replica_info::snapshot_kind;
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::bus::replica_links::StreamCommand;
-use crate::cores::clock;
-use crate::data::plane::message::Notice;
-use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::data::plane::message::replication::SnapshotPart;
-use crate::data::store::Progress;
-use crate::node::config::{Config, key};
-use crate::node::controller::{FOR_SLOTS, FanOut, Then, borrowed, now, seconds};
-use crate::replication::LinkId;
-use crate::resp::parse::{Args, Limits, ParseState, Parsed};
-use crate::resp::{frame, parse};
+use crate::config::{Config, key};
+use crate::controller::{FOR_SLOTS, FanOut, Then, borrowed, now, seconds};
+use coreslot_base::ids::{CoreId, Db};
+use coreslot_base::limits;
+use coreslot_base::silence::Silence;
+use coreslot_base::simulation::Threshold;
+use coreslot_cluster::Cluster;
+use coreslot_cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
+use coreslot_contract::log::select;
+use coreslot_contract::replica_info::snapshot_kind;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::bus::replica_links::StreamCommand;
+use coreslot_cores::clock;
+use coreslot_plane::message::Notice;
+use coreslot_plane::message::query::{Query, StoreQuery};
+use coreslot_plane::message::replication::SnapshotPart;
+use coreslot_replication::LinkId;
+use coreslot_resp::parse::{Args, Limits, ParseState, Parsed};
+use coreslot_resp::{frame, parse};
+use coreslot_storage::store::Progress;
 use std::collections::VecDeque;
 
 /// If the target lags by at most this many bytes, writes may be paused for the handover, even if the configured limit is lower.

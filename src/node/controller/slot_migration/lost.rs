@@ -6,12 +6,12 @@
 //!
 //! Deletions are suspended during a load, because they would not be logged and the load could bring the keys back.
 
-use crate::contract::topology::Topology;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::node::controller::{FanOut, Then};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::controller::{FanOut, Then};
+use coreslot_contract::topology::Topology;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::query::{Query, StoreQuery};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use std::collections::VecDeque;
 
 const BATCH_SLOTS: usize = 16;

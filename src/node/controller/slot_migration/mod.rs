@@ -13,7 +13,7 @@
 //! ```
 //!
 //! This is the protocol of Valkey 9. The target *hides* the slots during the transfer, so that its clients do not see their keys.
-//! The [control plane](crate::cluster) decides who owns the slots at each moment.
+//! The [control plane](coreslot_cluster) decides who owns the slots at each moment.
 //!
 //! After a failure or cancellation the source still has every key, and the target deletes its copy, if necessary after a
 //! restart.
@@ -26,14 +26,14 @@ mod request;
 mod routing;
 
 use super::{AofState, Handled, cluster_disabled, parse_number, refusal, seconds};
-use crate::cluster::Cluster;
-use crate::contract::topology::NodeId;
-use crate::data::plane::message::stats::MigrationStats;
-use crate::node::config::{Config, key};
-use crate::replication::{LinkId, Replication};
-use crate::resp::{Error, Proto, Reply};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use crate::config::{Config, key};
+use coreslot_cluster::Cluster;
+use coreslot_contract::topology::NodeId;
+use coreslot_plane::message::stats::MigrationStats;
+use coreslot_replication::{LinkId, Replication};
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use export::Export;
 use import::Imports;
 use import::state::Import;
@@ -41,7 +41,7 @@ use request::Request;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-pub(crate) use crate::contract::replica_info::FOR_SLOTS;
+pub(crate) use coreslot_contract::replica_info::FOR_SLOTS;
 pub(crate) use export::ExportStep;
 pub(crate) use import::{ImportStep, interrupted_imports};
 

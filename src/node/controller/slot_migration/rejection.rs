@@ -3,8 +3,8 @@
 //! Closing a socket with unread input resets the connection, and the source might then never read the reason. The connection
 //! therefore stays open for `LINGER_MS`. During that time it belongs to no import, and its input is discarded.
 
-use crate::cores::bus::replica_links::StreamCommand;
-use crate::replication::LinkId;
+use coreslot_cores::bus::replica_links::StreamCommand;
+use coreslot_replication::LinkId;
 use std::collections::VecDeque;
 
 /// How long a source has to read the reason, in ms.

@@ -4,16 +4,16 @@
 //! that CLUSTER MIGRATION IMPORT returned.
 
 use super::{Job, Outcome, encode, parse_ranges, write_fields};
-use crate::cluster::Cluster;
-use crate::cluster::migration::handover::LEASE_MS;
-use crate::contract::topology::NodeId;
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::bus::replica_links::StreamCommand;
-use crate::node::config::Config;
-use crate::node::controller::{SlotMigrations, cluster_disabled, now, refusal};
-use crate::replication::{LinkId, Replication};
-use crate::resp::{Error, Reply};
-use crate::slot::set::SlotSet;
+use crate::config::Config;
+use crate::controller::{SlotMigrations, cluster_disabled, now, refusal};
+use coreslot_cluster::Cluster;
+use coreslot_cluster::migration::handover::LEASE_MS;
+use coreslot_contract::topology::NodeId;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::bus::replica_links::StreamCommand;
+use coreslot_replication::{LinkId, Replication};
+use coreslot_resp::{Error, Reply};
+use coreslot_slot::set::SlotSet;
 
 const MAX_REPLY_BYTES: usize = 1024;
 

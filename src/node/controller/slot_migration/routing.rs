@@ -7,23 +7,23 @@ use super::import::state::Stage;
 use super::import::state::router;
 use super::request::{Request, parse_filter};
 use super::{CANCELLED, ExportStep, ImportStep, Job, Outcome};
-use crate::base::ids::Db;
-use crate::cluster::Cluster;
-use crate::cluster::command::confirmation_timeout_ms;
-use crate::cluster::migration::handover::ASK_AFTER_MS;
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::bus::replica_links::{Direction, StreamCommand};
-use crate::data::plane::message::query::{Answer, Query, StoreQuery};
-use crate::data::plane::message::replication::ReplicaHandoff;
-use crate::node::config::key;
-use crate::node::controller::connections::adopt;
-use crate::node::controller::{
+use crate::config::key;
+use crate::controller::connections::adopt;
+use crate::controller::{
     ClusterCall, ClusterDriver, Controller, FOR_SLOTS, Handled, Then, borrowed, cluster_disabled, now, refusal,
 };
-use crate::replication::LinkId;
-use crate::replication::apply_queue::Framing;
-use crate::replication::primary::DiskWait;
-use crate::resp::{Error, Reply};
+use coreslot_base::ids::Db;
+use coreslot_cluster::Cluster;
+use coreslot_cluster::command::confirmation_timeout_ms;
+use coreslot_cluster::migration::handover::ASK_AFTER_MS;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::bus::replica_links::{Direction, StreamCommand};
+use coreslot_plane::message::query::{Answer, Query, StoreQuery};
+use coreslot_plane::message::replication::ReplicaHandoff;
+use coreslot_replication::LinkId;
+use coreslot_replication::apply_queue::Framing;
+use coreslot_replication::primary::DiskWait;
+use coreslot_resp::{Error, Reply};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -5,11 +5,11 @@ use super::import::ImportEvent;
 use super::import::state::Stage;
 use super::lost::LostSlots;
 use super::*;
-use crate::cores::bus::driver::Outgoing;
-use crate::data::plane::message::Message;
-use crate::data::plane::message::query::{Query, StoreQuery};
-use crate::node::controller::FanOut;
-use crate::replication::router::{Router, Target};
+use crate::controller::FanOut;
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::Message;
+use coreslot_plane::message::query::{Query, StoreQuery};
+use coreslot_replication::router::{Router, Target};
 
 fn job(is_export: bool) -> Job {
     let node = NodeId::parse(&[b'a'; 40]).unwrap();

@@ -1,10 +1,10 @@
 //! Bitmap commands.
 
-use crate::data::command::spec::flags::access::{ACCESS, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::data::command::spec::keys;
-use crate::data::command::spec::row::{Row, at, from, row};
+use crate::spec::flags::access::{ACCESS, OW, RO, RW, UPDATE, VARIABLE_FLAGS};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
+use crate::spec::keys;
+use crate::spec::row::{Row, at, from, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("bitcount", -2, READONLY).acl(acl::BITMAP).keys(&[at(1, RO | ACCESS)]),

@@ -1,9 +1,9 @@
 //! Commands on Bloom filters.
 
-use crate::data::command::spec::flags::access::{ACCESS, INSERT, RO, RW, UPDATE};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::data::command::spec::row::{Row, at, row};
+use crate::spec::flags::access::{ACCESS, INSERT, RO, RW, UPDATE};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
+use crate::spec::row::{Row, at, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("bf.add", 3, WRITE | DENYOOM).acl(acl::BLOOM).keys(&[at(1, RW | INSERT)]),

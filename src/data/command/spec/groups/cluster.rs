@@ -1,11 +1,9 @@
 //! Cluster commands.
 
-use crate::data::command::spec::flags::access::NOT_KEY;
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{
-    ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, READONLY, STALE, WRITE,
-};
-use crate::data::command::spec::row::{Row, at, container, row};
+use crate::spec::flags::access::NOT_KEY;
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, READONLY, STALE, WRITE};
+use crate::spec::row::{Row, at, container, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("asking", 1, FAST).acl(acl::CONNECTION),

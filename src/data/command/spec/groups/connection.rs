@@ -1,8 +1,8 @@
 //! Connection commands.
 
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NO_MULTI, NOSCRIPT, STALE};
-use crate::data::command::spec::row::{Row, container, row};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{ADMIN, ALLOW_BUSY, FAST, LOADING, NO_AUTH, NO_MULTI, NOSCRIPT, STALE};
+use crate::spec::row::{Row, container, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("auth", -2, NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY).acl(acl::CONNECTION),

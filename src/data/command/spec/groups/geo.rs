@@ -1,10 +1,10 @@
 //! Commands on geospatial indexes.
 
-use crate::data::command::spec::flags::access::{ACCESS, OW, RO, RW, UPDATE};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{DENYOOM, READONLY, WRITE};
-use crate::data::command::spec::keys;
-use crate::data::command::spec::row::{Row, after, at, row};
+use crate::spec::flags::access::{ACCESS, OW, RO, RW, UPDATE};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{DENYOOM, READONLY, WRITE};
+use crate::spec::keys;
+use crate::spec::row::{Row, after, at, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("geoadd", -5, WRITE | DENYOOM).acl(acl::GEO).keys(&[at(1, RW | UPDATE)]),

@@ -1,9 +1,9 @@
 //! Commands on HyperLogLogs.
 
-use crate::data::command::spec::flags::access::{ACCESS, INSERT, RO, RW};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{ADMIN, DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
-use crate::data::command::spec::row::{Row, at, from, row};
+use crate::spec::flags::access::{ACCESS, INSERT, RO, RW};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{ADMIN, DENYOOM, FAST, MAY_REPLICATE, READONLY, WRITE};
+use crate::spec::row::{Row, at, from, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("pfadd", -2, WRITE | DENYOOM | FAST).acl(acl::HYPERLOGLOG).keys(&[at(1, RW | INSERT)]),

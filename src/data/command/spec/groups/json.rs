@@ -1,10 +1,10 @@
 //! Commands on JSON documents. Every read command has the `ACCESS` flag, because a JSONPath filter can reveal any value in the
 //! document.
 
-use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{DENYOOM, LOADING, READONLY, STALE, WRITE};
-use crate::data::command::spec::row::{Row, at, container, range, row};
+use crate::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{DENYOOM, LOADING, READONLY, STALE, WRITE};
+use crate::spec::row::{Row, at, container, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("json.arrappend", -4, WRITE | DENYOOM).acl(acl::JSON).keys(&[at(1, RW | INSERT)]),

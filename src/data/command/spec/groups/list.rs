@@ -1,9 +1,9 @@
 //! Commands on lists.
 
-use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
-use crate::data::command::spec::row::{Row, at, counted, range, row};
+use crate::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
+use crate::spec::row::{Row, at, counted, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("blmove", 6, WRITE | DENYOOM | BLOCKING)

@@ -1,8 +1,8 @@
 //! Pub/sub commands.
 
-use crate::data::command::spec::flags::access::NOT_KEY;
-use crate::data::command::spec::flags::flag::{FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE};
-use crate::data::command::spec::row::{Row, at, container, from, row};
+use crate::spec::flags::access::NOT_KEY;
+use crate::spec::flags::flag::{FAST, LOADING, MAY_REPLICATE, NOSCRIPT, PUBSUB, STALE};
+use crate::spec::row::{Row, at, container, from, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("psubscribe", -2, PUBSUB | NOSCRIPT | LOADING | STALE),

@@ -1,11 +1,11 @@
 //! Scripting and function commands.
 
-use crate::data::command::spec::flags::access::{ACCESS, RO, RW, UPDATE};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{
+use crate::spec::flags::access::{ACCESS, RO, RW, UPDATE};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{
     ALLOW_BUSY, DENYOOM, LOADING, MAY_REPLICATE, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, SKIP_MONITOR, STALE, WRITE,
 };
-use crate::data::command::spec::row::{Row, container, counted, row};
+use crate::spec::row::{Row, container, counted, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("eval", -3, NOSCRIPT | STALE | SKIP_MONITOR | MAY_REPLICATE | NO_MANDATORY_KEYS)

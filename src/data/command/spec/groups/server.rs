@@ -1,12 +1,12 @@
 //! Server management commands.
 
-use crate::data::command::spec::flags::access::{OW, RO, UPDATE};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{
+use crate::spec::flags::access::{OW, RO, UPDATE};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{
     ADMIN, ALLOW_BUSY, ASKING, DENYOOM, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, PROTECTED, READONLY,
     STALE, WRITE,
 };
-use crate::data::command::spec::row::{Row, at, container, row};
+use crate::spec::row::{Row, at, container, row};
 
 pub(crate) const ROWS: &[Row] = &[
     container("acl").subcommands(&[

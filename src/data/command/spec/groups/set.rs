@@ -1,9 +1,9 @@
 //! Commands on sets.
 
-use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::data::command::spec::row::{Row, at, counted, from, row};
+use crate::spec::flags::access::{ACCESS, DELETE, INSERT, OW, RO, RW, UPDATE};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
+use crate::spec::row::{Row, at, counted, from, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("sadd", -3, WRITE | DENYOOM | FAST).acl(acl::SET).keys(&[at(1, RW | INSERT)]),

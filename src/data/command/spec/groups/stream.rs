@@ -1,10 +1,10 @@
 //! Commands on streams.
 
-use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{BLOCKING, DENYOOM, FAST, LOADING, READONLY, STALE, WRITE};
-use crate::data::command::spec::keys;
-use crate::data::command::spec::row::{Row, after, at, container, row};
+use crate::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{BLOCKING, DENYOOM, FAST, LOADING, READONLY, STALE, WRITE};
+use crate::spec::keys;
+use crate::spec::row::{Row, after, at, container, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("xack", -4, WRITE | FAST).acl(acl::STREAM).keys(&[at(1, RW | UPDATE)]),

@@ -1,10 +1,10 @@
 //! Commands on strings.
 
-use crate::data::command::spec::flags::access::{ACCESS, DELETE, INSERT, OW, RM, RO, RW, UPDATE, VARIABLE_FLAGS};
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
-use crate::data::command::spec::keys;
-use crate::data::command::spec::row::{Row, at, counted, from, range, row};
+use crate::spec::flags::access::{ACCESS, DELETE, INSERT, OW, RM, RO, RW, UPDATE, VARIABLE_FLAGS};
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
+use crate::spec::keys;
+use crate::spec::row::{Row, at, counted, from, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("append", 3, WRITE | DENYOOM | FAST).acl(acl::STRING).keys(&[at(1, RW | INSERT)]),

@@ -1,9 +1,9 @@
 //! Transaction commands.
 
-use crate::data::command::spec::flags::access::RO;
-use crate::data::command::spec::flags::acl;
-use crate::data::command::spec::flags::flag::{ALLOW_BUSY, FAST, LOADING, NOSCRIPT, SKIP_SLOWLOG, STALE};
-use crate::data::command::spec::row::{Row, from, row};
+use crate::spec::flags::access::RO;
+use crate::spec::flags::acl;
+use crate::spec::flags::flag::{ALLOW_BUSY, FAST, LOADING, NOSCRIPT, SKIP_SLOWLOG, STALE};
+use crate::spec::row::{Row, from, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("discard", 1, NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY).acl(acl::TRANSACTION),

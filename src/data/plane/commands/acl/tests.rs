@@ -1,8 +1,8 @@
 //! ACL checks across cores.
 
-use crate::contract::settings::Settings;
-use crate::data::acl::Users;
-use crate::data::plane::testing::{Connection, Node, encode};
+use crate::testing::{Connection, Node, encode};
+use coreslot_command::acl::Users;
+use coreslot_contract::settings::Settings;
 use std::sync::Arc;
 
 /// Changes a user as the bus core does.

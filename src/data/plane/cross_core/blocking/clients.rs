@@ -1,10 +1,10 @@
 //! The clients of one core that are blocked on keys, and their timeouts.
 
-use crate::base::ids::ClientRef;
-use crate::data::plane::client::Client;
-use crate::data::plane::client::awaited::AwaitedSlots;
-use crate::data::plane::client::table::Clients;
-use crate::data::plane::message::hop::Waiting;
+use crate::client::Client;
+use crate::client::awaited::AwaitedSlots;
+use crate::client::table::Clients;
+use crate::message::hop::Waiting;
+use coreslot_base::ids::ClientRef;
 use std::collections::BTreeSet;
 
 /// The blocked clients of one core.
@@ -100,8 +100,8 @@ impl BlockedClients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::CoreId;
-    use crate::data::exec::TimeoutReply;
+    use coreslot_base::ids::CoreId;
+    use coreslot_command::exec::TimeoutReply;
 
     #[test]
     fn a_cancelled_client_stays_blocked_but_does_not_time_out_again() {

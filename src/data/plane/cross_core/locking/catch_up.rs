@@ -21,11 +21,11 @@
 //! Each grant carries the cut up to which the granting core had processed its messages. If only lock messages were published
 //! since that cut, the shard is already up to date, and is not sent back to catch up.
 
-use crate::data::plane::Plane;
-use crate::data::plane::message::{CatchUp, Message, Stalled, ThreadId};
-use crate::data::plane::shard_lock::Holder;
-use crate::mesh::Cut;
+use crate::Plane;
+use crate::message::{CatchUp, Message, Stalled, ThreadId};
+use crate::shard_lock::Holder;
 use bumpalo::Bump;
+use coreslot_mesh::Cut;
 
 impl Plane {
     /// Advances each request that holds all its shards: sends back the stores that must catch up with `cut`, or runs the

@@ -1,16 +1,16 @@
 //! The granting side of shard locking: when this core's shard is available, and who gets it next.
 
-use crate::base::ids::{BorrowId, ClientRef};
-use crate::contract::log::LogEnd;
-use crate::data::plane::Plane;
-use crate::data::plane::holds::Reason;
-use crate::data::plane::message::script::LateLock;
-use crate::data::plane::message::{Message, ThreadId};
-use crate::data::plane::request::StallReason;
-use crate::data::plane::shard_lock::Holder;
-use crate::data::store::Store;
-use crate::mesh::{Cut, Endpoint};
+use crate::Plane;
+use crate::holds::Reason;
+use crate::message::script::LateLock;
+use crate::message::{Message, ThreadId};
+use crate::request::StallReason;
+use crate::shard_lock::Holder;
 use bumpalo::Bump;
+use coreslot_base::ids::{BorrowId, ClientRef};
+use coreslot_contract::log::LogEnd;
+use coreslot_mesh::{Cut, Endpoint};
+use coreslot_storage::store::Store;
 
 impl Plane {
     /// Locks this core's shard. First caches the store's metrics, which INFO reports until the lock is released.

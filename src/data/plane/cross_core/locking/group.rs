@@ -5,16 +5,16 @@
 //! `catch_up.rs`). Only input that arrived before that point may run under the locks, because later input may depend on writes
 //! that the shards have not applied.
 
-use crate::base::ids::{BorrowId, ClientSlot, CoreId};
-use crate::base::simulation::{RarePath, Threshold};
-use crate::data::command::spec::flag;
-use crate::data::plane::Plane;
-use crate::data::plane::request::{Flow, Request, Run};
-use crate::data::plane::scripts::job::LockedShards;
-use crate::data::plane::shard_lock::{GroupMember, Purpose, bits_of};
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
+use crate::Plane;
+use crate::request::{Flow, Request, Run};
+use crate::scripts::job::LockedShards;
+use crate::shard_lock::{GroupMember, Purpose, bits_of};
 use bumpalo::Bump;
+use coreslot_base::ids::{BorrowId, ClientSlot, CoreId};
+use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_command::spec::flag;
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
 use std::rc::Rc;
 
 /// The maximum number of clients that share one lock request. All of them are served in one turn.

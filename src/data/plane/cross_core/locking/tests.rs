@@ -1,8 +1,8 @@
 //! Tests the number of turns that shard locking takes, and which client input may run under the locks.
 
-use crate::contract::settings::Settings;
-use crate::data::plane::testing::{Node, count_replies, encode, replies};
-use crate::slot::Slot;
+use crate::testing::{Node, count_replies, encode, replies};
+use coreslot_contract::settings::Settings;
+use coreslot_slot::Slot;
 
 /// Returns one key owned by each core.
 fn keys<const CORES: usize>(node: &Node) -> [String; CORES] {

@@ -1,9 +1,9 @@
 //! The arguments of MIGRATE.
 
-use crate::base::number::parse_i64;
-use crate::data::command::spec::options::{MigrateOption, Parsed};
-use crate::resp::Error;
-use crate::slot::Slot;
+use coreslot_base::number::parse_i64;
+use coreslot_command::spec::options::{MigrateOption, Parsed};
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
 
 /// Used when the given timeout is not positive.
 const DEFAULT_TIMEOUT_MS: u64 = 1000;

@@ -1,6 +1,6 @@
 //! The connections of MIGRATE, and the cache of idle ones.
 
-use crate::data::plane::links::{LinkId, Order};
+use crate::links::{LinkId, Order};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 

@@ -3,16 +3,16 @@
 use super::args::MigrateArgs;
 use super::connection::{Connection, Pool};
 use super::transfer::{Item, Transfer};
-use crate::base::ids::{ClientRef, CoreId, Db};
-use crate::base::limits;
-use crate::contract::settings::Settings;
-use crate::data::key::KeyHasher;
-use crate::data::plane::links::{LinkId, Order};
-use crate::data::rdb::dump;
-use crate::data::rdb::write::Style;
-use crate::data::store::Stores;
-use crate::resp::Error;
-use crate::slot::Slot;
+use crate::links::{LinkId, Order};
+use coreslot_base::ids::{ClientRef, CoreId, Db};
+use coreslot_base::limits;
+use coreslot_contract::settings::Settings;
+use coreslot_resp::Error;
+use coreslot_slot::Slot;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::rdb::dump;
+use coreslot_storage::rdb::write::Style;
+use coreslot_storage::store::Stores;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -173,14 +173,16 @@ impl Migrations {
             .min()
     }
 
-    pub(crate) fn begin_turn(&mut self, now: u64) {
+    #[doc(hidden)]
+    pub fn begin_turn(&mut self, now: u64) {
         self.turn_began = Some(now);
     }
 
     /// Restarts the timeouts that began in this turn, because its output is sent only now. Serializing a large key may have taken
     /// longer than the timeout.
     #[inline]
-    pub(crate) fn end_turn(&mut self, elapsed_ms: u64) {
+    #[doc(hidden)]
+    pub fn end_turn(&mut self, elapsed_ms: u64) {
         let Some(began) = self.turn_began.take() else { return };
         for migration in self.pending.values_mut().filter(|migration| migration.is_deadline_new) {
             migration.enter(migration.stage, began + elapsed_ms);
@@ -391,7 +393,7 @@ impl Migrations {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::plane::client::table::Clients;
+    use crate::client::table::Clients;
 
     /// Starts a MIGRATE of an existing key to database `db`, with a timeout of 100 ms.
     fn start(migrations: &mut Migrations, host: &[u8], db: &[u8]) -> (u64, Locked) {

@@ -1,8 +1,8 @@
 //! The wire protocol of one MIGRATE, independent of stores and sockets.
 
 use super::args::MigrateArgs;
-use crate::base::simulation::Threshold;
-use crate::resp::{Error, Proto, Reply};
+use coreslot_base::simulation::Threshold;
+use coreslot_resp::{Error, Proto, Reply};
 use std::collections::VecDeque;
 
 /// The maximum length of a reply line.

@@ -6,14 +6,14 @@
 //! ```
 
 use super::{AofState, State, names};
-use crate::base::lock::lock;
-use crate::base::simulation::RarePath;
-use crate::data::plane::message::stats::LogFacts;
-use crate::node::aof::writer::{Incr, Task};
-use crate::node::config::{Config, key};
-use crate::node::controller::rdb::state::Save;
-use crate::node::controller::{monotonic_seconds, seconds};
-use crate::resp::Error;
+use crate::aof::writer::{Incr, Task};
+use crate::config::{Config, key};
+use crate::controller::rdb::state::Save;
+use crate::controller::{monotonic_seconds, seconds};
+use coreslot_base::lock::lock;
+use coreslot_base::simulation::RarePath;
+use coreslot_plane::message::stats::LogFacts;
+use coreslot_resp::Error;
 
 /// The number of consecutive failed rewrites that starts the backoff, and the longest backoff. Source: Redis 7.0
 /// `aofRewriteLimited`.

@@ -1,10 +1,10 @@
 //! Filters the log for commands on migrating slots. Data cores run this as part of a commit.
 
-use crate::data::plane::registry::Registry;
-use crate::data::plane::request::Run;
-use crate::resp::parse::{self, Args, Limits, ParseState, Parsed};
-use crate::slot::Slot;
-use crate::slot::set::SlotSet;
+use coreslot_plane::registry::Registry;
+use coreslot_plane::request::Run;
+use coreslot_resp::parse::{self, Args, Limits, ParseState, Parsed};
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use smallvec::SmallVec;
 
 /// Returns the `commands` that touch `slots`, or `None` if one flushes or swaps a database.

@@ -2,25 +2,25 @@
 //! have arrived. The source then *grants* the slots, and this node *claims* them: it persists and announces its ownership.
 
 use super::ImportEvent;
-use crate::base::silence::Silence;
-use crate::base::simulation::Threshold;
-use crate::cluster::migration::handover::LEASE_MS;
-use crate::cluster::migration::replica_sync::awaits_replica_sync;
-use crate::cluster::now::Now;
-use crate::cluster::{Action, Cluster};
-use crate::cores::bus::driver::Outgoing;
-use crate::cores::bus::replica_links::StreamCommand;
-use crate::data::plane::registry::Registry;
-use crate::data::plane::request::Run;
-use crate::data::rdb::shown;
-use crate::node::controller::slot_migration::{HEARTBEAT_MS, Job, Outcome, syncslots};
-use crate::node::controller::{FanOut, InFlightWindows, Then, now, seconds};
-use crate::replication::LinkId;
-use crate::replication::apply_queue::{ApplyQueue, QueuedFrame};
-use crate::replication::router::{Router, Target, Window};
-use crate::slot::Slot;
-use crate::slot::owner::OwnerMap;
-use crate::slot::set::SlotSet;
+use crate::controller::slot_migration::{HEARTBEAT_MS, Job, Outcome, syncslots};
+use crate::controller::{FanOut, InFlightWindows, Then, now, seconds};
+use coreslot_base::silence::Silence;
+use coreslot_base::simulation::Threshold;
+use coreslot_cluster::migration::handover::LEASE_MS;
+use coreslot_cluster::migration::replica_sync::awaits_replica_sync;
+use coreslot_cluster::now::Now;
+use coreslot_cluster::{Action, Cluster};
+use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::bus::replica_links::StreamCommand;
+use coreslot_plane::registry::Registry;
+use coreslot_plane::request::Run;
+use coreslot_replication::LinkId;
+use coreslot_replication::apply_queue::{ApplyQueue, QueuedFrame};
+use coreslot_replication::router::{Router, Target, Window};
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
+use coreslot_slot::set::SlotSet;
+use coreslot_storage::rdb::shown;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,0 +1,38 @@
+//! Basic types, limits and utilities. They depend on no other module of the crate and are not tied to a thread.
+#![warn(missing_docs)]
+
+mod before_main;
+pub mod bytes;
+pub mod certificate;
+pub mod checksum;
+pub mod chunks;
+#[doc(hidden)]
+pub mod daemon;
+pub mod digest;
+pub mod double;
+pub mod environment;
+pub mod escape;
+pub mod gate;
+pub mod glob;
+pub mod hash;
+pub mod heap;
+pub mod ids;
+pub mod limits;
+pub mod lock;
+pub mod notify;
+pub mod number;
+pub mod pages;
+pub mod parcel;
+pub mod prefetch;
+pub mod random;
+pub mod shared_map;
+pub mod shared_vec;
+#[doc(hidden)]
+pub mod silence;
+pub mod simulation;
+pub mod text_file;
+pub mod user_data;
+pub mod version;
+
+#[cfg(test)]
+before_main!(simulation::install_for_unit_tests());

@@ -1,0 +1,398 @@
+//! A data core's write log: the changes made by its commands, for replicas and the AOF.
+//!
+//! A disabled log costs one check of [`Log::is_on`]. As in Redis, a transaction or a command with several effects is logged as
+//! one atomic *unit*, wrapped in MULTI and EXEC. The commands of one turn form a batch. A batch's number is known before the
+//! batch is sent, so a core that locks this shard can order its own writes after that batch ([`Log::reached`]).
+
+use coreslot_base::ids::{CoreId, Db};
+use coreslot_contract::log::{Audience, LogBatch, LogEnd, LogMark, LogPart, Place, Share, extend_parts};
+use coreslot_resp::{Proto, Reply};
+use std::sync::Arc;
+
+/// The maximum bytes preallocated for each of a new batch's two buffers, `Text::bytes` and `Text::parts`.
+const RESERVED_BYTES: usize = 256 * 1024;
+
+/// A pub/sub message from a transaction or script. Delivery waits until the transaction or script has been logged.
+pub struct Publication {
+    /// The channel.
+    pub channel: Arc<[u8]>,
+    /// The message.
+    pub message: Arc<[u8]>,
+    /// Whether it was sent by SPUBLISH.
+    pub sharded: bool,
+}
+
+/// Commands that must be applied atomically.
+#[derive(Default)]
+pub struct Unit {
+    pub(crate) text: Text,
+    pub(crate) commands: usize,
+    pub(crate) messages: Vec<Publication>,
+}
+
+/// Commands encoded in RESP. `parts` records their databases and destinations (the AOF, the replicas or both), and markers
+/// between the commands, such as a snapshot's cut.
+#[derive(Default)]
+pub(crate) struct Text {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) parts: Vec<LogPart>,
+}
+
+impl Text {
+    pub(crate) fn push(&mut self, db: Db, to: Audience, args: &[impl AsRef<[u8]>]) {
+        let mut command = Reply::new(&mut self.bytes, Proto::Resp2);
+        command.array(args.len());
+        args.iter().for_each(|arg| command.bulk(arg.as_ref()));
+        extend_parts(&mut self.parts, db, to, self.bytes.len());
+    }
+
+    pub(crate) fn append(&mut self, other: &Text) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(&other.bytes);
+        for part in &other.parts {
+            match part {
+                LogPart::Commands { db, to, end } => extend_parts(&mut self.parts, *db, *to, start + end),
+                cut => self.parts.push(*cut),
+            }
+        }
+    }
+}
+
+/// A core's unsent commands, and its open unit.
+pub struct Log {
+    pub(crate) core: CoreId,
+    pub(crate) on: bool,
+    /// Whether the node is a replica.
+    pub(crate) of_replica: bool,
+    /// The destinations of the commands being logged. `None` discards them.
+    audience: Option<Audience>,
+    pub(crate) text: Text,
+    /// The batches of other cores that must precede the pending batch.
+    pub(crate) after: Vec<LogMark>,
+    /// The number of batches sent so far.
+    pub(crate) sent: u64,
+    /// The unit that is being written.
+    pub(crate) unit: Option<Unit>,
+    /// The pub/sub messages of completed units, which are ready for delivery.
+    pub(crate) messages: Vec<Publication>,
+    /// For each core, the last batch whose changes may be visible in this core's replies.
+    seen: Vec<u64>,
+    /// The *stamp* up to which this core has handled its messages and client input. Stamps are sequence numbers that the mesh
+    /// assigns to order work across all cores.
+    now: u64,
+    /// The current command's position in the node-wide order, if it was assigned one.
+    assigned: Option<Place>,
+    /// The lower bound on the positions of later commands.
+    last: Place,
+    /// The last position recorded in `text`.
+    recorded: Option<Place>,
+    /// The number of bytes that were preallocated for `text`.
+    reserved: usize,
+}
+
+impl Log {
+    /// Creates a disabled log for `core`, on a node with `cores` data cores.
+    pub fn new(core: CoreId, cores: usize) -> Log {
+        Log {
+            core,
+            on: false,
+            of_replica: false,
+            audience: Some(Audience::All),
+            text: Text::default(),
+            after: Vec::new(),
+            sent: 0,
+            unit: None,
+            messages: Vec::new(),
+            seen: vec![0; cores],
+            now: 0,
+            assigned: None,
+            last: Place::default(),
+            recorded: None,
+            reserved: 0,
+        }
+    }
+
+    /// Sets the number of data cores.
+    pub fn set_cores(&mut self, cores: usize) {
+        self.seen.resize(cores, 0);
+    }
+
+    /// Queues a pub/sub message for delivery. If a unit is open, the message is held until the unit is complete.
+    pub fn publish(&mut self, publication: Publication) {
+        let messages = self.unit.as_mut().map_or(&mut self.messages, |unit| &mut unit.messages);
+        messages.push(publication);
+    }
+
+    /// Returns whether logging is enabled.
+    #[inline(always)]
+    pub fn is_on(&self) -> bool {
+        self.on
+    }
+
+    /// Enables or disables logging.
+    pub fn set_on(&mut self, on: bool) {
+        self.on = on;
+    }
+
+    /// Sets whether the node is a replica. Any pending batch must be taken before the role changes.
+    pub fn set_of_replica(&mut self, of_replica: bool) {
+        debug_assert!(of_replica == self.of_replica || self.is_empty());
+        self.of_replica = of_replica;
+    }
+
+    /// Sets the destinations of subsequent commands.
+    pub fn set_audience(&mut self, audience: Audience) {
+        self.restrict(Some(audience));
+    }
+
+    /// Like `set_audience`, but `None` discards subsequent commands, as `redis.set_repl(redis.REPL_NONE)` requires.
+    pub(crate) fn restrict(&mut self, audience: Option<Audience>) {
+        self.audience = audience;
+    }
+
+    /// Logs a command for the current destinations.
+    pub fn command(&mut self, db: Db, args: &[impl AsRef<[u8]>]) {
+        if let Some(audience) = self.audience {
+            self.command_for(audience, db, args);
+        }
+    }
+
+    /// Logs a command for the destinations that are currently excluded.
+    pub(crate) fn command_for_excluded(&mut self, db: Db, args: &[impl AsRef<[u8]>]) {
+        let excluded = match self.audience {
+            Some(Audience::All) => return,
+            Some(Audience::Disk) => Audience::Replicas,
+            Some(Audience::Replicas) => Audience::Disk,
+            None => Audience::All,
+        };
+        self.command_for(excluded, db, args);
+    }
+
+    /// Returns whether logging is enabled and the current destinations include the replicas.
+    pub(crate) fn reaches_replicas(&self) -> bool {
+        self.on && matches!(self.audience, Some(Audience::All | Audience::Replicas))
+    }
+
+    /// Logs a command for `audience`, regardless of the current destinations.
+    pub(crate) fn command_for(&mut self, audience: Audience, db: Db, args: &[impl AsRef<[u8]>]) {
+        match &mut self.unit {
+            Some(unit) => {
+                unit.text.push(db, audience, args);
+                unit.commands += 1;
+            }
+            None => {
+                self.record_place();
+                self.text.push(db, audience, args);
+            }
+        }
+    }
+
+    /// Advances the core's mesh stamp to at least `stamp`.
+    pub fn pass(&mut self, stamp: u64) {
+        self.now = self.now.max(stamp);
+    }
+
+    /// Sets the node-wide position of subsequent commands. `None` orders them after every stamp that the core has reached.
+    #[inline]
+    pub fn set_place(&mut self, place: Option<Place>) {
+        self.assigned = place;
+    }
+
+    /// Records in `text` the node-wide position of what is logged next. Positions never decrease: if the assigned position is
+    /// below `last`, the command is instead placed after the round that `last` belongs to.
+    #[inline]
+    fn record_place(&mut self) {
+        if self.seen.len() == 1 {
+            return;
+        }
+        let wanted = self.assigned.unwrap_or(Place::behind(self.now));
+        let is_late = wanted < self.last && wanted != Place::behind(wanted.stamp);
+        self.last = if is_late { Place::behind(self.last.stamp) } else { wanted.max(self.last) };
+        if self.recorded.replace(self.last) != Some(self.last) {
+            self.text.parts.push(LogPart::At(self.last));
+        }
+    }
+
+    /// Logs that this core starts executing `share`, its part of a cross-core round. `stamp` is the round's mesh stamp.
+    pub fn begin_share(&mut self, share: Share, stamp: u64) {
+        self.text.parts.push(LogPart::Begin(share, stamp));
+    }
+
+    /// Logs the end of a share, even if logging has since been disabled, because the sequencer waits for this marker.
+    pub fn end_share(&mut self, share: Share) {
+        self.text.parts.push(LogPart::End(share));
+    }
+
+    /// Logs the cut (the point in time) of snapshot `number`.
+    pub fn cut(&mut self, number: u64) {
+        self.record_place();
+        self.text.parts.push(LogPart::Cut(number));
+    }
+
+    /// Makes `unit` the open unit, which collects all logged commands until [`suspend`](Log::suspend) or
+    /// [`end_unit`](Log::end_unit).
+    pub fn resume(&mut self, unit: Unit) {
+        debug_assert!(self.unit.is_none(), "units do not nest");
+        self.unit = Some(unit);
+    }
+
+    /// Detaches and returns the open unit, so that it can be resumed later.
+    pub fn suspend(&mut self) -> Unit {
+        self.unit.take().unwrap_or_default()
+    }
+
+    /// Returns whether a unit is being written.
+    pub fn is_in_unit(&self) -> bool {
+        self.unit.is_some()
+    }
+
+    /// Completes the open unit, if any.
+    pub fn end_unit(&mut self) {
+        if let Some(unit) = self.unit.take() {
+            self.end(unit);
+        }
+    }
+
+    /// Appends a complete unit, wrapped in MULTI and EXEC if it has several commands.
+    pub fn end(&mut self, mut unit: Unit) {
+        self.messages.append(&mut unit.messages);
+        if !self.on || unit.commands == 0 {
+            return;
+        }
+        let db = |part: Option<&LogPart>| match part {
+            Some(LogPart::Commands { db, .. }) => *db,
+            _ => Db(0),
+        };
+        let parts = &unit.text.parts;
+        let (first, last) = (db(parts.first()), db(parts.last()));
+        self.record_place();
+        if unit.commands > 1 {
+            self.text.push(first, Audience::All, &[b"MULTI"]);
+        }
+        self.text.append(&unit.text);
+        if unit.commands > 1 {
+            self.text.push(last, Audience::All, &[b"EXEC"]);
+        }
+    }
+
+    /// Returns a mark that identifies this core's latest batch, which is the pending one unless that is empty. The mark's batch
+    /// number is 0 if logging is disabled.
+    pub fn mark(&self) -> LogMark {
+        let number = if self.on { self.sent + u64::from(!self.is_empty()) } else { 0 };
+        LogMark { core: self.core, number }
+    }
+
+    /// Returns the current end of the log. It is sent along with a store that moves to another core, so that the receiving core
+    /// can order its writes after this point.
+    pub fn reached(&self) -> LogEnd {
+        LogEnd { mark: self.mark(), stamp: self.last.stamp }
+    }
+
+    /// Orders this core's subsequent commands after `end`, which is a position in another core's log.
+    pub fn follow(&mut self, end: LogEnd) {
+        self.last = self.last.max(Place::behind(end.stamp));
+        if self.on && end.mark.number > 0 {
+            self.after.push(end.mark);
+        }
+    }
+
+    /// Returns, for each core, the last batch whose changes may be visible in this core's replies.
+    pub fn seen(&self) -> &[u64] {
+        &self.seen
+    }
+
+    /// Merges another core's [`seen`](Log::seen) list into this core's. Each newly seen batch becomes a dependency of this core's
+    /// next batch, so replies that wait for the next batch also wait for those dependencies.
+    pub fn learn(&mut self, seen: &[u64]) {
+        for (core, (known, number)) in self.seen.iter_mut().zip(seen).enumerate() {
+            if self.on && *number > *known {
+                *known = *number;
+                self.after.push(LogMark { core: CoreId(core as u8), number: *number });
+            }
+        }
+    }
+
+    /// Returns whether there is nothing to send. A batch without commands must still be sent if it depends on other cores'
+    /// batches, so that anything ordered after this core's latest batch is also ordered after those batches.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.text.parts.is_empty() && self.after.is_empty()
+    }
+
+    /// Takes this turn's batch, if any. `made_ns` is the current monotonic time.
+    pub fn take(&mut self, made_ns: u64) -> Option<Box<LogBatch>> {
+        if self.is_empty() {
+            return None;
+        }
+        self.sent += 1;
+        self.recorded = None;
+        if !self.text.parts.is_empty() {
+            self.seen[self.core.index()] = self.sent;
+        }
+        // Preallocate the next batch, which is likely to be about as large as the recent ones.
+        self.reserved = (self.text.bytes.len() * 5 / 4).max(self.reserved * 3 / 4).min(RESERVED_BYTES);
+        let bytes = Vec::with_capacity(self.reserved);
+        let parts = Vec::with_capacity((self.text.parts.len() * 5 / 4).min(RESERVED_BYTES / size_of::<LogPart>()));
+        let Text { bytes, parts } = std::mem::replace(&mut self.text, Text { bytes, parts });
+        let (core, number, after) = (self.core, self.sent, std::mem::take(&mut self.after));
+        Some(Box::new(LogBatch { core, number, of_replica: self.of_replica, made_ns, after, bytes, parts }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(batch: &LogBatch) -> String {
+        String::from_utf8_lossy(&batch.bytes).replace("\r\n", " ")
+    }
+
+    #[test]
+    fn only_multi_command_units_are_wrapped() {
+        let mut log = Log::new(CoreId(0), 1);
+        log.set_on(true);
+        log.command(Db(0), &[b"A"]);
+        log.resume(Unit::default());
+        log.command(Db(1), &[b"B"]);
+        log.command(Db(2), &[b"C"]);
+        let unit = log.suspend();
+        log.command(Db(1), &[b"D"]);
+        log.end(unit);
+        log.resume(Unit::default());
+        log.command(Db(2), &[b"E"]);
+        let unit = log.suspend();
+        log.end(unit);
+        let batch = log.take(0).unwrap();
+        assert_eq!(text(&batch), "*1 $1 A *1 $1 D *1 $5 MULTI *1 $1 B *1 $1 C *1 $4 EXEC *1 $1 E ");
+        let dbs: Vec<Db> =
+            batch.parts.iter().map(|part| if let LogPart::Commands { db, .. } = part { *db } else { Db(9) }).collect();
+        assert_eq!(dbs, [Db(0), Db(1), Db(2)]);
+        assert!(log.take(0).is_none());
+    }
+
+    #[test]
+    fn aof_only_commands_get_a_separate_part() {
+        let mut log = Log::new(CoreId(0), 1);
+        log.set_on(true);
+        for (audience, name) in [(Audience::All, b"A"), (Audience::Disk, b"B"), (Audience::All, b"C")] {
+            log.set_audience(audience);
+            log.command(Db(0), &[name]);
+        }
+        let to = |part: &LogPart| if let LogPart::Commands { to, .. } = part { Some(*to) } else { None };
+        let parts: Vec<_> = log.take(1).unwrap().parts.iter().filter_map(to).collect();
+        assert_eq!(parts, [Audience::All, Audience::Disk, Audience::All]);
+    }
+
+    #[test]
+    fn mark_covers_the_pending_batch() {
+        let mut log = Log::new(CoreId(3), 4);
+        log.set_on(true);
+        assert_eq!(log.mark().number, 0);
+        log.command(Db(0), &[b"A"]);
+        assert_eq!(log.mark(), LogMark { core: CoreId(3), number: 1 });
+        assert_eq!(log.take(0).unwrap().number, 1);
+        assert_eq!(log.mark().number, 1);
+        log.follow(LogEnd { mark: LogMark { core: CoreId(1), number: 5 }, stamp: 0 });
+        assert_eq!(log.mark().number, 2, "the mark covers the dependency on the other core");
+        assert_eq!(log.take(0).unwrap().after, [LogMark { core: CoreId(1), number: 5 }]);
+    }
+}

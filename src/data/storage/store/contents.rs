@@ -1,0 +1,105 @@
+//! Read-only access to a store's entries. `Contents` borrows the store's data but not its observers, so an observer can read
+//! entries while it updates its own state.
+
+use super::AccessClock;
+use super::cells::arena::{self, Arena};
+use super::cells::slab::Slab;
+use super::database::Database;
+use super::entry::{self, Header};
+use super::lookup::key_at;
+use super::table;
+use super::values::object_table::{At, ObjectTable};
+use crate::types::value::{Kind, Value};
+use coreslot_base::ids::Db;
+use coreslot_slot::Slot;
+use std::sync::Arc;
+
+/// The entries of a store, addressed by cell.
+#[derive(Clone, Copy)]
+pub struct Contents<'s> {
+    pub(super) arena: &'s Arena,
+    pub(super) databases: &'s [Database],
+    pub(super) objects: &'s ObjectTable,
+    pub(super) long_keys: &'s Slab<Box<[u8]>>,
+    pub(super) clock: &'s AccessClock,
+}
+
+impl<'s> Contents<'s> {
+    #[inline(always)]
+    fn header(self, cell: u32) -> Header {
+        Header::read(self.arena.memory(), cell)
+    }
+
+    #[inline(always)]
+    pub fn kind(self, cell: u32) -> Kind {
+        self.header(cell).kind()
+    }
+
+    #[inline(always)]
+    pub fn key(self, cell: u32) -> &'s [u8] {
+        key_at(self.arena.memory(), self.long_keys, cell)
+    }
+
+    #[inline(always)]
+    pub fn value(self, cell: u32) -> Value<'s> {
+        match self.outside(cell) {
+            None => Value::Bytes(entry::value_part(self.arena.memory(), cell, self.header(cell))),
+            Some(at) => self.objects.value(at),
+        }
+    }
+
+    /// Returns the location of an entry's value in the object table, or `None` if the value is stored in the cell.
+    #[inline(always)]
+    pub fn outside(self, cell: u32) -> Option<At> {
+        let header = self.header(cell);
+        if !header.has(entry::OUTSIDE) {
+            return None;
+        }
+        Some(At { kind: header.kind(), number: entry::object_number(self.arena.memory(), cell, header) })
+    }
+
+    /// Returns an entry's string if it is stored outside the cell.
+    pub fn long_string(self, cell: u32) -> Option<&'s Arc<Vec<u8>>> {
+        self.outside(cell).filter(|at| at.kind == Kind::String).map(|at| self.objects.string(at.number))
+    }
+
+    /// Returns an entry's expiry time, in Unix milliseconds.
+    #[inline(always)]
+    pub fn expiry(self, cell: u32) -> Option<u64> {
+        self.header(cell).has(entry::VOLATILE).then(|| entry::deadline(self.arena.memory(), cell))
+    }
+
+    /// Returns an entry's idle time in seconds, and its LFU counter.
+    #[inline]
+    pub fn usage(self, cell: u32, now: u64) -> (u64, u8) {
+        let clock = self.header(cell).clock();
+        (self.clock.idle_seconds(clock, now), self.clock.frequency(clock, now))
+    }
+
+    /// Returns the bytes that an entry uses, including its table overhead and heap allocations.
+    pub fn memory_usage(self, cell: u32) -> usize {
+        let header = self.header(cell);
+        let mut bytes = arena::cell_size(header.class()) + table::BYTES_PER_ENTRY;
+        if let Some(at) = self.outside(cell) {
+            bytes += ObjectTable::place_bytes(at.kind) + self.objects.heap_bytes(at);
+        }
+        if header.has(entry::LONG_KEY) {
+            bytes += size_of::<Box<[u8]>>() + self.key(cell).len();
+        }
+        if header.has(entry::VOLATILE) {
+            bytes += size_of::<u32>();
+        }
+        bytes
+    }
+
+    /// Returns the cell of a key, even if the key has expired.
+    pub fn find(self, db: Db, hash: u64, key: &[u8]) -> Option<u32> {
+        let table = self.databases[db.index()].table(Slot::of_key(key).index(), hash)?;
+        table.find(self.arena.memory(), hash, |cell| self.key(cell) == key).map(|(_, cell)| cell)
+    }
+
+    /// Iterates over the cells of a slot.
+    pub fn cells(self, db: Db, slot: Slot) -> impl Iterator<Item = u32> {
+        self.databases[db.index()].entries(slot.index(), self.arena.memory())
+    }
+}

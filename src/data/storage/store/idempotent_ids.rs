@@ -1,0 +1,74 @@
+//! Active expiry of the idempotent IDs (IIDs) of streams. A stream remembers these IDs for a limited time, so that `XADD IDMP`
+//! can detect duplicates.
+//!
+//! Lookups already ignore expired IIDs, so freeing them is not a write: it is not replicated, and replicas do it themselves.
+
+use super::{Handle, Store};
+use crate::types::stream::Stream;
+use coreslot_base::ids::Db;
+
+/// The maximum number of IIDs that one call of `free_iids` frees.
+const BATCH: usize = 8;
+
+impl Store {
+    /// Frees about `budget` expired IIDs. Returns whether there is more work.
+    pub fn expire_iids(&mut self, now: u64, mut budget: usize) -> bool {
+        let mut has_stale_keys = false;
+        for db in self.observers.iids.databases() {
+            while let Some(name) = self.observers.iids.due(db, now) {
+                if budget == 0 {
+                    return true;
+                }
+                budget = budget.saturating_sub(BATCH);
+                let next = self.free_iids(db, &name, now);
+                self.observers.iids.schedule(db, &name, next);
+            }
+            for name in self.observers.iids.sweep(db) {
+                if self.find_stream(db, &name).is_none() {
+                    self.observers.iids.schedule(db, &name, None);
+                    has_stale_keys = true;
+                }
+            }
+        }
+        has_stale_keys
+    }
+
+    fn find_stream(&self, db: Db, name: &[u8]) -> Option<Handle> {
+        let handle = self.handle(self.locate(db, &self.hasher.key(name))?.1);
+        self.collection::<Stream>(handle).is_ok().then_some(handle)
+    }
+
+    /// Frees a batch of a stream's expired IIDs, without counting as an access for LRU or LFU. Returns the time at which the next
+    /// IID expires.
+    fn free_iids(&mut self, db: Db, name: &[u8], now: u64) -> Option<u64> {
+        let cell = self.find_stream(db, name)?.0;
+        let expire = |stream: &mut Stream| {
+            stream.idempotency.iter_mut().for_each(|state| _ = state.expire(now, BATCH));
+            (stream.next_iid_expiry(), false)
+        };
+        self.edit_entry(db, &self.hasher.key(name), cell, expire).ok()?.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Deadline;
+    use super::super::model_tests::store;
+    use super::*;
+    use crate::store::Collection;
+    use crate::types::stream::{Id, Idempotency};
+    use coreslot_contract::settings::IdempotencyLimits;
+
+    #[test]
+    fn iids_expire_in_steps_after_their_slot_has_moved() {
+        let ((mut from, hasher), (mut to, _)) = (store(1), store(1));
+        let (key, mut state) = (hasher.key(b"s"), Idempotency::new(IdempotencyLimits { seconds: 1, max_size: 100 }));
+        (0..100).for_each(|seq| state.record(b"p", &[seq], Id { ms: 5, seq: seq.into() }));
+        from.set_object(Db(0), &key, Stream::holding(state).into_object(), Deadline::Clear, 5);
+        from.give_slot(key.slot, &mut to);
+        let used = to.used.heap;
+        assert!(!to.expire_iids(1004, 50) && to.used.heap == used);
+        assert!(to.expire_iids(1005, 50) && !to.expire_iids(1005, 50) && to.used.heap < used / 10);
+        assert_eq!((from.used.bookkeeping, to.used.bookkeeping), (0, 0));
+    }
+}

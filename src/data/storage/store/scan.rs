@@ -1,0 +1,205 @@
+//! SCAN: iteration that tolerates changes between calls.
+//!
+//! ```text
+//! cursor  bits 0..14: slot; 14..24: table generation; 24..37: position in the table; 37..53: the table's first share
+//! ```
+//!
+//! Cursors stay below 2^53, because some clients store them as floats. A table's *generation* changes whenever its entries move
+//! to other positions. If it differs from the cursor's generation, the scan restarts that table. A very large slot has several
+//! tables ([`split_table`](crate::store::split_table)). Sixteen bits of a key's hash, its *share*, select the table, and
+//! each table covers a range of shares. If a split or merge has replaced the cursor's table, the scan restarts at the table that
+//! covers the cursor's share. This skips no keys, because all lower shares have been visited. This gives Redis's guarantee: every
+//! key that exists throughout the iteration is returned at least once.
+
+use super::lookup::key_at;
+use super::table::{ENTRIES_PER_LINE, TAGGED};
+use super::{Handle, Store};
+use coreslot_base::ids::Db;
+use coreslot_base::limits::SLOTS;
+
+const SLOT_BITS: u32 = 14;
+const GENERATION_BITS: u32 = 10;
+const POSITION_BITS: u32 = 13;
+const POSITION_SHIFT: u32 = SLOT_BITS + GENERATION_BITS;
+const SHARE_SHIFT: u32 = POSITION_SHIFT + POSITION_BITS;
+const GENERATION_MASK: u64 = (1 << GENERATION_BITS) - 1;
+const POSITION_MASK: usize = (1 << POSITION_BITS) - 1;
+
+const _: () =
+    assert!(SLOTS == 1 << SLOT_BITS && SHARE_SHIFT + u16::BITS == 53 && TAGGED * ENTRIES_PER_LINE <= POSITION_MASK);
+
+/// Returns the cursor for the start of `slot`, used to continue in the next core's store.
+pub fn cursor_at(slot: usize) -> u64 {
+    slot as u64
+}
+
+/// Returns a cursor's slot, which determines the store that continues the scan.
+pub fn slot_of_cursor(cursor: u64) -> usize {
+    cursor as usize & (SLOTS - 1)
+}
+
+/// The range that one scan call visits.
+pub struct Stretch {
+    /// The starting cursor.
+    pub cursor: u64,
+    /// The end slot, exclusive.
+    pub end: usize,
+    /// The approximate number of keys to visit.
+    pub count: usize,
+}
+
+impl Store {
+    /// Visits the live keys in a range and adds expired ones to `expired`. Returns the next cursor, or 0 at the end of the range.
+    pub fn scan(
+        &self,
+        db: Db,
+        Stretch { cursor, end, count }: Stretch,
+        now: u64,
+        expired: &mut Vec<Handle>,
+        mut visit: impl FnMut(&[u8], Handle),
+    ) -> u64 {
+        let (database, memory) = (&self.databases[db.index()], self.arena.memory());
+        let mut start = Position::read(cursor);
+        let mut seen = 0;
+        while let Some(slot) = database.next_slot(start.slot).filter(|&slot| slot < end) {
+            if self.is_hidden(slot) {
+                start = Position { slot: slot + 1, share: 0, generation: 0, line: 0, place: 0 };
+                continue;
+            }
+            for (share, table) in database.slot_tables(slot, if slot == start.slot { start.share } else { 0 }) {
+                let generation = u64::from(table.generation()) & GENERATION_MASK;
+                if (slot, share, generation) != (start.slot, start.share, start.generation) {
+                    start = Position { slot, share, generation, line: 0, place: 0 };
+                }
+                for line in start.line..table.lines() {
+                    for (place, handle) in table.in_line(memory, line).filter(|&(place, _)| place >= start.place) {
+                        let here = Position { line, place, ..start };
+                        // Hash collisions can make a table so large that its positions do not fit in a cursor. The rest of the
+                        // table is then visited in this call.
+                        if seen >= count.max(1) && here.in_table() <= POSITION_MASK {
+                            return here.cursor();
+                        }
+                        seen += 1;
+                        if self.is_live(handle, now) {
+                            visit(key_at(memory, &self.long_keys, handle), self.handle(handle));
+                        } else {
+                            expired.push(self.handle(handle));
+                        }
+                    }
+                    start.place = 0;
+                }
+            }
+            start = Position { slot: slot + 1, share: 0, generation: 0, line: 0, place: 0 };
+        }
+        0
+    }
+}
+
+/// A decoded cursor.
+#[derive(Clone, Copy)]
+struct Position {
+    slot: usize,
+    share: u16,
+    generation: u64,
+    line: usize,
+    place: usize,
+}
+
+impl Position {
+    fn read(cursor: u64) -> Position {
+        let position = (cursor >> POSITION_SHIFT) as usize & POSITION_MASK;
+        Position {
+            slot: slot_of_cursor(cursor),
+            share: (cursor >> SHARE_SHIFT) as u16,
+            generation: cursor >> SLOT_BITS & GENERATION_MASK,
+            line: position / ENTRIES_PER_LINE,
+            place: position % ENTRIES_PER_LINE,
+        }
+    }
+
+    fn in_table(self) -> usize {
+        self.line * ENTRIES_PER_LINE + self.place
+    }
+
+    fn cursor(self) -> u64 {
+        // Never 0: at least one key has been visited, so the slot, share or position has advanced.
+        u64::from(self.share) << SHARE_SHIFT
+            | (self.in_table() as u64) << POSITION_SHIFT
+            | self.generation << SLOT_BITS
+            | self.slot as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Deadline;
+    use super::super::model_tests::store;
+    use super::*;
+    use std::collections::HashSet;
+
+    #[test]
+    fn scan_visits_stable_keys_during_resizes() {
+        let (mut store, hasher) = store(1);
+        // Put all keys in one slot, so that its table is rebuilt during the iteration, both when growing and when shrinking.
+        let name = |number: usize| format!("{{tag}}{number}").into_bytes();
+        (0..300).for_each(|number| {
+            _ = store.set_string(Db(0), &hasher.key(&name(number)), b"", Deadline::Clear, 1);
+        });
+        for grow in [true, false] {
+            let (mut seen, mut cursor, mut next) = (HashSet::new(), 0, 300);
+            loop {
+                cursor = store.scan(Db(0), Stretch { cursor, end: SLOTS, count: 7 }, 1, &mut Vec::new(), |key, _| {
+                    _ = seen.insert(key.to_vec())
+                });
+                if cursor == 0 {
+                    break;
+                }
+                for _ in 0..20 {
+                    if grow && next < 3000 {
+                        store.set_string(Db(0), &hasher.key(&name(next)), b"", Deadline::Clear, 1);
+                        next += 1;
+                    } else if !grow && next < 3000 {
+                        store.remove(Db(0), &hasher.key(&name(next)), 1);
+                        next += 1;
+                    }
+                }
+            }
+            assert!((0..300).all(|number| seen.contains(&name(number))), "grow: {grow}");
+        }
+    }
+
+    #[test]
+    fn scan_visits_each_key_once_across_ranges() {
+        let (mut store, hasher) = store(1);
+        for number in 0..500 {
+            store.set_string(Db(0), &hasher.key(format!("{number}").as_bytes()), b"", Deadline::Clear, 1);
+        }
+        let mut seen = Vec::new();
+        for (start, end) in [(0, 5000), (5000, 10_000), (10_000, SLOTS)] {
+            let mut cursor = cursor_at(start);
+            loop {
+                cursor = store.scan(Db(0), Stretch { cursor, end, count: 10 }, 1, &mut Vec::new(), |key, _| {
+                    seen.push(key.to_vec())
+                });
+                if cursor == 0 {
+                    break;
+                }
+                assert!(cursor < 1 << 53 && (start..end).contains(&slot_of_cursor(cursor)));
+            }
+        }
+        assert_eq!(seen.len(), 500);
+        assert_eq!(seen.into_iter().collect::<HashSet<_>>().len(), 500);
+    }
+
+    #[test]
+    fn arbitrary_cursor_is_accepted() {
+        let (mut store, hasher) = store(1);
+        store.set_string(Db(0), &hasher.key(b"k"), b"", Deadline::Clear, 1);
+        for cursor in [1, u64::MAX, 1 << 53, (1 << 53) - 1, u64::MAX << 14 | hasher.key(b"k").slot.index() as u64] {
+            assert_eq!(
+                store.scan(Db(0), Stretch { cursor, end: SLOTS, count: usize::MAX }, 1, &mut Vec::new(), |_, _| {}),
+                0
+            );
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Large dict items. Clones of a dict share them, and huge ones are freed incrementally.
+
+use coreslot_base::heap::{Defrag, Relocator, rounded_arc};
+use coreslot_base::limits;
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// A reference-counted item that is stored outside its bucket.
+#[derive(Clone)]
+pub enum Large {
+    /// A single allocation, freed in one step.
+    Whole(Arc<[u8]>),
+    /// A buffer that can be freed incrementally.
+    Huge(Arc<Vec<u8>>),
+}
+
+impl Default for Large {
+    fn default() -> Self {
+        Large::Whole(Arc::default())
+    }
+}
+
+impl From<Vec<u8>> for Large {
+    fn from(bytes: Vec<u8>) -> Large {
+        if bytes.len() > limits::FREED_AT_ONCE { Large::Huge(Arc::new(bytes)) } else { Large::Whole(bytes.into()) }
+    }
+}
+
+impl Deref for Large {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Large::Whole(bytes) => bytes,
+            Large::Huge(bytes) => bytes,
+        }
+    }
+}
+
+impl Large {
+    /// Returns the heap usage in bytes.
+    pub fn heap_bytes(&self) -> usize {
+        match self {
+            Large::Whole(bytes) => rounded_arc(bytes.len()),
+            Large::Huge(bytes) => bytes.len(),
+        }
+    }
+
+    /// Frees a bounded number of the item's bytes, and returns the shortened item. Returns `None` once the item has been dropped.
+    pub fn shrunk(self) -> Option<Large> {
+        let Large::Huge(mut bytes) = self else { return None };
+        let left = Arc::get_mut(&mut bytes)?;
+        left.truncate(left.len().saturating_sub(limits::FREED_AT_ONCE));
+        left.shrink_to_fit();
+        (left.len() > limits::FREED_AT_ONCE).then_some(Large::Huge(bytes))
+    }
+}
+
+impl Defrag for Large {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        match self {
+            Large::Whole(bytes) => {
+                relocator.arc_slice(bytes);
+                false
+            }
+            Large::Huge(bytes) => bytes.defrag(part, relocator),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Compression of a list's interior nodes. It uses LZF, as snapshots do.
+
+use super::super::listpack::Listpack;
+use coreslot_base::heap::{Defrag, Relocator};
+
+/// Listpacks below this size are not worth compressing, because compression takes at least 35 us regardless of length.
+const MIN_BYTES: usize = 1024;
+
+/// An LZF-compressed listpack.
+#[derive(Debug)]
+pub struct Compressed {
+    bytes: Box<[u8]>,
+    size: u32,
+}
+
+impl Compressed {
+    /// Compresses `pack`. Returns `None` if it is too short or would shrink by less than an eighth.
+    pub fn of(pack: &Listpack) -> Option<Compressed> {
+        let bytes = pack.as_bytes();
+        if bytes.len() < MIN_BYTES {
+            return None;
+        }
+        let mut buffer = vec![0; bytes.len() - bytes.len() / 8];
+        let length = lzf_rust::compress(bytes, &mut buffer).ok()?;
+        Some(Compressed { bytes: buffer[..length].into(), size: bytes.len() as u32 })
+    }
+
+    /// Decompresses the listpack.
+    pub fn unpack(&self) -> Listpack {
+        let bytes = lzf_rust::decompress_into_vec(&self.bytes, self.size());
+        bytes.ok().and_then(Listpack::from_bytes).expect("the bytes are a compressed valid listpack")
+    }
+
+    /// Returns the uncompressed size in bytes.
+    pub fn size(&self) -> usize {
+        self.size as usize
+    }
+
+    /// Returns the compressed bytes.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Defrag for Compressed {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.bytes.defrag(part, relocator)
+    }
+}

@@ -1,0 +1,183 @@
+//! The member index of a large sorted set.
+//!
+//! It uses linear hashing over many small tables, splitting or merging one at a time as the load changes. Resize pauses therefore
+//! do not grow with the size of the set.
+
+use super::elements::{Elements, Id};
+use coreslot_base::bytes::are_equal;
+use coreslot_base::chunks::Chunks;
+use coreslot_base::hash::RandomState;
+use coreslot_base::heap::{Defrag, Relocator, rounded};
+use coreslot_base::prefetch::prefetch;
+use hashbrown::HashTable;
+use std::hash::{BuildHasher, Hasher};
+
+/// A table is split when the average number of members per table reaches this value. Tables are merged when the average falls
+/// below a quarter of it.
+const TARGET: usize = 128;
+
+/// Maps members to element IDs.
+#[derive(Clone, Debug, Default)]
+pub struct Index {
+    shards: Chunks<HashTable<Id>>,
+    length: usize,
+    /// The total heap bytes of the tables in `shards`.
+    bytes: usize,
+    state: RandomState,
+}
+
+/// A two-stage prefetch for a member lookup. Creating the probe prefetches the member's table, and `prefetch_element` then
+/// prefetches its element.
+pub struct Probe<'z> {
+    shard: &'z HashTable<Id>,
+    hash: u64,
+    elements: &'z Elements,
+}
+
+impl Probe<'_> {
+    /// Prefetches the first candidate element.
+    #[inline]
+    pub fn prefetch_element(&self) {
+        if let Some(id) = self.shard.find(self.hash, |_| true) {
+            prefetch(self.elements.get(*id));
+        }
+    }
+}
+
+impl Index {
+    pub fn hash(&self, member: &[u8]) -> u64 {
+        let mut hasher = self.state.build_hasher();
+        hasher.write(member);
+        hasher.finish()
+    }
+
+    /// Returns the ID of `member`, given its hash.
+    pub fn find(&self, hash: u64, member: &[u8], elements: &Elements) -> Option<Id> {
+        let shard = self.shards.get(shard_of(hash, self.shards.len()))?;
+        shard.find(hash, |id| are_equal(elements.get(*id).member(), member)).copied()
+    }
+
+    /// Prefetches the table for this hash.
+    #[inline]
+    pub fn probe<'z>(&'z self, hash: u64, elements: &'z Elements) -> Option<Probe<'z>> {
+        let shard = self.shards.get(shard_of(hash, self.shards.len()))?;
+        prefetch(shard);
+        Some(Probe { shard, hash, elements })
+    }
+
+    /// Indexes a new member, which must already be in `elements`.
+    pub fn insert(&mut self, hash: u64, id: Id, elements: &Elements) {
+        if self.length >= self.shards.len() * TARGET {
+            self.split(elements);
+        }
+        let shard = shard_of(hash, self.shards.len());
+        self.insert_into(shard, hash, id, elements);
+        self.length += 1;
+    }
+
+    /// Removes the entry for `id`, which must still be in `elements`.
+    pub fn remove(&mut self, hash: u64, id: Id, elements: &Elements) {
+        let shard = shard_of(hash, self.shards.len());
+        if let Ok(entry) = self.shards[shard].find_entry(hash, |entry| *entry == id) {
+            entry.remove();
+            self.length -= 1;
+        }
+        if self.shards.len() > 1 && self.length < self.shards.len() * (TARGET / 4) {
+            self.merge(elements);
+        }
+    }
+
+    /// Changes a member's ID.
+    pub fn renumber(&mut self, hash: u64, from: Id, to: Id) {
+        let shard = shard_of(hash, self.shards.len());
+        if let Some(entry) = self.shards[shard].find_mut(hash, |entry| *entry == from) {
+            *entry = to;
+        }
+    }
+
+    fn insert_into(&mut self, shard: usize, hash: u64, id: Id, elements: &Elements) {
+        let state = self.state.clone();
+        let table = &mut self.shards[shard];
+        // Only a full table can grow, so measure the allocation only in that case.
+        let before = (table.len() == table.capacity()).then(|| rounded(table.allocation_size()));
+        table.insert_unique(hash, id, |id| {
+            let mut hasher = state.build_hasher();
+            hasher.write(elements.get(*id).member());
+            hasher.finish()
+        });
+        if let Some(before) = before {
+            self.bytes += rounded(table.allocation_size()) - before;
+        }
+    }
+
+    /// Adds a table, and moves about half of the members of an existing table into it.
+    fn split(&mut self, elements: &Elements) {
+        let new = self.shards.len();
+        self.shards.push(HashTable::new());
+        if new == 0 {
+            return;
+        }
+        let mut moved = Vec::new();
+        let mut old = std::mem::take(&mut self.shards[parent_of(new)]);
+        old.retain(|&mut id| {
+            let hash = self.hash(elements.get(id).member());
+            let stays = shard_of(hash, new + 1) != new;
+            if !stays {
+                moved.push((hash, id));
+            }
+            stays
+        });
+        self.shards[parent_of(new)] = old;
+        moved.into_iter().for_each(|(hash, id)| self.insert_into(new, hash, id, elements));
+    }
+
+    /// Merges the last table into the one it was split from.
+    fn merge(&mut self, elements: &Elements) {
+        let Some(table) = self.pop_shard() else { return };
+        for id in table {
+            self.insert_into(parent_of(self.shards.len()), self.hash(elements.get(id).member()), id, elements);
+        }
+    }
+
+    fn pop_shard(&mut self) -> Option<HashTable<Id>> {
+        let table = self.shards.pop()?;
+        self.bytes -= rounded(table.allocation_size());
+        Some(table)
+    }
+
+    /// Frees about `budget` members. Returns whether any remain. Lookups are invalid afterwards.
+    pub fn release(&mut self, budget: usize) -> bool {
+        (0..=budget / TARGET).for_each(|_| drop(self.pop_shard()));
+        !self.shards.is_empty()
+    }
+
+    /// Returns the heap usage in bytes. O(1).
+    pub fn heap_bytes(&self) -> usize {
+        self.shards.bytes() + self.bytes
+    }
+}
+
+/// Maps a hash to one of `count` tables. Ignores the hash's low bits and top seven bits, which `HashTable` uses internally.
+fn shard_of(hash: u64, count: usize) -> usize {
+    let bits = (hash >> 24) as usize & ((1 << 32) - 1);
+    let mask = count.next_power_of_two() - 1;
+    match bits & mask {
+        shard if shard < count => shard,
+        shard => shard & (mask >> 1),
+    }
+}
+
+/// Returns the index of the table that `shard` was split from.
+fn parent_of(shard: usize) -> usize {
+    shard - (shard + 1).next_power_of_two() / 2
+}
+
+impl Defrag for Index {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.shards.defrag_chunk(part, relocator);
+        if part < self.shards.len() {
+            relocator.table(&mut self.shards[part]);
+        }
+        part + 1 < self.shards.len()
+    }
+}
