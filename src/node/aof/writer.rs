@@ -15,6 +15,7 @@
 //! switch to a new incremental file at the cut can fail, and the bus core may submit the base before it learns of that failure.
 //! The writer thread therefore enforces the invariant itself.
 
+mod buffer;
 mod deferred;
 mod shared;
 mod thread;

@@ -1,5 +1,6 @@
 //! The state of the AOF writer, and the tasks that write, fsync and replace its files.
 
+use super::buffer::{Buffer, write_chunks};
 use super::deferred::Deferred;
 use super::{Event, Incr, Sizes, Task};
 use crate::aof::directory::{Directory, Names, Outcome};
@@ -7,15 +8,13 @@ use crate::aof::moving::Moving;
 use crate::aof::tickets::Tickets;
 use crate::folder;
 use crate::log::last_words;
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use coreslot_base::lock::lock;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_contract::settings::Fsync;
 use coreslot_cores::commit::GroupCommit;
-use smallvec::SmallVec;
-use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, IoSlice, Write};
+use std::io;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -74,33 +73,6 @@ pub(super) struct Thread {
     sleep: Duration,
     published: Arc<Mutex<Sizes>>,
     has_events: bool,
-}
-
-/// Bytes that are not written yet.
-#[derive(Default)]
-struct Buffer {
-    chunks: VecDeque<Bytes>,
-    size: usize,
-}
-
-impl Buffer {
-    fn is_empty(&self) -> bool {
-        self.size == 0
-    }
-
-    /// Removes the first `count` bytes.
-    fn advance(&mut self, mut count: usize) {
-        self.size -= count;
-        while let Some(chunk) = self.chunks.pop_front_if(|chunk| chunk.len() <= count) {
-            count -= chunk.len();
-        }
-        self.chunks.front_mut().into_iter().for_each(|chunk| chunk.advance(count));
-        self.chunks.shrink_to(4096);
-    }
-
-    fn clear(&mut self) {
-        self.advance(self.size);
-    }
 }
 
 impl Thread {
@@ -566,24 +538,6 @@ impl Thread {
     }
 }
 
-/// Writes until done or until an error occurs. Returns the number of bytes written and the result.
-fn write_chunks(file: &mut impl Write, chunks: &VecDeque<Bytes>) -> (usize, io::Result<()>) {
-    let mut slices: SmallVec<[_; 8]> = chunks.iter().map(|chunk| IoSlice::new(chunk)).collect();
-    let (mut rest, mut written) = (&mut slices[..], 0);
-    while !rest.is_empty() {
-        match file.write_vectored(rest) {
-            Ok(0) => return (written, Err(io::ErrorKind::WriteZero.into())),
-            Ok(count) => {
-                IoSlice::advance_slices(&mut rest, count);
-                written += count;
-            }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return (written, Err(error)),
-        }
-    }
-    (written, Ok(()))
-}
-
 fn exit_after_failed_sync(error: &io::Error) -> ! {
     RarePath::AofFsyncFailed.reached();
     fatal(&format!("Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."))
@@ -593,25 +547,4 @@ fn exit_after_failed_sync(error: &io::Error) -> ! {
 fn fatal(text: &str) -> ! {
     last_words(text);
     std::process::exit(1);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn short_write_is_reported() {
-        struct Short(usize);
-        impl Write for Short {
-            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-                self.0 -= bytes.len().min(2).min(self.0);
-                if self.0 == 0 { Err(io::ErrorKind::StorageFull.into()) } else { Ok(2) }
-            }
-            fn flush(&mut self) -> io::Result<()> {
-                Ok(())
-            }
-        }
-        let (written, result) = write_chunks(&mut Short(6), &["12".into(), "345678".into()].into());
-        assert_eq!((written, result.unwrap_err().kind()), (4, io::ErrorKind::StorageFull));
-    }
 }
