@@ -16,7 +16,7 @@ use coreslot_cores::commit::GroupCommit;
 use std::fs::File;
 use std::io;
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 /// How long a write may be postponed while an fsync is in flight. Source: Redis 7.0 `flushAppendOnlyFile`.
@@ -48,6 +48,8 @@ pub(super) struct Thread {
     auto_gc: bool,
     /// The current incremental file. Shared with the fsync thread, so that an fsync needs no additional file descriptor.
     file: Option<Arc<File>>,
+    /// The earlier incremental files. Each stays open until the fsync thread has synced it.
+    previous: Vec<Weak<File>>,
     /// Whether the file is not yet listed in the manifest.
     temporary: bool,
     rewrite: Rewrite,
@@ -92,6 +94,7 @@ impl Thread {
             skips_fsync: false,
             auto_gc: true,
             file: None,
+            previous: Vec::new(),
             temporary: false,
             rewrite: Rewrite::default(),
             base: 0,
@@ -197,7 +200,7 @@ impl Thread {
             }
             Task::Persist => {
                 self.flush(true);
-                let result = self.file.as_deref().map_or(Ok(()), File::sync_data);
+                let result = self.sync_files();
                 self.report_sync(result, Vec::new());
             }
             Task::Flush => {
@@ -304,6 +307,8 @@ impl Thread {
         }
         let temporary = incr == Incr::Temporary;
         if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?.into()) {
+            self.previous.retain(|file| file.strong_count() > 0);
+            self.previous.push(Arc::downgrade(&before));
             // Fsync the previous file one last time, in the background.
             let _ = self.to_sync.send((before, Vec::new())).map(|()| self.syncing += 1);
         }
@@ -341,7 +346,7 @@ impl Thread {
         if !self.failing || !self.buffer.is_empty() {
             return Ok(());
         }
-        if let Some(Err(error)) = self.file.as_deref().map(File::sync_data) {
+        if let Err(error) = self.sync_files() {
             self.notify(Event::Damaged);
             return Err(format!("Fail to fsync the AOF file: {error}"));
         }
@@ -432,8 +437,13 @@ impl Thread {
         self.buffer.advance(bytes);
     }
 
+    /// Fsyncs the current file on this thread. Earlier files come first, so that a power loss cannot leave a gap before it.
+    fn sync_files(&self) -> io::Result<()> {
+        self.previous.iter().filter_map(Weak::upgrade).chain(self.file.clone()).try_for_each(|file| file.sync_data())
+    }
+
     fn sync_now(&mut self) {
-        if let Some(Err(error)) = self.file.as_deref().map(File::sync_data) {
+        if let Err(error) = self.sync_files() {
             exit_after_failed_sync(&error);
         }
         self.synced = self.size;
@@ -492,9 +502,7 @@ impl Thread {
         if !self.buffer.is_empty() {
             log::warn!("Closing the AOF without its last {} bytes, which could not be written", self.buffer.size);
         }
-        if let Some(file) = self.file.take()
-            && let Err(error) = file.sync_data()
-        {
+        if let Err(error) = self.sync_files() {
             log::warn!("Fail to fsync the AOF file: {error}");
         }
         if self.temporary {
