@@ -2,6 +2,8 @@
 #![warn(missing_docs)]
 
 pub mod ack_policy;
+#[doc(hidden)]
+pub mod audit;
 pub mod log;
 pub mod node_state;
 pub mod publications;

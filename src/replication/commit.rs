@@ -31,6 +31,7 @@ pub use acks::ConfirmRequest;
 use bytes::Bytes;
 use coreslot_base::ids::Db;
 use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_contract::audit::{self, Event};
 use coreslot_contract::log::{Audience, Share, select};
 use disk::DiskFeed;
 use followers::Followers;
@@ -248,7 +249,10 @@ impl CommitLog {
                 self.wakes_bus |= commands.is_none() || was_small && self.exported_bytes >= Threshold::LinkOutput.get();
                 self.exported.push((db, commands));
             }
-            Piece::Cut(number) => (self.cut, self.wakes_bus) = (Some((number, false)), true),
+            Piece::Cut(number) => {
+                audit::report(|| Event::CutLogged(number, self.stream.end()));
+                (self.cut, self.wakes_bus) = (Some((number, false)), true);
+            }
             Piece::BatchEnd(made_ns) if self.stream.is_active() => self.timeline.record(made_ns, self.stream.end()),
             Piece::Exported(..) | Piece::BatchEnd(_) => {}
         }
@@ -338,6 +342,7 @@ impl CommitLog {
     pub fn set_copy(&mut self, is_copy: bool) {
         self.acks.reset();
         if std::mem::replace(&mut self.is_copy, is_copy) && !is_copy {
+            audit::report(|| Event::Promoted);
             (self.timeline, self.selected) = (OffsetTimeline::from(self.stream.end()), None);
         }
     }
@@ -350,11 +355,13 @@ impl CommitLog {
             }
             self.stream.share(commands);
         }
+        audit::report(|| Event::Logged(db, commands, self.stream.is_active().then(|| self.stream.end())));
     }
 
     /// Appends bytes that need no database: a PING, or a part of the primary's stream.
     pub fn append(&mut self, bytes: &Bytes) {
         self.stream.share(bytes);
+        audit::report(|| Event::Applied(bytes, self.stream.end()));
         self.trim();
     }
 
@@ -536,6 +543,7 @@ impl CommitLog {
     pub fn pull_spooled(&mut self, link: LinkId, max_bytes: usize) -> Option<Range<u64>> {
         let follower = self.followers.get_mut(link).filter(|it| it.has_sink() && it.taken < it.spooled)?;
         let end = follower.spooled.min(follower.taken + max_bytes as u64);
+        audit::report(|| Event::Unspooled(follower.taken..end));
         Some(std::mem::replace(&mut follower.taken, end)..end)
     }
 }

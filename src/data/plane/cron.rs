@@ -3,6 +3,7 @@
 //! The event loop calls [`Plane::tick`] about `hz` times a second and [`Plane::idle_work`] after every turn. Each takes at most a
 //! few hundred microseconds.
 
+use crate::audit::report_data;
 use crate::holds::{self, Reason};
 use crate::message::stats::{Counters, Rates};
 use crate::message::{Message, Notice, ThreadId};
@@ -11,6 +12,7 @@ use crate::{Plane, PlaneOptions};
 use bumpalo::Bump;
 use coreslot_base::limits;
 use coreslot_base::simulation::Threshold;
+use coreslot_contract::audit::Occasion;
 
 /// The number of samples that each rate is averaged over, as in Redis.
 const SAMPLES: usize = 16;
@@ -116,6 +118,9 @@ impl Plane {
         self.cron.sample(self.now.mono_ns, &self.stats.counters);
         if cfg!(debug_assertions) {
             self.check_invariants();
+            if !self.cross_core.lock.is_locked() && !self.stores.has_lent() && !self.stores.is_home_withdrawn() {
+                report_data(self, Occasion::Tick);
+            }
         }
         while let Some(reason) = self.holds.expired(self.now.mono_ns / 1_000_000) {
             self.lift(reason);

@@ -16,6 +16,7 @@
 #![warn(missing_docs)]
 
 pub mod access;
+mod audit;
 pub mod client;
 
 pub mod commands;

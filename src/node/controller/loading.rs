@@ -22,6 +22,7 @@ use crate::controller::rdb::state::NO_DATA_YET;
 use crate::controller::rdb::state::Purpose;
 use crate::log::last_words;
 use crate::service;
+use coreslot_contract::audit::{self, Event};
 use coreslot_contract::settings::Fsync;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::clock;
@@ -148,6 +149,9 @@ impl Controller {
     }
 
     fn finish_load(&mut self, directory: Option<Box<Directory>>, seconds: f64, outgoing: &mut Outgoing) {
+        if directory.is_some() {
+            audit::report(|| Event::AofLoaded);
+        }
         match (self.loading.reload(), directory) {
             (Some((Reload::Rdb { .. }, _)), _) => self.end_reload(Some(Ok(())), outgoing),
             (Some((Reload::Aof, requester)), directory) => {

@@ -8,7 +8,7 @@ use super::{Errno, MS, US};
 use crate::chance::Chance;
 use libc::{EEXIST, EIO, EISDIR, ENOENT, ENOSPC, ENOTDIR, ENOTEMPTY};
 use std::collections::{BTreeMap, VecDeque};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Component, Path};
 
 pub type Inode = usize;
@@ -26,6 +26,15 @@ pub enum Health {
     Full { room: usize },
     /// Each modification or fsync fails with probability 1 / `once_in`.
     Failing { once_in: u64 },
+}
+
+/// Which version of the files to look at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum View {
+    /// What survives the crash of a process.
+    Cached,
+    /// What is certain to survive a power loss.
+    Durable,
 }
 
 #[derive(Clone)]
@@ -124,6 +133,19 @@ impl Disk {
             node.unsynced.clear();
             node.cached = node.durable.clone();
         }
+    }
+
+    /// Returns the inode and the contents of a file, whose path is relative to the root.
+    pub fn inspect(&self, path: &str, view: View) -> Option<(Inode, &[u8])> {
+        let content = |inode: Inode| match view {
+            View::Cached => &self.nodes[inode].cached,
+            View::Durable => &self.nodes[inode].durable,
+        };
+        let inode = path.split('/').try_fold(ROOT, |inode, name| match content(inode) {
+            Content::Directory(entries) => entries.get(OsStr::new(name)).copied(),
+            Content::File(_) => None,
+        })?;
+        if let Content::File(bytes) = content(inode) { Some((inode, bytes)) } else { None }
     }
 
     /// Removes every file.

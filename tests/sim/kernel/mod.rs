@@ -35,7 +35,7 @@ pub const MS: u64 = 1000 * US;
 pub const SECOND: u64 = 1000 * MS;
 
 /// The Unix time at which every simulation starts.
-const EPOCH: u64 = 1_800_000_000 * SECOND;
+pub const EPOCH: u64 = 1_800_000_000 * SECOND;
 const MAIN_STACK: usize = 8 << 20;
 
 pub type HostId = usize;
@@ -59,6 +59,15 @@ struct Host {
     disk: Disk,
     /// The skew of the host's wall clock, in nanoseconds.
     clock_offset: i64,
+    /// The latest time that its wall clock showed before a jump.
+    latest_time: u64,
+}
+
+/// Callbacks through which checkers see a machine's I/O. They run on the thread that does the I/O.
+#[derive(Clone, Copy)]
+pub struct Taps {
+    pub after_fsync: fn(HostId),
+    pub before_send: fn(HostId, &[u8]),
 }
 
 pub struct Kernel {
@@ -69,6 +78,7 @@ pub struct Kernel {
     processes: Vec<Process>,
     /// The stack size and body of each thread that has not run yet.
     unstarted: BTreeMap<ThreadId, (usize, Body)>,
+    taps: Taps,
     is_tracing: bool,
     /// A hash of every scheduling decision.
     fingerprint: u64,
@@ -77,7 +87,7 @@ pub struct Kernel {
 static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
 
 /// Runs `main` as the first process of a simulation. `main` must exit the real process by calling [`finish`].
-pub fn run(seed: u64, is_tracing: bool, main: impl FnOnce() + Send + 'static) -> ! {
+pub fn run(seed: u64, is_tracing: bool, taps: Taps, main: impl FnOnce() + Send + 'static) -> ! {
     let mut chance = Chance::new(seed);
     let mut kernel = Kernel {
         scheduler: Scheduler::new(chance.split()),
@@ -86,6 +96,7 @@ pub fn run(seed: u64, is_tracing: bool, main: impl FnOnce() + Send + 'static) ->
         hosts: Vec::new(),
         processes: Vec::new(),
         unstarted: BTreeMap::new(),
+        taps,
         is_tracing,
         fingerprint: 0,
     };
@@ -186,7 +197,12 @@ impl Kernel {
     /// Adds a machine whose sockets have buffers of `socket_buffer` bytes.
     pub fn add_host(&mut self, name: &str, address: Ipv4Addr, socket_buffer: usize) -> HostId {
         self.network.add_host(address, socket_buffer);
-        self.hosts.push(Host { name: name.to_owned(), disk: Disk::new(self.chance.split()), clock_offset: 0 });
+        self.hosts.push(Host {
+            name: name.to_owned(),
+            disk: Disk::new(self.chance.split()),
+            clock_offset: 0,
+            latest_time: 0,
+        });
         self.hosts.len() - 1
     }
 
@@ -198,7 +214,13 @@ impl Kernel {
     }
 
     pub fn set_clock_offset(&mut self, host: HostId, offset: i64) {
+        self.hosts[host].latest_time = self.latest_wall_clock(host);
         self.hosts[host].clock_offset = offset;
+    }
+
+    /// Returns the latest Unix time that a machine's clock has ever shown.
+    pub fn latest_wall_clock(&self, host: HostId) -> u64 {
+        self.hosts[host].latest_time.max(self.wall_clock(host))
     }
 
     /// Starts a process that may open `open_files` descriptors, and powers on its machine. The process exits when `main` returns.
@@ -277,7 +299,8 @@ impl Kernel {
         format!("{:>4}.{:06} {:<18}", now / SECOND, now % SECOND / US, format!("{host}/{}", self.scheduler.name()))
     }
 
-    fn host(&self) -> HostId {
+    /// Returns the calling thread's machine.
+    pub fn host(&self) -> HostId {
         self.processes[self.current_pid()].host()
     }
 

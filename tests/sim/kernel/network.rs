@@ -21,6 +21,8 @@ const SYN_RTO: u64 = SECOND;
 const PAIR_BUFFER: usize = 64 * 1024;
 const ANY_EVENT: Events = EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLERR | EPOLLHUP;
 const KEEPALIVE_PROBES: u32 = 3;
+/// The time between two segments on a slow link.
+const PACING: u64 = 20 * MS;
 
 /// Blocks the packets from one host to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +32,15 @@ pub struct Rule {
     /// If set, the rule applies only to connections with this port at either end.
     pub port: Option<u16>,
     pub verdict: Verdict,
+}
+
+/// Limits what each connection with `port` at either end carries from one host to another.
+#[derive(Clone, Copy, Debug)]
+pub struct SlowLink {
+    pub from: HostId,
+    pub to: HostId,
+    pub port: u16,
+    pub bytes_per_second: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -102,6 +113,7 @@ pub struct Network {
     /// Readiness changes that the kernel has not yet delivered to waiters.
     edges: Vec<(SocketId, Events)>,
     rules: Vec<Rule>,
+    slow_links: Vec<SlowLink>,
     latency: u64,
     splits_once_in: u64,
     jitter: u64,
@@ -121,6 +133,7 @@ impl Network {
             timers: BTreeMap::new(),
             edges: Vec::new(),
             rules: Vec::new(),
+            slow_links: Vec::new(),
             jitter: 0,
             loses_once_in: None,
         }
@@ -158,6 +171,10 @@ impl Network {
             let index = self.rules.iter().position(|other| other == rule).expect("the rule was added");
             self.rules.remove(index);
         }
+    }
+
+    pub fn set_slow_links(&mut self, links: Vec<SlowLink>) {
+        self.slow_links = links;
     }
 
     pub fn degrade(&mut self, jitter: u64, loses_once_in: Option<u64>) {
@@ -383,7 +400,18 @@ impl Network {
 
     fn after_transit(&mut self, id: SocketId, timer: Timer) {
         let delay = self.latency / 2 + self.chance.below(self.latency + self.jitter);
-        self.set_timer(id, timer, delay);
+        let is_paced = matches!(timer, Timer::Transmit) && self.paced_segment(id).is_some();
+        self.set_timer(id, timer, delay + if is_paced { PACING } else { 0 });
+    }
+
+    /// Returns the maximum size of a socket's segments, if it sends on a slow link.
+    fn paced_segment(&self, id: SocketId) -> Option<usize> {
+        let link = self.slow_links.iter().find(|link| {
+            let Socket { host, local, remote, .. } = self.sockets[&id];
+            (link.from, self.address(link.to)) == (host, *remote.ip())
+                && [local.port(), remote.port()].contains(&link.port)
+        })?;
+        Some((link.bytes_per_second * PACING / SECOND) as usize)
     }
 
     fn route(&self, address: Ipv4Addr) -> Option<HostId> {
@@ -508,6 +536,7 @@ impl Network {
     fn deliver(&mut self, from: SocketId, to: SocketId) {
         let (sender, receiver) = (&self.sockets[&from], &self.sockets[&to]);
         let mut count = sender.output.len().min(receiver.capacity - receiver.input.len());
+        count = count.min(self.paced_segment(from).unwrap_or(count));
         if !sender.is_pair && sender.closed.is_none() && count > 1 && self.chance.once_in(self.splits_once_in) {
             count = self.chance.within(1..=count as u64) as usize;
         }

@@ -7,15 +7,21 @@ use super::fleet::{Fleet, Node, eventually};
 use super::history::{Guarantees, Key, Values};
 use super::loss::Protection;
 use super::operator::Operation;
-use super::plan::Persistence;
+use super::oracle::{self, Place};
+use super::plan::{DATABASES, Persistence};
 use super::round::{Round, TAGS, slot_of};
 use super::workload::ledger;
 use crate::chance::Chance;
-use crate::kernel::{self, MS};
-use std::collections::{BTreeMap, BTreeSet};
+use crate::kernel::{self, MS, SECOND};
+use std::collections::BTreeMap;
 
 /// The time after which a write is durable under `appendfsync everysec`.
 const FSYNC_DELAY: u64 = 1300 * MS;
+
+/// The time in which each core has a tick, and thus shows its data to the oracle.
+const TICK: u64 = 300 * MS;
+/// The time in which the nodes must converge after a round without faults.
+const CALM_RECOVERY: u64 = 20 * SECOND;
 
 /// The INFO command for checks. It omits the `server` section, whose length depends on the Git commit of the build. With that
 /// section, the same seed could run differently after each commit.
@@ -119,8 +125,8 @@ fn view_of(fleet: &Fleet, viewer: Node) -> Result<Layout, String> {
     })
 }
 
-fn digest(fleet: &Fleet, node: Node) -> Result<String, String> {
-    Ok(fleet.run(node, "DEBUG DIGEST")?.text().to_owned())
+fn digest(fleet: &Fleet, node: Node, place: Place) -> Result<u64, String> {
+    oracle::digest(fleet.host(node), place).map_err(|error| format!("node{node} differs from its log in {error}"))
 }
 
 /// Waits until the nodes agree, none holds back commands, writes succeed, and each replica has its primary's data.
@@ -139,31 +145,16 @@ pub fn converge(fleet: &Fleet) -> Layout {
             let is_in_sync = info.get("master_link_status") == "up" && position(info) == position(&infos[primary]);
             require(node == primary || is_in_sync, || format!("node{node} is not in sync with node{primary}"))?;
         }
-        for node in fleet.nodes().filter(|node| !layout.primaries.contains(node)) {
+        for node in fleet.nodes() {
             let primary = layout.primaries[node % fleet.plan.shards];
-            require(digest(fleet, node)? == digest(fleet, primary)?, || describe_difference(fleet, node, primary))?;
+            let is_equal = digest(fleet, node, Place::Memory)? == digest(fleet, primary, Place::Memory)?;
+            require(is_equal, || format!("node{node} differs from node{primary}"))?;
         }
         for (tag, owner) in TAGS.iter().zip(&layout.owners) {
             fleet.run(*owner, &format!("DEL {{{tag}}}probe"))?;
         }
         Ok(layout)
     })
-}
-
-/// Returns a message that lists some keys of database 0 that differ between two nodes.
-fn describe_difference(fleet: &Fleet, one: Node, other: Node) -> String {
-    let digests = |node| -> Result<BTreeMap<String, String>, String> {
-        let mut client = fleet.connect(node)?.quiet();
-        let keys: Vec<String> = client.run("KEYS *")?.texts().collect();
-        let digests = client.call([client::args("DEBUG DIGEST-VALUE"), keys.clone()].concat())?;
-        Ok(keys.into_iter().zip(digests.texts()).collect())
-    };
-    let [ours, theirs] = [one, other].map(|node| digests(node).unwrap_or_default());
-    let keys = ours.keys().chain(theirs.keys()).filter(|key| ours.get(*key) != theirs.get(*key));
-    let keys: BTreeSet<_> = keys.take(10).collect();
-    let dump =
-        |node| keys.first().map(|key| format!("{:.300}", format!("{:?}", fleet.run(node, &format!("DUMP {key}")))));
-    format!("node{one} differs from node{other} in {keys:?}: {:?}", [one, other].map(dump))
 }
 
 #[derive(Default)]
@@ -180,6 +171,9 @@ impl Checkpoints {
         let risks_disk_errors = round.has_fault(|fault| matches!(fault, Fault::FullDisk | Fault::FailingDisk));
         for node in fleet.nodes() {
             fleet.run_until_ok(node, "CONFIG SET maxmemory 0");
+            if round.erases_all {
+                fleet.run_until_ok(node, "CONFIG SET maxmemory-policy volatile-lru");
+            }
             // After a failed snapshot, a node rejects writes until another snapshot succeeds, so save again.
             if eventually("INFO answers", || info(fleet, node)).get("rdb_last_bgsave_status") != "ok" {
                 assert!(risks_disk_errors, "a snapshot of node{node} failed on a working disk");
@@ -192,14 +186,14 @@ impl Checkpoints {
                 .for_each(|node| eventually("outdated keys are deleted", || delete_outdated_keys(fleet, node)));
         }
         let layout = converge(fleet);
+        assert!(!round.faults.is_empty() || round.time_since_healed() < CALM_RECOVERY, "the nodes converged late");
         let values = ledger::read_values(fleet, &layout, round.number);
         let risks = round.risks();
         let may_lose = |tag, time, protection| risks.may_lose(tag, Some(time), protection, plan);
         // Reads may be stale after a standalone failover, because the demoted primary keeps answering them as a replica.
         let has_demotion = !plan.is_cluster && round.has_operation(Operation::Failover);
         let is_single_history = !plan.is_cluster && plan.replicas == 0 || risks.is_lossless() && !has_demotion;
-        let is_leased =
-            plan.has_lease_reads && !may_lose(usize::MAX, u64::MAX, Protection { on_disk: true, on_replica: true });
+        let is_leased = plan.has_lease_reads && !may_lose(usize::MAX, u64::MAX, Protection::FULL);
         let guarantees = Guarantees {
             may_lose: &may_lose,
             has_fresh_reads: is_single_history || is_leased,
@@ -210,9 +204,8 @@ impl Checkpoints {
         }
         for (number, settled) in self.settled.iter_mut().enumerate() {
             let current = ledger::read_values(fleet, &layout, number);
-            let may_lose =
-                |key: &Key| risks.may_lose(key.tag, None, Protection { on_disk: true, on_replica: true }, plan);
-            for (key, ids) in settled.iter().filter(|(key, _)| !may_lose(key)) {
+            let may_lose = |key: &Key| risks.may_lose(key.tag, None, Protection::FULL, plan);
+            for (key, ids) in settled.iter().filter(|(key, _)| !round.erases_all && !may_lose(key)) {
                 assert_eq!(&current[key], ids, "{key:?} of round {number} has changed, after {risks:?}");
             }
             *settled = current;
@@ -220,7 +213,8 @@ impl Checkpoints {
         self.settled.push(values);
         fleet.nodes().for_each(|node| check_clients_are_freed(fleet, node));
         check_call_counts(fleet);
-        check_files(fleet, round.target(chance));
+        check_files(fleet);
+        load_files(fleet, round.target(chance));
         layout
     }
 }
@@ -230,10 +224,13 @@ fn delete_outdated_keys(fleet: &Fleet, node: Node) -> Result<(), String> {
     require_zero(node, &info(fleet, node)?, &["loading"])?;
     let view = fleet.run(node, "CLUSTER NODES")?;
     for (slot, _) in view.text().split('[').skip(1).filter_map(|open| open.split_once("-<-")) {
-        for key in fleet.run(node, &format!("CLUSTER GETKEYSINSLOT {slot} 100000"))?.texts() {
-            let mut client = fleet.connect(node)?;
-            let reply = client.run("ASKING").and_then(|_| client.call(vec!["DEL".into(), key]))?;
-            require(!reply.is_error(), || format!("{reply:?}"))?;
+        let mut client = fleet.connect(node)?;
+        for db in 0..DATABASES {
+            client.run(&format!("SELECT {db}"))?;
+            for key in client.run(&format!("CLUSTER GETKEYSINSLOT {slot} 100000"))?.texts() {
+                let reply = client.run("ASKING").and_then(|_| client.call(vec!["DEL".into(), key]))?;
+                require(!reply.is_error(), || format!("{reply:?}"))?;
+            }
         }
         fleet.run(node, &format!("CLUSTER SETSLOT {slot} STABLE"))?;
         fleet.run(node, "CLUSTER SAVECONFIG")?;
@@ -266,40 +263,46 @@ fn make_durable(fleet: &Fleet) {
     match fleet.plan.persistence {
         Persistence::Snapshots => fleet.nodes().for_each(|node| _ = fleet.run_until_ok(node, "SAVE")),
         Persistence::AofNoFsync => {
+            kernel::sleep(TICK);
             fleet.nodes().for_each(|node| kernel::with(|kernel| kernel.disk(fleet.host(node)).sync_all()))
         }
         Persistence::AofEverySecond => kernel::sleep(FSYNC_DELAY),
-        Persistence::AofAlways => {}
+        Persistence::AofAlways => kernel::sleep(TICK),
     }
 }
 
-/// Copies the disk of `node`, simulates a power loss on the copy, and starts an isolated node from it. Asserts that both nodes
-/// have the same data.
-fn check_files(fleet: &Fleet, node: Node) {
+/// Makes all writes durable, and asserts that each node's files then have its data.
+fn check_files(fleet: &Fleet) {
+    let digests = |place| fleet.nodes().map(|node| digest(fleet, node, place)).collect::<Result<Vec<_>, _>>();
+    eventually("the data stays unchanged", || {
+        let before = digests(Place::Memory)?;
+        make_durable(fleet);
+        fleet.nodes().for_each(|node| oracle::check_disk(fleet.host(node)));
+        require(before == digests(Place::Memory)?, || "keys have expired".into())?;
+        let durable = digests(if fleet.plan.has_aof() { Place::Aof } else { Place::Dump })?;
+        assert_eq!(durable, before, "the files of a node do not have its data");
+        Ok(())
+    });
+}
+
+/// Starts an isolated node from what a power loss would leave of the files of `node`, so that the oracle checks the load.
+fn load_files(fleet: &Fleet, node: Node) {
     use crate::kernel::network::Rule;
     let (spare, verdict) = (fleet.spare(), crate::net::Verdict::Drop);
     let isolation = fleet.nodes().map(|to| Rule { from: fleet.host(spare), to: fleet.host(to), port: None, verdict });
     let isolation: Vec<Rule> = isolation.collect();
     kernel::with(|kernel| kernel.network.add_rules(&isolation));
-    // Keys can expire during the comparison, so retry until the node's digest is the same before and after an attempt.
-    eventually("the data stays unchanged", || {
-        let before = digest(fleet, node)?;
-        make_durable(fleet);
-        kernel::with(|kernel| {
-            let mut disk = kernel.disk(fleet.host(node)).clone();
-            disk.lose_power(true);
-            *kernel.disk(fleet.host(spare)) = disk;
-        });
-        fleet.launch_with(spare, fleet.plan.config(node) + "data-cores 2\n");
-        eventually("the copy has loaded", || require_zero(spare, &info(fleet, spare)?, &["loading"]));
-        // If the copy was made from a replica, it needs time to expire keys.
-        kernel::sleep(200 * MS);
-        let (copy, after) = (digest(fleet, spare)?, digest(fleet, node)?);
-        let difference = (copy != after).then(|| describe_difference(fleet, spare, node));
-        kernel::with(|kernel| kernel.cut_power(fleet.host(spare)));
-        require(before == after, || "keys have expired".into())?;
-        assert_eq!(difference, None, "the files of node{node} do not have its data");
-        Ok(())
+    kernel::with(|kernel| {
+        let mut disk = kernel.disk(fleet.host(node)).clone();
+        disk.lose_power(true);
+        *kernel.disk(fleet.host(spare)) = disk;
     });
+    fleet.launch_with(spare, fleet.plan.config(node) + "data-cores 2\n");
+    eventually("the copy has loaded", || require_zero(spare, &info(fleet, spare)?, &["loading"]));
+    kernel::sleep(TICK);
+    eventually("the logs explain all data", || {
+        (0..=spare).try_for_each(|it| digest(fleet, it, Place::Memory).map(drop))
+    });
+    kernel::with(|kernel| kernel.cut_power(fleet.host(spare)));
     kernel::with(|kernel| kernel.network.remove_rules(&isolation));
 }

@@ -3,7 +3,9 @@
 use super::grammar::Args;
 use super::value::Value;
 use crate::kernel::{self, SECOND};
+use coreslot::data::command::testing::words;
 use coreslot::resp::frame::Framer;
+use coreslot::resp::{Proto, Reply};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
@@ -41,6 +43,11 @@ pub fn args(line: &str) -> Args {
     line.split(' ').map(str::to_owned).collect()
 }
 
+/// Returns an argument with the bytes of a reply, which may not be text. A leading NUL marks it as escaped.
+pub fn binary(reply: &Value) -> String {
+    format!("\0\"{}\"", reply.text())
+}
+
 impl Client {
     pub fn connect(address: SocketAddrV4) -> Result<Client, Lost> {
         let stream =
@@ -61,8 +68,14 @@ impl Client {
                 trace!("{} <- {:.400}", self.address, Line(command));
             }
             SCRIPTS_SENT.fetch_add(u64::from(command[0] == "EVAL"), Ordering::Relaxed);
-            write!(bytes, "*{}\r\n", command.len()).unwrap();
-            command.iter().for_each(|arg| write!(bytes, "${}\r\n{arg}\r\n", arg.len()).unwrap());
+            let mut request = Reply::new(&mut bytes, Proto::Resp2);
+            request.array(command.len());
+            for arg in command {
+                match arg.strip_prefix('\0') {
+                    Some(quoted) => request.bulk(&words(quoted)[0]),
+                    None => request.bulk(arg.as_bytes()),
+                }
+            }
         }
         self.stream.write_all(&bytes).or(Err(Lost::Closed))
     }

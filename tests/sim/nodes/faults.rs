@@ -9,13 +9,15 @@ use super::plan::Plan;
 use super::round::Round;
 use crate::chance::Chance;
 use crate::kernel::disk::Health;
-use crate::kernel::network::Rule;
+use crate::kernel::network::{Rule, SlowLink};
 use crate::kernel::{self, MS, Pid, SECOND, US};
 use crate::net::Verdict;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a node may take to shut down before it is killed, as a service manager would do.
 const STOP_TIMEOUT: u64 = 3 * SECOND;
+/// How long it may wait before that for a replica to take over.
+const STEP_DOWN_TIMEOUT: u64 = 10 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -34,6 +36,8 @@ pub enum Fault {
     BlockBus,
     ResetConnections,
     PacketLoss,
+    /// The node sends its replication and migration streams slowly.
+    SlowLink,
     SlowDisk,
     FullDisk,
     FailingDisk,
@@ -56,9 +60,9 @@ impl Fault {
         choices.extend([SlowDisk, SlowDisk, FullDisk, FailingDisk, SlowThread, SlowBusCore, ResetConnections]);
         let mut add_if = |condition: bool, faults: &[Fault]| choices.extend(faults.iter().filter(|_| condition));
         add_if(plan.open_files < 1000, &[ConnectionFlood]);
-        add_if(plan.nodes() > 1, &[Isolate, OneWayPartition, Split, PacketLoss]);
+        add_if(plan.nodes() > 1, &[Isolate, OneWayPartition, Split, PacketLoss, SlowLink]);
         add_if(plan.replicas > 0, &[BlockReplication; 6]);
-        add_if(plan.replicas > 0 && !plan.is_cluster, &[Promote]);
+        add_if(plan.replicas > 0 && !plan.is_cluster, &[Promote; 8]);
         add_if(plan.shards > 1, &[BlockBus, Crash, CleanRestart]);
         add_if(plan.shards > 1 && !has_one_victim, &[SwapAddresses, SwapAddresses]);
         add_if(plan.has_automatic_failover() && has_one_victim, &[ReturnEmpty, ReturnEmpty]);
@@ -76,6 +80,7 @@ enum Repair {
     Resume(Pid),
     Unblock(Vec<Rule>),
     RestoreNetwork,
+    RestoreBandwidth,
     RestoreDisk(Node),
     SetClock(Node),
     RemoveLag(Pid),
@@ -225,6 +230,7 @@ impl<'a> Injector<'a> {
                 kernel::with(|kernel| kernel.network.degrade(jitter, losses));
                 vec![Repair::RestoreNetwork]
             }
+            Fault::SlowLink => self.throttle(self.round.source),
             Fault::SlowDisk => {
                 let (up_to, stalls_writes) = (self.chance.pick(&[100 * MS, 3 * SECOND]), self.chance.once_in(3));
                 self.impair_disk(node, Health::Slow { up_to, stalls_writes })
@@ -258,20 +264,38 @@ impl<'a> Injector<'a> {
         let (pid, host) = (self.fleet.pid(node), self.fleet.host(node));
         self.record_own_exit(node);
         if stop == Stop::Clean && self.fleet.exit_status(node).is_none() {
-            self.fleet.terminate(node);
-            let deadline = kernel::now() + STOP_TIMEOUT;
+            let timeout = STOP_TIMEOUT + if self.fleet.plan.fails_over_on_sigterm { STEP_DOWN_TIMEOUT } else { 0 };
+            // The node must not wait for a slow link.
+            let repairs = self.repairs.iter_mut().filter(|(_, repair)| matches!(repair, Repair::RestoreBandwidth));
+            repairs.for_each(|(time, _)| *time = kernel::now() + timeout);
+            self.request_shutdown(node);
+            let deadline = kernel::now() + timeout;
             while self.fleet.exit_status(node).is_none() && kernel::now() < deadline {
                 self.run_until(kernel::now() + 5 * MS);
             }
             if self.fleet.pid(node) != pid {
                 return Vec::new();
             }
+            let has_exited = self.fleet.exit_status(node).is_some();
+            assert!(has_exited || self.round.risks().has_bad_disk(node), "node{node} does not shut down");
             stop = if self.fleet.exit_status(node) == Some(0) { stop } else { Stop::Crash };
         }
         trace!("=== node{node} stops: {stop:?}");
         kernel::with(|kernel| if stop == Stop::PowerLoss { kernel.cut_power(host) } else { kernel.kill(pid) });
         self.record_stop(node, stop);
         vec![Repair::Start(node)]
+    }
+
+    /// Sends SIGTERM, sometimes after SHUTDOWN. Only the signal is certain to reach a node under other faults and operations.
+    fn request_shutdown(&mut self, node: Node) {
+        if self.chance.once_in(4)
+            && let Ok(mut client) = self.fleet.connect(node)
+        {
+            _ = client.send(&[client::args("SHUTDOWN")]).and_then(|()| client.read(200 * MS));
+        }
+        if self.fleet.exit_status(node).is_none() {
+            self.fleet.terminate(node);
+        }
     }
 
     fn record_stop(&mut self, node: Node, stop: Stop) {
@@ -333,6 +357,16 @@ impl<'a> Injector<'a> {
         vec![Repair::Unblock(rules)]
     }
 
+    fn throttle(&mut self, node: Node) -> Vec<Repair> {
+        // A stop should find a transfer still in progress. Otherwise, most transfers should complete.
+        let rates = if self.round.has_fault(Fault::is_stop) { [100, 500, 20_000] } else { [5000, 15_000, 50_000] };
+        let (from, bytes_per_second) = (self.fleet.host(node), self.chance.pick(&rates));
+        let links =
+            self.fleet.nodes().map(|to| SlowLink { from, to: self.fleet.host(to), port: PORT, bytes_per_second });
+        kernel::with(|kernel| kernel.network.set_slow_links(links.collect()));
+        vec![Repair::RestoreBandwidth]
+    }
+
     fn impair_disk(&mut self, node: Node, health: Health) -> Vec<Repair> {
         trace!("=== {health:?}");
         self.disrupt(node);
@@ -381,12 +415,11 @@ impl<'a> Injector<'a> {
             let primary = self.chance.pick(&self.fleet.siblings(self.fleet.standalone_primary()));
             self.round.risks().force_failover();
             self.fleet.set_standalone_primary(primary);
-            // Nodes that do not answer are reconfigured by `heal`.
+            // `heal` reconfigures the nodes that are left out or do not answer. Until then, the histories diverge.
+            let is_late = self.chance.once_in(2);
+            let command = |node| if is_late { "CLIENT KILL TYPE normal".into() } else { self.replicaof(node) };
             if self.fleet.run(primary, &self.replicaof(primary)).is_ok() {
-                self.fleet
-                    .siblings(primary)
-                    .into_iter()
-                    .for_each(|node| _ = self.fleet.run(node, &self.replicaof(node)));
+                self.fleet.siblings(primary).into_iter().for_each(|node| _ = self.fleet.run(node, &command(node)));
             }
         }
         Vec::new()
@@ -426,6 +459,7 @@ impl<'a> Injector<'a> {
             Repair::Resume(pid) => kernel::with(|kernel| kernel.resume(pid)),
             Repair::Unblock(rules) => kernel::with(|kernel| kernel.network.remove_rules(&rules)),
             Repair::RestoreNetwork => kernel::with(|kernel| kernel.network.degrade(0, None)),
+            Repair::RestoreBandwidth => kernel::with(|kernel| kernel.network.set_slow_links(Vec::new())),
             Repair::RestoreDisk(node) => {
                 self.broken_disks.remove(&node);
                 kernel::with(|kernel| kernel.disk(self.fleet.host(node)).set_health(Health::Good));

@@ -2,6 +2,7 @@
 
 use super::client::{Client, Lost};
 use super::grammar::{self, Grammar};
+use super::oracle;
 use super::plan::Plan;
 use super::value::Value;
 use crate::chance::Chance;
@@ -23,6 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub const PORT: u16 = 6379;
 pub const PROXY_PORT: u16 = 6380;
+pub const CORE_PORT: u16 = 6400;
 pub const BUS_PORT: u16 = 16379;
 
 /// The time limit for any awaited condition or reply, once all faults have been removed.
@@ -188,11 +190,16 @@ impl Fleet {
         if !self.plan.is_cluster && node != primary {
             config += &format!("replicaof {} {PORT}\n", self.address(primary).ip());
         }
+        if self.plan.is_cluster && self.plan.nodes() == 1 {
+            // Without peers, a node does not learn its address, and its proxy would use loopback, which is not simulated.
+            config += &format!("cluster-announce-ip {}\n", self.address(node).ip());
+        }
         self.launch_with(node, config);
     }
 
     pub fn launch_with(&self, node: Node, config: String) {
         trace!("=== start node{node} at {}", self.address(node));
+        oracle::restart(self.hosts[node]);
         let pid = kernel::with(|kernel| kernel.spawn(self.hosts[node], self.plan.open_files, move || serve(&config)));
         self.pids.lock().unwrap()[node] = pid;
     }

@@ -84,6 +84,14 @@ impl History {
         self.transactions.push(transaction);
     }
 
+    /// Adds what WAIT or WAITAOF has promised to the earlier writes of a session.
+    pub fn protect(&mut self, session: u64, on_disk: bool, on_all_replicas: bool) {
+        for transaction in self.transactions.iter_mut().filter(|it| it.session == session) {
+            transaction.protection.on_disk |= on_disk;
+            transaction.protection.on_all_replicas |= on_all_replicas;
+        }
+    }
+
     /// Checks the history against the keys' final `values`. Returns the first violation as an error.
     pub fn check(&self, values: &Values, guarantees: &Guarantees<'_>) -> Result<(), String> {
         let appends =
@@ -175,7 +183,7 @@ impl Checker<'_> {
             // more recent than any such point.
             let time = self.transactions[*writer].completed.unwrap_or(u64::MAX).max(reader.invoked);
             let is_confirmed = self.guarantees.has_fresh_reads && !reader.may_be_stale && reader.protection.on_replica;
-            let protection = Protection { on_disk: false, on_replica: is_confirmed };
+            let protection = Protection { on_replica: is_confirmed, ..Protection::default() };
             if !(self.guarantees.may_lose)(key.tag, time, protection) {
                 return Err(format!("read {id}, which was lost later"));
             }

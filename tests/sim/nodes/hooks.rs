@@ -1,19 +1,46 @@
 //! The process-wide facilities of a simulation: the *thresholds* (production limits that are shrunk so that rare code paths run
-//! often), the counters of those rare paths, the logger, and the result line that the parent process reads (`runner.rs`).
+//! often), the events for the oracle, the logger, and the result line that the parent process reads (`runner.rs`).
 
+use super::coverage::{self, Goal};
+use super::oracle;
 use super::plan::Plan;
+use super::workload::records;
 use crate::kernel;
 use coreslot::base::simulation::{self, Hooks, RarePath};
+use coreslot::contract::audit::{self, Event, Occasion};
 use coreslot::cores::log_barrier;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Prefixes of the result line.
 pub const PASSED: &str = "PASSED";
 pub const FAILED: &str = "FAILED";
 
 static THRESHOLDS: OnceLock<Vec<u64>> = OnceLock::new();
-static REACHED: [AtomicU64; RarePath::ALL.len()] = [const { AtomicU64::new(0) }; RarePath::ALL.len()];
+static SNAPSHOT_STEP_TIME: AtomicU64 = AtomicU64::new(0);
+static IS_CALM: AtomicBool = AtomicBool::new(true);
+
+/// Log messages that show damaged data. A node may recover by a full sync, which would hide the cause.
+const DAMAGE: [&str; 5] = ["CRITICAL", "rotocol error", "checksum", "diverged", "unexpected message"];
+/// Log messages that show a timeout, which only a fault can explain.
+const TIMEOUTS: [&str; 5] =
+    ["has delayed its part", "timedout", "does not answer in time", "has stalled", "MASTER timeout"];
+
+/// Sets whether the current round has no faults.
+pub fn set_calm(is_calm: bool) {
+    IS_CALM.store(is_calm, Ordering::Relaxed);
+}
+
+fn on_event(event: Event<'_>) {
+    let host = kernel::with(|kernel| kernel.host());
+    let (is_cut, is_step) = (matches!(event, Event::Data(Occasion::Cut(_), _)), matches!(event, Event::Serialized));
+    oracle::handle(host, event);
+    if is_cut {
+        records::react(host);
+    } else if is_step {
+        kernel::sleep(SNAPSHOT_STEP_TIME.load(Ordering::Relaxed));
+    }
+}
 
 struct Logger;
 
@@ -26,7 +53,10 @@ impl log::Log for Logger {
         if self.enabled(record.metadata()) {
             // Format the text even if tracing is off. Formatting can read a clock, which takes simulated time, and traced and
             // untraced runs must be identical.
-            trace!("{}", record.args().to_string());
+            let text = record.args().to_string();
+            trace!("{text}");
+            let timeouts = TIMEOUTS.iter().filter(|_| IS_CALM.load(Ordering::Relaxed));
+            assert!(!DAMAGE.iter().chain(timeouts).any(|sign| text.contains(sign)), "the node logs: {text}");
             if record.level() <= log::Level::Info {
                 log_barrier::request();
             }
@@ -49,11 +79,13 @@ pub fn install(plan: &Plan) {
             if matches!(path, RarePath::ScriptSuspended | RarePath::TransactionSuspended) {
                 kernel::made_progress();
             }
-            if REACHED[path as usize].fetch_add(1, Ordering::Relaxed) == 0 {
+            if coverage::count(Goal::Path(path as usize)) {
                 trace!("first {path:?}");
             }
         },
     });
+    SNAPSHOT_STEP_TIME.store(plan.snapshot_step_time, Ordering::Relaxed);
+    audit::install(on_event);
     log::set_logger(&Logger).expect("the only logger");
     log::set_max_level(log::LevelFilter::Info);
     // Report any panic as a failure of this seed. That covers both node crashes and failed checks.
@@ -63,10 +95,10 @@ pub fn install(plan: &Plan) {
     }));
 }
 
-/// Prints the fingerprint (a hash of all scheduling decisions), the simulated time and the count of each rare path, and exits the
+/// Prints the fingerprint (a hash of all scheduling decisions), the simulated time and the count of each goal, and exits the
 /// process.
 pub fn succeed() -> ! {
-    let counts: Vec<_> = REACHED.iter().map(|count| count.load(Ordering::Relaxed).to_string()).collect();
+    let counts: Vec<_> = coverage::counts().iter().map(u64::to_string).collect();
     let fingerprint = kernel::with(|kernel| kernel.fingerprint());
     kernel::finish(&format!("{PASSED} {fingerprint} {} {}", kernel::now(), counts.join(" ")), true)
 }

@@ -21,6 +21,12 @@ const BUFFER_WINDOW: u64 = 200 * MS;
 pub struct Protection {
     pub on_disk: bool,
     pub on_replica: bool,
+    /// Whether WAIT has counted every replica. Unlike an `ack-policy`, that does not stop a restarted primary from resuming.
+    pub on_all_replicas: bool,
+}
+
+impl Protection {
+    pub const FULL: Protection = Protection { on_disk: true, on_replica: true, on_all_replicas: false };
 }
 
 /// How a process terminated.
@@ -69,6 +75,10 @@ impl Risks {
         self.bad_disks.insert(node);
     }
 
+    pub fn has_bad_disk(&self, node: Node) -> bool {
+        self.bad_disks.contains(&node)
+    }
+
     pub fn stop(&mut self, node: Node, is_replica: bool, stop: Stop, plan: &Plan, now: u64) {
         let window = match (plan.persistence, stop) {
             _ if self.bad_disks.contains(&node) => Some(u64::MAX),
@@ -105,6 +115,10 @@ impl Risks {
         self.moved.insert(tag);
     }
 
+    pub fn has_moved(&self, tag: usize) -> bool {
+        self.moved.contains(&tag)
+    }
+
     pub fn is_lossless(&self) -> bool {
         self.exposures.is_empty()
     }
@@ -118,9 +132,10 @@ impl Risks {
         let on_disk = protection.on_disk && (!has_moved || plan.syncs_aof());
         let shards: BTreeSet<_> = self.disrupted.iter().map(|node| node % plan.shards).collect();
         let on_replica = protection.on_replica && plan.has_automatic_failover() && shards.len() == self.disrupted.len();
+        let on_any_heir = protection.on_all_replicas && !has_moved && shards.len() == self.disrupted.len();
         self.exposures.iter().any(|exposure| match *exposure {
             Exposure::Restart { since } => acknowledged >= since && !on_disk && !on_replica,
-            Exposure::Failover { since } => acknowledged >= since && !on_replica,
+            Exposure::Failover { since } => acknowledged >= since && !on_replica && !on_any_heir,
             Exposure::Forced => true,
         })
     }

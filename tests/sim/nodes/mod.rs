@@ -3,7 +3,7 @@
 //!
 //! A simulation derives a [`plan`] (a topology and settings) from its seed, starts a [`fleet`] of nodes, and runs several
 //! [`round`]s. Here, a *round* is a few seconds of client traffic, faults and operator commands. Each round ends with a
-//! [`checkpoint`], which checks the invariants.
+//! [`checkpoint`], which checks the invariants. Throughout, the [`oracle`] compares all copies of the data.
 
 /// Adds a line to the trace.
 macro_rules! trace {
@@ -12,12 +12,15 @@ macro_rules! trace {
 
 mod checkpoint;
 mod client;
+mod coverage;
+mod events;
 mod faults;
 mod fleet;
 mod history;
 mod hooks;
 mod loss;
 mod operator;
+mod oracle;
 mod plan;
 mod round;
 mod runner;
@@ -47,7 +50,8 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
     let mut chance = Chance::new(seed);
     let plan = Plan::choose(&mut chance);
     hooks::install(&plan);
-    kernel::run(chance.below(u64::MAX), is_tracing, move || {
+    let taps = kernel::Taps { after_fsync: oracle::check_disk, before_send: oracle::check_packets };
+    kernel::run(chance.below(u64::MAX), is_tracing, taps, move || {
         // Each simulated process has a monotonic clock that starts near zero. `monotonic_ns` subtracts the reading of its first
         // call, which is stored in a static that all simulated nodes share. Make that call here, while the reading is near zero,
         // so that on each node `monotonic_ns` counts from the node's own start, as in production.
@@ -57,7 +61,9 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
         let mut checkpoints = Checkpoints::default();
         let mut layout = checkpoint::converge(&fleet);
         for number in 0..fleet.plan.rounds {
+            workload::records::populate(&fleet, &layout, &mut chance).expect("idle nodes answer");
             let round = Arc::new(Round::choose(number, fleet.clone(), layout, &mut chance));
+            hooks::set_calm(round.faults.is_empty());
             let clients = workload::start(&round, &mut chance);
             let operator = operator::start(&round, &mut chance);
             let mut faults = faults::Injector::new(&round, chance.split());

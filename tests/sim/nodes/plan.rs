@@ -2,9 +2,14 @@
 //! code paths run often). In this file, a *shard* is a primary and its replicas, and a *round* is a few seconds of client
 //! traffic, faults and operator commands.
 
+use super::fleet::CORE_PORT;
 use crate::chance::Chance;
+use crate::kernel::US;
 use coreslot::base::simulation::Threshold;
 use std::fmt;
+
+/// The number of databases that the clients use.
+pub const DATABASES: u64 = 3;
 
 /// A node timeout that outlasts the faults of any round, including the TCP backoff that follows them.
 const LONG_NODE_TIMEOUT_MS: u64 = 20_000;
@@ -48,14 +53,14 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("batch-wait-us", &["0", "500"]),
     ("cluster-confine-scripts", &["no", "no", "yes"]),
     ("core-balancing", &["yes", "no"]),
-    ("repl-backlog-size", &["16kb", "16kb", "1mb"]),
-    ("repl-sync-spool-size", &["1gb", "1gb", "16kb", "0"]),
+    ("repl-backlog-size", &["16kb", "1mb"]),
+    ("repl-sync-spool-size", &["1gb", "64kb", "16kb", "16kb", "0"]),
     ("snapshot-memory-budget", &["0", "0", "1"]),
     ("repl-diskless-sync", &["yes", "no"]),
     ("repl-diskless-sync-delay", &["0", "0", "1"]),
     ("repl-diskless-load", &["disabled", "on-empty-db", "swapdb"]),
     ("repl-ping-replica-period", &["1", "10"]),
-    ("client-output-buffer-limit", &["replica 256mb 0 0", "replica 256mb 0 0", "replica 8kb 0 0"]),
+    ("client-output-buffer-limit", &["replica 256mb 0 0", "replica 256mb 0 0", "replica 256mb 0 0", "replica 8kb 0 0"]),
     ("aof-use-rdb-preamble", &["yes", "yes", "no"]),
     ("aof-timestamp-enabled", &["no", "yes"]),
     ("auto-aof-rewrite-min-size", &["64mb", "64mb", "16kb"]),
@@ -64,6 +69,7 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("zset-max-listpack-entries", &["128", "2"]),
     ("set-max-intset-entries", &["512", "2"]),
     ("list-max-listpack-size", &["-2", "3"]),
+    ("stream-node-max-entries", &["100", "2"]),
     ("list-compress-depth", &["0", "1"]),
     ("tracking-table-max-keys", &["1000000", "3"]),
     ("replica-serve-stale-data", &["yes", "yes", "no"]),
@@ -84,6 +90,12 @@ pub struct Plan {
     pub ack_policy: AckPolicy,
     pub has_lease_reads: bool,
     pub has_proxy: bool,
+    pub has_core_ports: bool,
+    pub fails_over_on_sigterm: bool,
+    /// Whether buffers are small, and many rounds transfer a snapshot on a slow link.
+    pub has_slow_links: bool,
+    /// How long a core takes for one step of a snapshot. Other computation takes no simulated time.
+    pub snapshot_step_time: u64,
     pub node_timeout_ms: u64,
     pub open_files: usize,
     pub socket_buffer: usize,
@@ -101,6 +113,7 @@ impl Plan {
             chance.pick(&[(false, 1), (false, 1), (false, 1), (true, 1), (true, 3), (true, 3), (true, 3)]);
         let replicas =
             if shards == 1 { chance.pick(&[0, 1, 1, 2]) } else { chance.pick(&[0, 0, 1, 1, 1, 1, 1, 1, 1, 2]) };
+        let has_slow_links = shards + replicas > 1 && chance.once_in(2);
         let mut plan = Plan {
             is_cluster,
             shards,
@@ -109,11 +122,15 @@ impl Plan {
             ack_policy: AckPolicy::Memory,
             has_lease_reads: false,
             has_proxy: is_cluster && chance.once_in(2),
+            has_core_ports: is_cluster && chance.once_in(3),
+            has_slow_links,
+            fails_over_on_sigterm: is_cluster && chance.once_in(4),
+            snapshot_step_time: chance.pick(&[0, 100 * US, 500 * US]),
             node_timeout_ms: if chance.once_in(3) { chance.pick(&[600, 1500]) } else { LONG_NODE_TIMEOUT_MS },
             open_files: chance.pick(&[400, 65_536]),
-            socket_buffer: chance.pick(&[4 << 10, 64 << 10, 1 << 20]),
+            socket_buffer: if has_slow_links { 2 << 10 } else { chance.pick(&[4 << 10, 64 << 10, 1 << 20]) },
             rounds: 4,
-            thresholds: choose_thresholds(chance),
+            thresholds: choose_thresholds(has_slow_links, chance),
             configs: Vec::new(),
         };
         if chance.once_in(3) {
@@ -122,6 +139,10 @@ impl Plan {
         }
         let common = plan.common_config(chance);
         plan.configs = (0..plan.nodes()).map(|_| common.clone() + &choose_tunables(chance)).collect();
+        if chance.once_in(8) {
+            let node = chance.below(plan.nodes() as u64) as usize;
+            plan.configs[node] += "data-cores 16\n";
+        }
         plan
     }
 
@@ -183,9 +204,11 @@ impl Plan {
         if self.is_cluster {
             // Disable replica migration, because the checker relies on each node staying in its shard.
             add_if(true, "cluster-enabled yes\ncluster-allow-replica-migration no");
+            add_if(true, &format!("cluster-databases {DATABASES}"));
+            add_if(self.has_core_ports, &format!("core-port-base {CORE_PORT}"));
             add_if(true, &format!("cluster-node-timeout {}", self.node_timeout_ms));
             add_if(chance.once_in(2), "cluster-require-full-coverage no");
-            add_if(chance.once_in(4), "shutdown-on-sigterm failover");
+            add_if(self.fails_over_on_sigterm, "shutdown-on-sigterm failover");
         }
         lines.join("\n") + "\n"
     }
@@ -199,7 +222,7 @@ fn choose_tunables(chance: &mut Chance) -> String {
 }
 
 /// Shrinks some thresholds, mostly to near their minimum.
-fn choose_thresholds(chance: &mut Chance) -> Vec<u64> {
+fn choose_thresholds(has_slow_links: bool, chance: &mut Chance) -> Vec<u64> {
     let once_in = chance.pick(&[1, 2, 4, 8]);
     let choose = |threshold: &Threshold| {
         // Always shrink the script thresholds: computation takes no simulated time, so a script's default time slice would never
@@ -208,7 +231,14 @@ fn choose_thresholds(chance: &mut Chance) -> Vec<u64> {
             Threshold::ScriptSliceNs => return chance.pick(&[1, 300, 1000]),
             Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),
             // Above this limit, a pipeline is not isolated. See "Multiple cores" in compatibility.md.
-            Threshold::HopReplies => return threshold.standard(),
+            Threshold::HopReplies if !chance.once_in(4) => return threshold.standard(),
+            // The data is small, so these must be too for a snapshot to take many steps, or to wait for its receiver.
+            Threshold::SnapshotPart if !chance.once_in(4) => return threshold.minimum(),
+            Threshold::WrittenAtOnce if chance.once_in(2) => return chance.within(64..=1000),
+            Threshold::SnapshotChunk | Threshold::LinkOutput | Threshold::SpoolFrom if has_slow_links => {
+                return chance.within(128..=1024);
+            }
+            Threshold::ExportWindow | Threshold::PartsAhead if has_slow_links => return threshold.minimum(),
             _ => {}
         }
         let (minimum, standard) = (threshold.minimum(), threshold.standard());

@@ -1,11 +1,8 @@
 //! In the simulator, a *round* is a few seconds of client traffic, faults and operator commands. This module holds the state
 //! shared by the threads that generate them.
-//!
-//! Each round enables only a few kinds of *events* (faults and operator commands), so that particular combinations occur often.
-//! Clients are busiest around the events. Data loss is most likely when a node stops during another fault, so many rounds
-//! *escalate*: they stop a node while the earlier faults are still active.
 
 use super::checkpoint::Layout;
+use super::events::Events;
 use super::faults::Fault;
 use super::fleet::{Fleet, Node};
 use super::history::History;
@@ -13,8 +10,9 @@ use super::loss::Risks;
 use super::operator::Operation;
 use crate::chance::Chance;
 use crate::kernel::{self, MS, SECOND, US};
+use coreslot::base::limits::SLOTS;
 use coreslot::slot::Slot;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock};
 use std::thread::JoinHandle;
 
 /// Clients send at their highest rate from `BUSY_BEFORE` before an event until `BUSY_AFTER` after it.
@@ -24,6 +22,24 @@ const BUSY_AFTER: u64 = 8 * MS;
 /// The hash tags of all keys in a cluster. Initially, each of three primaries owns two tags, whose slots are on different data
 /// cores.
 pub const TAGS: [&str; 6] = ["b", "f", "c", "g", "a", "d"];
+
+/// Each tag stands for this many slots, which migrate together. The first is the tag's own.
+pub const SLOTS_PER_TAG: usize = 8;
+
+pub fn slots_of(tag: usize) -> impl Iterator<Item = u16> {
+    (slot_of(tag)..).step_by(101).take(SLOTS_PER_TAG)
+}
+
+/// Returns a hash tag for a slot.
+pub fn hash_tag(slot: u16) -> u32 {
+    static BY_SLOT: LazyLock<Vec<u32>> = LazyLock::new(|| {
+        let mut numbers = vec![0; SLOTS];
+        (0..120_000_u32).for_each(|number| numbers[Slot::of_key(number.to_string().as_bytes()).index()] = number);
+        assert!(!numbers.contains(&0), "every slot has a number");
+        numbers
+    });
+    BY_SLOT[usize::from(slot)]
+}
 
 pub fn slot_of(tag: usize) -> u16 {
     Slot::of_key(TAGS[tag].as_bytes()).number()
@@ -39,9 +55,17 @@ pub struct Round {
     pub operations: Vec<(u64, Operation)>,
     /// The only node that faults are aimed at, if the round has one.
     pub victim: Option<Node>,
+    /// The node that syncs and migrations mostly start from, and whose links may be slow.
+    pub source: Node,
     /// Whether all faults stay active until the round's final fault, which stops the victim.
     pub escalates: bool,
     pub end: u64,
+    /// The hash tag that clients and migrations prefer.
+    pub hot_tag: usize,
+    /// Whether the databases other than 0 are flushed and swapped.
+    pub flushes: bool,
+    /// Whether any key may be flushed or evicted. The clients that rely on their keys then do not run.
+    pub erases_all: bool,
     /// A multiplier for the clients' pauses between requests. Rounds with little traffic run faster, so more faults get tried.
     think_time_factor: u64,
     /// When the last fault was removed.
@@ -53,65 +77,30 @@ pub struct Round {
     risks: Mutex<Risks>,
 }
 
-/// Returns up to `max_events` events at random times, using at most `kinds` distinct entries of `choices`.
-fn schedule<T: Copy>(
-    choices: &[T],
-    kinds: u64,
-    max_events: u64,
-    start: u64,
-    end: u64,
-    chance: &mut Chance,
-) -> Vec<(u64, T)> {
-    let kinds: Vec<T> = (0..chance.within(1..=kinds)).map(|_| chance.pick(choices)).collect();
-    let count = chance.within(kinds.len() as u64..=max_events) as usize;
-    let mut events: Vec<_> = kinds.iter().cycle().take(count).map(|kind| (chance.within(start..=end), *kind)).collect();
-    events.sort_by_key(|(time, _)| *time);
-    events
-}
-
 impl Round {
     pub fn choose(number: usize, fleet: Arc<Fleet>, layout: Layout, chance: &mut Chance) -> Round {
         let (plan, start) = (&fleet.plan, kernel::now());
-        let mut end = start + chance.pick(&[300 * MS, 2 * SECOND, 4 * SECOND]);
-        let is_gentle = chance.once_in(4);
-        let escalates = !is_gentle && chance.once_in(2);
-        let victim = match chance.below(6) {
-            0 | 1 if !escalates => None,
-            2 => Some(chance.below(plan.nodes() as u64) as Node),
-            _ => Some(chance.pick(&layout.primaries)),
-        };
-        let choices = if is_gentle { vec![Fault::SlowThread] } else { Fault::choices(plan, victim.is_some()) };
-        let faults = if escalates {
-            let (stops, others): (Vec<Fault>, Vec<Fault>) = choices.into_iter().partition(|fault| fault.is_stop());
-            let mut faults = schedule(&others, 2, 2, start + 20 * MS, start + 200 * MS, chance);
-            end = start + chance.within(200 * MS..=3 * SECOND);
-            faults.push((end, chance.pick(&stops)));
-            faults
-        } else {
-            schedule(&choices, 3, 5, start + 20 * MS, end, chance)
-        };
-        let mut operations = schedule(&Operation::choices(plan, is_gentle), 3, 6, start + 20 * MS, end, chance);
-        if !is_gentle {
-            // Move some operations to just before a fault, so that the fault hits them while they are in progress.
-            for ((time, _), (fault_time, _)) in operations.iter_mut().zip(&faults) {
-                let longest = chance.pick(&[MS, 10 * MS, 100 * MS]);
-                *time =
-                    if chance.once_in(2) { fault_time - chance.below(longest).min(fault_time - start) } else { *time };
-            }
-            operations.sort_by_key(|(time, _)| *time);
-            operations.truncate(if chance.once_in(3) { 0 } else { usize::MAX });
-        }
-        if chance.once_in(4) {
+        let Events { faults, mut operations, victim, source, escalates, end } =
+            Events::choose(plan, &layout, start, chance);
+        let erases_all = chance.once_in(12);
+        if chance.once_in(if erases_all { 2 } else { 5 }) {
             operations.insert(0, (start, Operation::LimitMemory));
         }
+        let is_near = |tag: &usize| source % plan.shards == layout.owners[*tag] % plan.shards;
+        let first = chance.below(TAGS.len() as u64) as usize;
+        let hot_tag = (first..TAGS.len()).chain(0..first).find(is_near).unwrap_or(first);
         trace!("=== round {number}: primaries {:?}, victim {victim:?}", layout.primaries);
         Round {
             number,
             faults,
             operations,
             victim,
+            source,
             escalates,
             end,
+            hot_tag,
+            flushes: erases_all || chance.once_in(8),
+            erases_all,
             think_time_factor: chance.pick(&[1, 4, 8, 8]),
             healed: OnceLock::new(),
             is_stopping: OnceLock::new(),
@@ -152,14 +141,25 @@ impl Round {
         self.victim.unwrap_or_else(|| chance.below(self.fleet.plan.nodes() as u64) as Node)
     }
 
+    /// Returns the time of the first fault or operation after `time`.
+    pub fn next_event(&self, time: u64) -> Option<u64> {
+        let times = self.faults.iter().map(|(time, _)| *time).chain(self.operations.iter().map(|(time, _)| *time));
+        times.filter(|other| *other > time).min()
+    }
+
     /// Returns how long a client waits before its next request.
     pub fn think_time(&self, chance: &mut Chance) -> u64 {
         let now = kernel::now();
-        let times = self.faults.iter().map(|(time, _)| *time).chain(self.operations.iter().map(|(time, _)| *time));
-        let next_burst = times.filter(|time| time + BUSY_AFTER > now).min().map_or(u64::MAX, |time| time - BUSY_BEFORE);
+        let next_burst = self.next_event(now.saturating_sub(BUSY_AFTER)).map_or(u64::MAX, |time| time - BUSY_BEFORE);
         let idle =
             if now > self.end { SECOND } else { chance.pick(&[MS, 100 * MS, 100 * MS * self.think_time_factor]) };
         chance.below(idle).min(next_burst.saturating_sub(now)) + chance.below(1500 * US * self.think_time_factor)
+    }
+
+    /// Returns how long a reply may take, if the round has no fault that could explain a longer wait.
+    pub fn longest_wait(&self) -> Option<u64> {
+        let has_timeouts = [Operation::Failover, Operation::MoveSlot].into_iter().any(|it| self.has_operation(it));
+        self.faults.is_empty().then_some(if has_timeouts { 12 * SECOND } else { 4 * SECOND })
     }
 
     pub fn mark_healed(&self) {

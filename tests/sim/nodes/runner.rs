@@ -1,10 +1,11 @@
 //! The whole-node tests. They run each seed in a child process, and summarize the results.
 
+use super::coverage::{GOALS, Goal};
 use super::hooks::{FAILED, PASSED};
 use crate::kernel::SECOND;
 use crate::number;
-use coreslot::base::simulation::RarePath;
 use std::io::Read;
+use std::ops::Range;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
@@ -12,14 +13,10 @@ use std::time::{Duration, Instant};
 
 /// The name of the test that a child process runs.
 const TEST: &str = "nodes::runner::whole_nodes_keep_their_guarantees";
-/// The seeds that run if neither `SIM_FIRST` nor `SIM_MINUTES` is set. They were picked to reach every *rare path*: a branch of
-/// the production code that is marked with a `RarePath` counter.
-const FIXED_SEEDS: &[u64] = &[790_231, 800_006, 800_002, 790_331, 800_005, 790_093, 790_241];
-/// The maximum number of further seeds to run until every rare path is reached. Code changes can make the fixed seeds miss some
-/// paths.
-const EXTRA_SEEDS: u64 = 100;
-/// Seeds with short runs, because the determinism test runs each three times.
-const DETERMINISM_SEEDS: [u64; 2] = [790_241, 790_093];
+/// The number of seeds that run if no time is given.
+const FIXED_SEEDS: u64 = 10;
+/// The seeds of the determinism test.
+const DETERMINISM_SEEDS: [u64; 2] = [1, 2];
 /// The CPU time limit for one seed. A run that exceeds it is assumed to be in a livelock, and is killed.
 const CPU_SECONDS: u64 = 300;
 /// A run stops after this many failures.
@@ -42,7 +39,7 @@ fn run_child(seed: u64, is_tracing: bool) -> String {
 }
 
 /// Parses a child's output. If the seed passed, returns the fingerprint (a hash of all scheduling decisions), the simulated time
-/// and the count of each rare path. Otherwise returns the failure message.
+/// and the count of each goal. Otherwise returns the failure message.
 fn parse(output: &str) -> Result<Vec<u64>, &str> {
     match output.rsplit_once(PASSED) {
         Some((_, numbers)) => Ok(numbers.split_whitespace().map(|number| number.parse().unwrap()).collect()),
@@ -54,7 +51,7 @@ fn parse(output: &str) -> Result<Vec<u64>, &str> {
 struct Summary {
     seeds: u64,
     simulated: u64,
-    /// For each rare path: how often it was reached, and in how many seeds.
+    /// For each goal: how often it was reached, and in how many seeds.
     reached: Vec<(u64, u64)>,
     failures: Vec<String>,
 }
@@ -62,7 +59,7 @@ struct Summary {
 impl Summary {
     fn add(&mut self, seed: u64, output: &str) {
         self.seeds += 1;
-        self.reached.resize(RarePath::ALL.len(), (0, 0));
+        self.reached.resize(GOALS.len(), (0, 0));
         match parse(output) {
             Ok(numbers) => {
                 self.simulated += numbers[1];
@@ -78,35 +75,67 @@ impl Summary {
         }
     }
 
-    fn missed(&self) -> Vec<RarePath> {
-        let is_missed = |path: &RarePath| self.reached.get(*path as usize).is_none_or(|(times, _)| *times == 0);
-        RarePath::ALL.iter().copied().filter(is_missed).collect()
+    fn missed(&self) -> Vec<Goal> {
+        let is_missed = |index: &usize| self.reached.get(*index).is_none_or(|(times, _)| *times == 0);
+        (0..GOALS.len()).filter(is_missed).map(|index| GOALS[index]).collect()
+    }
+
+    fn require_goals(&self) {
+        for (goal, (times, seeds)) in GOALS.iter().zip(&self.reached) {
+            println!("{goal:<32?}{times:>9} times in {seeds:>5} seeds");
+        }
+        let missed = self.missed();
+        assert!(missed.is_empty(), "never reached: {missed:?}. Extend the workload or the faults, or run more seeds.");
     }
 
     fn line(&self, elapsed: Duration) -> String {
         let (minutes, failures) = (self.simulated / SECOND / 60, self.failures.len());
-        format!("{} seeds, {minutes} simulated minutes in {elapsed:.0?}, {failures} failed", self.seeds)
+        format!(
+            "{} seeds, {minutes} simulated minutes in {elapsed:.0?} ({} CPU-seconds), {failures} failed",
+            self.seeds,
+            cpu_seconds()
+        )
     }
 }
 
+/// Returns the CPU time that the finished seeds have used.
+fn cpu_seconds() -> u64 {
+    #[allow(unsafe_code)]
+    // SAFETY: a zeroed `rusage` is valid, and the call only fills it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_CHILDREN, &mut usage);
+        usage
+    };
+    (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) as u64
+}
+
+/// Runs one seed (`SIM_SEED`), seeds for a time (`SIM_MINUTES`), seeds until the first failure (`SIM_CPU_SECONDS`), or else the
+/// fixed seeds.
 #[test]
 fn whole_nodes_keep_their_guarantees() {
     if let Some(seed) = number("SIM_SEED") {
         super::simulate(seed, number("SIM_TRACE") != Some(0));
     }
-    let (began, first) = (Instant::now(), number("SIM_FIRST"));
-    let duration = number("SIM_MINUTES").map(|minutes| Duration::from_secs(60 * minutes));
-    let fixed = if first.is_some() || duration.is_some() { &[] } else { FIXED_SEEDS };
-    let count = if duration.is_some() { usize::MAX } else { EXTRA_SEEDS as usize };
-    let others = (first.unwrap_or(1)..).filter(|seed| !fixed.contains(seed)).take(count);
-    let (seeds, summary) = (Mutex::new(fixed.iter().copied().chain(others)), Mutex::new(Summary::default()));
-    let is_over = |summary: &Summary| match duration {
-        _ if summary.failures.len() >= MAX_FAILURES => true,
-        Some(duration) => began.elapsed() > duration,
-        None => summary.missed().is_empty() || !summary.failures.is_empty(),
-    };
-    let next_seed =
-        || seeds.lock().unwrap().next().filter(|seed| fixed.contains(seed) || !is_over(&summary.lock().unwrap()));
+    let (began, first) = (Instant::now(), number("SIM_FIRST").unwrap_or(1));
+    match (number("SIM_MINUTES"), number("SIM_CPU_SECONDS")) {
+        (Some(minutes), _) => run(first..u64::MAX, |_| began.elapsed().as_secs() >= 60 * minutes).require_goals(),
+        (_, Some(seconds)) => _ = run(first..u64::MAX, |it| !it.failures.is_empty() || cpu_seconds() >= seconds),
+        _ => _ = run(first..first + FIXED_SEEDS, |_| false),
+    }
+}
+
+#[test]
+fn two_cpu_minutes_of_seeds_reach_every_goal() {
+    const MAX_SEEDS: u64 = 300;
+    run(1 + FIXED_SEEDS..MAX_SEEDS, |it| cpu_seconds() >= 120 && it.missed().is_empty()).require_goals();
+}
+
+/// Runs seeds on all CPUs until `is_done`, and asserts that they pass.
+fn run(seeds: Range<u64>, is_done: impl Fn(&Summary) -> bool + Sync) -> Summary {
+    let (began, seeds, summary) = (Instant::now(), Mutex::new(seeds), Mutex::new(Summary::default()));
+    let is_over = |summary: &Summary| summary.failures.len() >= MAX_FAILURES || is_done(summary);
+    let next_seed = || seeds.lock().unwrap().next().filter(|_| !is_over(&summary.lock().unwrap()));
     let reported = Mutex::new(began);
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
@@ -124,9 +153,6 @@ fn whole_nodes_keep_their_guarantees() {
         }
     });
     let summary = summary.into_inner().unwrap();
-    let paths = || RarePath::ALL.iter().zip(&summary.reached);
-    paths()
-        .for_each(|(path, (times, seeds))| println!("{:<28}{times:>9} times in {seeds:>5} seeds", format!("{path:?}")));
     println!("{}", summary.line(began.elapsed()));
     assert!(
         summary.failures.is_empty(),
@@ -134,8 +160,7 @@ fn whole_nodes_keep_their_guarantees() {
         summary.failures.len(),
         summary.failures[0]
     );
-    let missed = summary.missed();
-    assert!(missed.is_empty(), "never reached: {missed:?}. Extend the workload or the faults, or run more seeds.");
+    summary
 }
 
 #[test]

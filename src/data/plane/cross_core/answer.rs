@@ -1,10 +1,12 @@
 //! Query handlers. The matches are exhaustive, so that no query goes unhandled.
 
 use crate::Plane;
+use crate::audit::report_data;
 use crate::holds::{self, Reason};
 use crate::message::query::{Answer, Pause, Query, StatsQuery, StoreQuery};
 use crate::shard::key_count;
 use coreslot_base::ids::CoreId;
+use coreslot_contract::audit::{self, Event, Occasion};
 use coreslot_slot::Slot;
 
 impl Plane {
@@ -75,8 +77,13 @@ impl Plane {
             }
             StoreQuery::Size => Answer::Count(key_count(shard.store)),
             StoreQuery::SlotBytes(slots) => Answer::Count(shard.store.estimate_bytes(slots) as u64),
-            StoreQuery::HideSlots(slots) => Answer::Count(u64::from(shard.store.hide(slots.clone()))),
+            StoreQuery::HideSlots(slots) => {
+                let has_lost_keys = shard.store.hide(slots.clone());
+                report_data(self, Occasion::Visibility);
+                Answer::Count(has_lost_keys.into())
+            }
             StoreQuery::Flush => {
+                audit::report(|| Event::Untracked);
                 shard.store.flush(None);
                 Answer::Done
             }

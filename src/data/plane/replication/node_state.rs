@@ -1,9 +1,11 @@
 //! Applies role changes, and executes the operations that the bus core requests on all shards at once.
 
 use crate::Plane;
+use crate::audit::report_data;
 use crate::message::query::Answer;
 use crate::message::{GlobalOp, Message, Notice, ThreadId};
 use coreslot_base::ids::{Db, QueryId};
+use coreslot_contract::audit::{self, Event, Occasion};
 use coreslot_contract::node_state::NodeState;
 use coreslot_resp::Error;
 use coreslot_script::functions::Policy;
@@ -16,6 +18,9 @@ impl Plane {
         if self.role.state().log != node_state.log || self.role.state().replica != node_state.replica {
             // End the current log batch, so that no batch mixes commands logged under the old state and the new one.
             self.flush_log();
+        }
+        if !node_state.log && !node_state.replica && !node_state.disk.loading {
+            audit::report(|| Event::Untracked);
         }
         let demoted = node_state.replica && !self.role.state().replica;
         let was_redirecting = self.role.redirection().is_some();
@@ -79,6 +84,7 @@ impl Plane {
         self.propagate_removed();
         let result = match order {
             GlobalOp::Cut(number, slots) => {
+                report_data(self, Occasion::Cut(number));
                 let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);
                 self.replication.snapshots.begin(&mut self.stores, libraries, &self.settings, now, number, slots);
                 // Mark the cut even if logging is off: on a replica, it locates the snapshot in the replication stream.
@@ -86,10 +92,13 @@ impl Plane {
                 Ok(Answer::Done)
             }
             GlobalOp::Replace(stores, functions) => self.restore_functions(functions, Policy::Flush).map(|()| {
-                Answer::Stores(self.stores.iter_mut().zip(stores).map(|((_, store), new)| store.replace(new)).collect())
+                let old = self.stores.iter_mut().zip(stores).map(|((_, store), new)| store.replace(new)).collect();
+                report_data(self, Occasion::Loaded);
+                Answer::Stores(old)
             }),
             GlobalOp::Add { stores, functions, replaces } => self.add(stores, functions, replaces).map(Answer::Stores),
             GlobalOp::FlushAll => {
+                audit::report(|| Event::Untracked);
                 self.apply_flushall();
                 self.log_as_sent(Db(0), &[b"FLUSHALL"]);
                 self.replication.log.end_unit();

@@ -10,6 +10,7 @@ use crate::message::replication::SnapshotPart;
 use coreslot_base::checksum::checksum;
 use coreslot_base::limits;
 use coreslot_base::simulation::Threshold;
+use coreslot_contract::audit::{self, Event};
 use coreslot_contract::replica_info::snapshot_kind;
 use coreslot_contract::settings::{EvictionPolicy, Settings};
 use coreslot_script::functions::Libraries;
@@ -143,6 +144,7 @@ impl Snapshots {
             0 => store.snapshot_step(budget, bytes),
             _ => Progress::Complete.into(),
         };
+        audit::report(|| Event::Serialized);
         let now = clock();
         if store.snapshot_waiting() < waiting {
             self.budget.record_progress(waiting, now);

@@ -11,6 +11,7 @@ use coreslot_base::ids::Db;
 use coreslot_base::notify::Class;
 use coreslot_command::exec::{Effects, Event};
 use coreslot_command::spec::flag;
+use coreslot_contract::audit;
 use coreslot_contract::log::Audience;
 use coreslot_contract::settings::Settings;
 use coreslot_storage::origin::Origin;
@@ -51,6 +52,9 @@ impl Plane {
         if self.effects.changed != 0 {
             if self.role.state().replica {
                 self.record_local_ttls(db, args);
+            }
+            if !self.replication.applying {
+                audit::report(|| audit::Event::Changed(args));
             }
             self.stats.counters.changed += self.effects.changed;
             self.effects.changed = 0;

@@ -16,6 +16,7 @@ use coreslot_base::silence::Silence;
 use coreslot_base::simulation::Threshold;
 use coreslot_cluster::Cluster;
 use coreslot_cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
+use coreslot_contract::audit::{self, Event};
 use coreslot_contract::log::select;
 use coreslot_contract::replica_info::snapshot_kind;
 use coreslot_cores::bus::driver::Outgoing;
@@ -305,6 +306,7 @@ impl Export {
             }
             ExportStep::Drained => {
                 debug_assert_eq!(self.stage, Stage::Pausing);
+                audit::report(|| Event::Exported(&self.job.slots));
                 self.feed(usize::MAX, outgoing);
                 self.send(syncslots(&[b"PAUSED"]), outgoing);
                 self.enter(Stage::Paused);

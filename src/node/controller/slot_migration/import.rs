@@ -19,6 +19,7 @@ use crate::controller::windows::spread;
 use crate::controller::{AofState, ClusterDriver, FOR_SLOTS, FanOut, Then, now};
 use crate::folder;
 use coreslot_cluster::Cluster;
+use coreslot_contract::audit::{self, Event};
 use coreslot_contract::topology::NodeId;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::bus::replica_links::StreamCommand;
@@ -195,6 +196,7 @@ impl Imports {
     pub fn on_durable(&mut self, number: u64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) -> bool {
         let stage = self.get(number).and_then(Import::on_durable);
         if stage == Some(Stage::Revealing) {
+            self.get(number).into_iter().for_each(|import| audit::report(|| Event::Imported(&import.job.slots)));
             self.hide(Then::Import(number, ImportStep::Revealed), cores, outgoing);
         }
         stage == Some(Stage::PreparingClaim)

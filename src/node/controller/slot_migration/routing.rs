@@ -16,6 +16,7 @@ use coreslot_base::ids::Db;
 use coreslot_cluster::Cluster;
 use coreslot_cluster::command::confirmation_timeout_ms;
 use coreslot_cluster::migration::handover::ASK_AFTER_MS;
+use coreslot_contract::audit;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::bus::replica_links::{Direction, StreamCommand};
 use coreslot_plane::message::query::{Answer, Query, StoreQuery};
@@ -344,6 +345,7 @@ impl Controller {
             Err(reason) => return self.fail_imports(&[number], &reason, outgoing),
         };
         let Some(import) = self.migrations.imports.remove(number) else { return };
+        audit::report(|| audit::Event::Claimed(&import.job.slots));
         self.migrations.arrived.push_back(import.job.clone());
         // Close the link only after the claim's actions have run: closing is slow, and the source's clients are waiting.
         self.queue_actions(actions, Then::Arrived(import.link()), outgoing);

@@ -92,7 +92,10 @@ fn sync(fd: c_int) -> Result<c_int, Errno> {
     let inode = inode_of(fd)?;
     let (changes, time) = call(|kernel| Ok((disk(kernel).changes(inode), disk(kernel).sync_time())))?;
     kernel::sleep(time);
-    with(|kernel| disk(kernel).finish_sync(inode, changes)).map(|()| 0)
+    with(|kernel| disk(kernel).finish_sync(inode, changes))?;
+    let (taps, host) = with(|kernel| (kernel.taps, kernel.host()));
+    (taps.after_fsync)(host);
+    Ok(0)
 }
 
 pub fn rename_with(from: &[u8], to: &[u8], flags: u32) -> Result<c_int, Errno> {

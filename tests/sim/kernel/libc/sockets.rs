@@ -35,6 +35,8 @@ pub fn receive(fd: c_int, buffer: &mut [u8], flags: c_int) -> Result<usize, Errn
 }
 
 pub fn send_bytes(fd: c_int, bytes: &[u8], flags: c_int) -> Result<usize, Errno> {
+    let (taps, host) = with(|kernel| (kernel.taps, kernel.host()));
+    (taps.before_send)(host, bytes);
     blocking(fd, flags, |kernel, socket| kernel.network.send(socket, bytes))
 }
 

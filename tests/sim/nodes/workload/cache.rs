@@ -26,11 +26,14 @@ fn generate(session: &mut Session<'_>, largest: u64) -> Vec<Args> {
     let [first, second] = if session.round.fleet.plan.is_cluster { [TAGS[tag]; 2] } else { [TAGS[0], TAGS[4]] };
     let (letter, length) = (char::from(b'a' + session.chance.below(26) as u8), session.chance.within(1..=largest));
     let value = format!("{length}:{}", letter.to_string().repeat(length as usize));
-    let command = match session.chance.below(10) {
+    let [first, second] =
+        [(first, 0), (second, 1)].map(|(tag, it)| format!("{{{tag}}}pair{}:{it}", session.round.number));
+    let command = match session.chance.below(11) {
         0..=2 => format!("SET {key} {value} EX {TTL}"),
         3 | 4 => format!("GET {key}"),
-        5 => format!("MSET {{{first}}}pair:0 {length} {{{second}}}pair:1 {length}"),
-        6 => format!("MGET {{{first}}}pair:0 {{{second}}}pair:1"),
+        5 => format!("MSET {first} {length} {second} {length}"),
+        6 => format!("MGET {first} {second}"),
+        8 => format!("{} {first} {second}", session.chance.pick(&["EXISTS", "TOUCH", "DEL", "UNLINK"])),
         7 => {
             let (kind, fields) = (session.chance.pick(&["HSET", "RPUSH", "SADD"]), 0..session.chance.within(1..=40));
             let items: String = fields.map(|field| format!(" {letter}{field} {value:.60}")).collect();
@@ -64,6 +67,7 @@ fn check(command: &Args, reply: &Value) {
         ("MGET", '*') => {
             assert_eq!(reply.items()[0], reply.items()[1], "{command:?} saw half of an MSET");
         }
+        ("EXISTS" | "TOUCH" | "DEL" | "UNLINK", ':') => assert_ne!(reply.text(), "1", "{command:?} saw half of a pair"),
         _ => {}
     }
 }

@@ -1,30 +1,18 @@
 //! Commands of every type, generated from `COMMAND DOCS`, in pipelines, transactions and scripts.
 //!
-//! The replies are not checked here, because the differential tests cover them. Afterwards, `checkpoint.rs` verifies that the
-//! resulting data is the same on the primary, on its replicas and in the files.
+//! The replies are not checked here, because the differential tests cover them. The oracle verifies that every copy gets
+//! the same data.
 
 use super::script::{self, Style};
 use super::{Session, transaction};
-use crate::nodes::client::{Lost, args};
+use crate::kernel::{self, MS};
+use crate::nodes::client::{Lost, args, binary};
+use crate::nodes::coverage;
 use crate::nodes::grammar::{Args, Command, Generator};
+use crate::nodes::plan::DATABASES;
 use crate::nodes::round::TAGS;
-use crate::nodes::samples::Keys;
+use crate::nodes::samples::{Keys, PAYLOAD};
 use coreslot::base::random::Random;
-
-const GROUPS: [&str; 12] = [
-    "string",
-    "bitmap",
-    "list",
-    "set",
-    "hash",
-    "sorted-set",
-    "geo",
-    "hyperloglog",
-    "stream",
-    "json",
-    "bloom",
-    "generic",
-];
 
 /// Lua calls that go beyond a script's declared keys. A script makes one of these calls only on its second run, so at first it
 /// appears to be confined to its keys. `ARGV[1]` is a key that may be in another slot.
@@ -38,28 +26,26 @@ const DETOURS: [&str; 5] = [
 
 pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
     let fleet = &*session.round.fleet;
-    let is_suited = |it: &&Command| {
-        it.has_keys && GROUPS.contains(&it.group.as_str()) && !["migrate", "pfdebug"].contains(&it.name.as_str())
-    };
-    let all: Vec<&Command> = fleet.grammar.values().filter(is_suited).collect();
+    // MIGRATE is the operator's command.
+    let keyed = || fleet.grammar.values().filter(|it| it.has_keys && it.name != "migrate");
+    let writes: Vec<&Command> = keyed().filter(|it| it.writes).collect();
     let mut random = Random::new(session.chance.below(u64::MAX));
-    if !fleet.plan.is_cluster && session.chance.once_in(4) {
-        session.set_up("SELECT 1")?;
+    if !session.is_proxied {
+        let db = session.chance.below(DATABASES);
+        session.set_up(&format!("SELECT {db}"))?;
     }
     while session.next_request() {
-        let (group, tag) = (session.chance.pick(&GROUPS), session.tag());
-        let commands: Vec<&Command> =
-            all.iter().copied().filter(|it| it.group == group || it.group == "generic").collect();
+        // Prefer the commands that have changed data least often.
+        let candidates = (0..4).map(|_| session.chance.pick(&writes));
+        let main = candidates.min_by_key(|it| coverage::writes_of(&it.name)).expect("four commands");
+        let tag = session.tag();
+        let commands: Vec<&Command> = keyed().filter(|it| it.group == main.group || it.group == "generic").collect();
         // Choose among only a few sets of keys, so that different clients use the same keys.
         let number = session.chance.below(4);
         let scope = if fleet.plan.is_cluster { format!("{{{}}}", TAGS[tag]) } else { TAGS[tag].to_owned() };
         let keys = Keys::with_prefix(format!("{scope}k{number}:"));
-        let mut pipeline = Vec::new();
-        if session.chance.once_in(2) {
-            pipeline.push([args("UNLINK"), (0..2).map(|_| keys.pick(&mut random)).collect()].concat());
-            pipeline.extend(keys.fixture(session.chance.pick(&commands), &mut random));
-        }
-        for _ in 0..session.chance.within(1..=4) {
+        let mut pipeline = aim(session, main, &keys, &mut random)?;
+        for _ in 0..session.chance.below(4) {
             let mut generate = |session: &mut Session<'_>, may_block: bool| {
                 let command = session.chance.pick(&commands);
                 match session.chance.below(12) {
@@ -92,6 +78,62 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         }
         session.pipeline(&pipeline)?;
     }
+    Ok(())
+}
+
+/// Returns commands with which `command` is likely to change data: keys of its type, and a few attempts.
+fn aim(session: &mut Session<'_>, command: &Command, keys: &Keys, random: &mut Random) -> Result<Vec<Args>, Lost> {
+    let (key, fixture) = (keys.pick(random), keys.fixture(command, random));
+    let clear = [args("UNLINK"), Keys::named_by(&format!("{}*", &key[..key.len() - 1]))].concat();
+    let mut attempts: Vec<Args> =
+        (0..3).map(|_| avoid_negative_zero(Generator::new(command, keys, random).generate(0))).collect();
+    if command.name.starts_with("xgroup|") {
+        // Name the fixtures' group.
+        attempts[0][3] = "g".into();
+    }
+    if command.blocks {
+        return wake(session, command, clear, attempts.remove(0), fixture).map(|()| Vec::new());
+    }
+    let setup = [vec![clear], fixture].concat();
+    let mut ask = |line: String| {
+        session.pipeline(&[setup.clone(), vec![args(&line)]].concat()).map(|mut it| it.remove(setup.len()))
+    };
+    if attempts[0].iter().any(|arg| arg == PAYLOAD) {
+        let payload = binary(&ask(format!("DUMP {key}"))?);
+        attempts.iter_mut().flatten().filter(|arg| *arg == PAYLOAD).for_each(|arg| arg.clone_from(&payload));
+    } else if command.name == "bf.loadchunk"
+        && let [cursor, chunk] = ask(format!("BF.SCANDUMP {key} 0"))?.items()
+    {
+        attempts =
+            vec![args(&format!("DEL {key}")), vec!["BF.LOADCHUNK".into(), key, cursor.text().into(), binary(chunk)]];
+    }
+    Ok([setup, attempts].concat())
+}
+
+/// Sends a blocking command, and then gives it data from another connection.
+fn wake(
+    session: &mut Session<'_>,
+    command: &Command,
+    clear: Args,
+    mut attempt: Args,
+    fixture: Vec<Args>,
+) -> Result<(), Lost> {
+    let mut other = Session::connect(session.round, session.node, session.is_proxied, session.chance.split())?;
+    let mut waiter = Session::connect(session.round, session.node, session.is_proxied, session.chance.split())?;
+    let (before, after) = if command.group == "stream" {
+        attempt.iter_mut().filter(|arg| *arg == "BLOCK").for_each(|arg| *arg = "COUNT".into());
+        attempt.splice(1..1, args("BLOCK 0"));
+        let keys = clear[1..].iter().map(|key| args(&format!("XADD {key} * a 1")));
+        ([vec![clear.clone()], fixture].concat(), keys.collect())
+    } else {
+        (vec![clear], fixture)
+    };
+    other.pipeline(&before)?;
+    waiter.client.send(&[attempt])?;
+    kernel::sleep(session.chance.below(2 * MS));
+    other.pipeline(&if session.chance.once_in(3) { transaction(after) } else { after })?;
+    // It may still be blocked, and then disconnects.
+    _ = waiter.reply_within(session.chance.pick(&[0, 5 * MS]));
     Ok(())
 }
 

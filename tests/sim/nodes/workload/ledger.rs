@@ -14,6 +14,7 @@ use crate::nodes::operator::Operation;
 use crate::nodes::plan::{AckPolicy, Persistence};
 use crate::nodes::round::TAGS;
 use crate::nodes::value::Value;
+use coreslot::base::simulation::Threshold;
 
 /// Each hash tag has `KEYS_PER_TAG` keys. The key with this index is a list, and the others are strings.
 const LIST: usize = 2;
@@ -81,7 +82,7 @@ pub fn write(session: &mut Session<'_>) -> Result<(), Lost> {
     }
     let on_disk =
         matches!(policy, AckPolicy::Disk | AckPolicy::ReplicaDisk) || plan.persistence == Persistence::AofAlways;
-    run(session, Protection { on_disk, on_replica: policy.waits_for_replicas() }, false)
+    run(session, Protection { on_disk, on_replica: policy.waits_for_replicas(), on_all_replicas: false }, false)
 }
 
 pub fn read(session: &mut Session<'_>) -> Result<(), Lost> {
@@ -90,6 +91,9 @@ pub fn read(session: &mut Session<'_>) -> Result<(), Lost> {
 
 fn run(session: &mut Session<'_>, protection: Protection, is_read_only: bool) -> Result<(), Lost> {
     let (longest, plain_share) = (session.chance.pick(&[1, 4, 12]), session.chance.pick(&[1, 4, 100]));
+    // A pipeline is isolated only if its replies from one core stay below this limit.
+    let longest = if Threshold::HopReplies.get() < 1 << 20 { 1 } else { longest };
+    let waits = !is_read_only && !session.is_proxied && session.chance.once_in(4);
     while session.next_request() {
         let count = session.chance.within(1..=longest);
         let units: Vec<Unit> = (0..count).map(|_| generate(session, is_read_only, plain_share, count == 1)).collect();
@@ -97,7 +101,21 @@ fn run(session: &mut Session<'_>, protection: Protection, is_read_only: bool) ->
             let mut asking = Session::connect(session.round, node, false, session.chance.split())?;
             execute(&mut asking, &[unit], Protection::default(), is_read_only, true)?;
         }
+        if waits {
+            wait(session)?;
+        }
     }
+    Ok(())
+}
+
+/// Sends WAIT or WAITAOF, and records what its reply promises.
+fn wait(session: &mut Session<'_>) -> Result<(), Lost> {
+    let (plan, timeout) = (&session.round.fleet.plan, session.chance.pick(&[5, 500]));
+    let has_aof = plan.syncs_aof() && !session.round.has_operation(Operation::RestartAof);
+    let command = if has_aof && session.chance.once_in(2) { "WAITAOF 1" } else { "WAIT" };
+    let reply = session.pipeline(&[args(&format!("{command} {} {timeout}", plan.replicas))])?.remove(0);
+    let (local, remote) = if let [local, remote] = reply.items() { (local.text(), remote) } else { ("0", &reply) };
+    session.round.history().protect(session.id, local == "1", remote.text().parse() == Ok(plan.replicas));
     Ok(())
 }
 

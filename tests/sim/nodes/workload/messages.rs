@@ -17,9 +17,10 @@ pub fn publish(session: &mut Session<'_>) -> Result<(), Lost> {
             number += 1;
             let (tag, label) = (TAGS[session.tag()], format!("{}/{}/{number}", session.server, session.id));
             let (publish, write) = (args(&format!("PUBLISH news {label}")), args(&format!("DEL {{{tag}}}none")));
-            match session.chance.below(4) {
+            match session.chance.below(5) {
                 0 => pipeline.push(publish),
                 1 => pipeline.push(args(&format!("SET {{{tag}}}event:{label} 1 PX 20"))),
+                3 => pipeline.push(args(&format!("SPUBLISH {{{tag}}}news {label}"))),
                 2 => pipeline.extend(transaction(vec![write, publish])),
                 _ => {
                     let is_key = |arg: &str| arg.starts_with('{');
@@ -39,7 +40,8 @@ pub fn publish(session: &mut Session<'_>) -> Result<(), Lost> {
 }
 
 pub fn subscribe(session: &mut Session<'_>) -> Result<(), Lost> {
-    session.client.send(&[args("SUBSCRIBE news"), args("PSUBSCRIBE __keyspace@0__:*event:*")])?;
+    let sharded = args(&format!("SSUBSCRIBE {{{}}}news", TAGS[session.tag()]));
+    session.client.send(&[args("SUBSCRIBE news"), sharded, args("PSUBSCRIBE __keyspace@0__:*event:*")])?;
     // The highest sequence number received from each publishing connection.
     let mut last: BTreeMap<String, u64> = BTreeMap::new();
     while !session.round.is_stopping() {
@@ -48,7 +50,7 @@ pub fn subscribe(session: &mut Session<'_>) -> Result<(), Lost> {
             message => message?,
         };
         let label = match message.items() {
-            [kind, _, label] if kind.text() == "message" => label.text(),
+            [kind, _, label] if kind.text().ends_with("message") => label.text(),
             [_, _, channel, _] => channel.text().rsplit(':').next().expect("a key"),
             _ => continue,
         };

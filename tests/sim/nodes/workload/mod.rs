@@ -4,19 +4,26 @@
 mod cache;
 mod generated;
 mod holds;
+mod keyspace;
+mod leases;
 pub mod ledger;
 mod messages;
+mod promises;
 mod queues;
+mod quitter;
+pub mod records;
 mod script;
 mod tracking;
+mod watch;
 
 use super::client::{Client, Lost};
-use super::fleet::{Node, PROXY_PORT, RECOVERY_TIMEOUT};
+use super::fleet::{CORE_PORT, Node, PROXY_PORT, RECOVERY_TIMEOUT};
 use super::grammar::Args;
-use super::round::{self, Round, TAGS, slot_of};
+use super::round::{self, Round, TAGS, slots_of};
 use super::value::Value;
 use crate::chance::Chance;
 use crate::kernel::{self, Pid, SECOND};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -47,36 +54,54 @@ type Workload = fn(&mut Session<'_>) -> Result<(), Lost>;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Target {
     Primary,
+    /// The owner of the round's hot tag.
+    Hot,
     /// A primary, or in a cluster the proxy of any node.
     PrimaryOrProxy,
     /// Any node, with `READONLY`.
     AnyNode,
 }
 
-/// Each workload's name, function, target and maximum number of clients.
-const WORKLOADS: [(&str, Workload, Target, u64); 11] = [
-    ("ledger", ledger::write, Target::PrimaryOrProxy, 4),
-    ("reader", ledger::read, Target::AnyNode, 2),
-    ("generated", generated::run, Target::PrimaryOrProxy, 3),
-    ("cache", cache::run, Target::PrimaryOrProxy, 2),
-    ("producer", queues::produce, Target::PrimaryOrProxy, 1),
-    ("consumer", queues::consume, Target::PrimaryOrProxy, 2),
-    ("publisher", messages::publish, Target::Primary, 2),
-    ("subscriber", messages::subscribe, Target::Primary, 2),
-    ("tracker", tracking::run, Target::AnyNode, 1),
-    ("observer", holds::run, Target::Primary, 1),
-    ("ledger", ledger::write, Target::Primary, 1),
+/// A workload's name, function, target and number of clients.
+type Row = (&'static str, Workload, Target, RangeInclusive<u64>);
+
+const WORKLOADS: &[Row] = &[
+    ("generated", generated::run, Target::PrimaryOrProxy, 0..=3),
+    ("records", records::run, Target::Hot, 1..=1),
+    ("records", records::run, Target::Primary, 0..=1),
+    ("trickle", records::trickle, Target::Hot, 0..=2),
+    ("quitter", quitter::run, Target::Primary, 0..=1),
+    ("caller", keyspace::call_by_name, Target::Primary, 0..=1),
+    ("watcher", watch::run, Target::Primary, 0..=1),
+    ("producer", queues::produce, Target::PrimaryOrProxy, 0..=1),
+    ("consumer", queues::consume, Target::PrimaryOrProxy, 0..=2),
+    ("publisher", messages::publish, Target::Primary, 0..=1),
+    ("subscriber", messages::subscribe, Target::Primary, 0..=2),
+    ("observer", holds::run, Target::Primary, 0..=1),
+];
+
+/// The workloads whose keys must not be flushed, nor evicted without a TTL.
+const DURABLE_WORKLOADS: &[Row] = &[
+    ("ledger", ledger::write, Target::Primary, 1..=1),
+    ("ledger", ledger::write, Target::PrimaryOrProxy, 0..=3),
+    ("reader", ledger::read, Target::AnyNode, 0..=2),
+    ("tracker", tracking::run, Target::AnyNode, 0..=1),
+    ("scanner", keyspace::scan, Target::Primary, 0..=1),
+    ("cache", cache::run, Target::PrimaryOrProxy, 0..=2),
+    ("promises", promises::run, Target::Hot, 1..=2),
+    ("leases", leases::run, Target::Hot, 1..=1),
 ];
 
 pub fn start(round: &Arc<Round>, chance: &mut Chance) -> Vec<JoinHandle<()>> {
     let mut clients = Vec::new();
-    for (index, (name, workload, target, max_clients)) in WORKLOADS.into_iter().enumerate() {
-        let min_clients = u64::from(index == WORKLOADS.len() - 1);
-        for _ in 0..chance.within(min_clients..=max_clients) {
+    let rows = WORKLOADS.iter().chain(DURABLE_WORKLOADS.iter().filter(|_| !round.erases_all));
+    for (name, workload, target, count) in rows.cloned() {
+        for number in 0..chance.within(count) {
             let (round, mut chance) = (round.clone(), chance.split());
             clients.push(round::spawn(format!("{name}{}", clients.len()), move || {
                 while !round.is_stopping() {
-                    let result = Session::open(&round, target, chance.split()).and_then(|mut it| workload(&mut it));
+                    let result = Session::open(&round, target, chance.split())
+                        .and_then(|it| workload(&mut Session { number, ..it }));
                     trace!("disconnected: {result:?}");
                     kernel::sleep(round.think_time(&mut chance));
                 }
@@ -97,6 +122,8 @@ pub struct Session<'a> {
     is_proxied: bool,
     /// An ID that is unique among the sessions of a simulation.
     id: u64,
+    /// Distinguishes the clients of one workload.
+    number: u64,
     requests_left: u64,
 }
 
@@ -108,6 +135,9 @@ impl<'a> Session<'a> {
             let shards = round.fleet.plan.shards;
             node =
                 (0..TAGS.len()).map(|tag| round.route(tag)).find(|it| it % shards == victim % shards).unwrap_or(node);
+        }
+        if target == Target::Hot {
+            node = round.route(round.hot_tag);
         }
         // Sometimes connect to a random node of the shard, to simulate a client that cannot reach its primary.
         let ignores_route = round.fleet.plan.is_cluster && chance.once_in(6);
@@ -125,11 +155,23 @@ impl<'a> Session<'a> {
         let mut address = round.fleet.address(node);
         if is_proxied {
             address.set_port(PROXY_PORT);
+        } else if round.fleet.plan.has_core_ports && !chance.once_in(3) {
+            address.set_port(CORE_PORT + chance.pick(&[0, 0, 1, 1, 2, 3]));
         }
         let client = Client::connect(address)?;
         let node = round.fleet.node_at(&address.to_string()).expect("addresses are only swapped");
         let (id, requests_left) = (chance.below(u64::MAX), chance.pick(&[3, 30, 1000]));
-        Ok(Session { round, chance, client, node, server: round.fleet.pid(node), is_proxied, id, requests_left })
+        Ok(Session {
+            round,
+            chance,
+            client,
+            node,
+            server: round.fleet.pid(node),
+            is_proxied,
+            id,
+            number: 0,
+            requests_left,
+        })
     }
 
     /// Waits for the time of the next request. Returns false if the client should disconnect instead.
@@ -143,6 +185,9 @@ impl<'a> Session<'a> {
     fn tag(&mut self) -> usize {
         let shards = self.round.fleet.plan.shards;
         let is_local = |tag: &usize| self.is_proxied || self.round.route(*tag) % shards == self.node % shards;
+        if is_local(&self.round.hot_tag) && self.chance.once_in(3) {
+            return self.round.hot_tag;
+        }
         let local: Vec<usize> = (0..TAGS.len()).filter(is_local).collect();
         if local.is_empty() { self.chance.below(TAGS.len() as u64) as usize } else { self.chance.pick(&local) }
     }
@@ -152,11 +197,12 @@ impl<'a> Session<'a> {
         if self.round.fleet.plan.is_cluster { tag } else { self.tag() }
     }
 
-    /// Waits for the next reply. Panics if it has not arrived `RECOVERY_TIMEOUT` after the last fault was removed.
+    /// Waits for the next reply. Panics if no fault explains its delay, or `RECOVERY_TIMEOUT` after the last fault was removed.
     fn reply(&mut self) -> Result<Value, Lost> {
         loop {
-            match self.reply_within(5 * SECOND) {
+            match self.reply_within(self.round.longest_wait().unwrap_or(5 * SECOND)) {
                 Err(Lost::Timeout) => {
+                    assert!(self.round.longest_wait().is_none(), "node{} does not answer, without a fault", self.node);
                     assert!(self.round.time_since_healed() < RECOVERY_TIMEOUT, "node{} never answered", self.node)
                 }
                 result => return result,
@@ -170,7 +216,9 @@ impl<'a> Session<'a> {
             assert!(!FORBIDDEN.iter().any(|text| error.contains(text)), "node{} replied {error}", self.node);
         }
         if let Some((slot, node)) = self.redirect(&reply, "MOVED") {
-            (0..TAGS.len()).filter(|tag| slot_of(*tag) == slot).for_each(|tag| self.round.set_route(tag, node));
+            (0..TAGS.len())
+                .filter(|tag| slots_of(*tag).any(|it| it == slot))
+                .for_each(|tag| self.round.set_route(tag, node));
         }
         if is_rejection(&reply) && self.chance.once_in(2) {
             self.requests_left = 0;

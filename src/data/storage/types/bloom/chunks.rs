@@ -91,7 +91,8 @@ impl Bloom {
     }
 
     /// Visits all chunks that are needed to recreate the filter.
-    pub(crate) fn visit_pieces(&self, mut visit: impl FnMut(usize, &[u8])) {
+    #[doc(hidden)]
+    pub fn visit_pieces(&self, mut visit: impl FnMut(usize, &[u8])) {
         let mut number = 0;
         while self.visit_piece(number, &mut visit) {
             number += 1;

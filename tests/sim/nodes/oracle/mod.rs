@@ -1,0 +1,180 @@
+//! One oracle for all copies of the data. It replays each node's log into a [`reference`] store, and checks each copy at the
+//! copy's own position in that log:
+//!
+//! | copy | must equal | when |
+//! |---|---|---|
+//! | a core's store | the reference, once the log has caught up | on ticks, and at each snapshot's cut |
+//! | a replica's reference | a primary's reference at the same offset | before each command |
+//! | a saved or loaded snapshot | the data at a cut | at its fsync or load |
+//! | the durable part of an AOF | a state of a primary, after each transaction | at each fsync |
+//! | migrated slots | the source's reference at the handover | when the target reveals them |
+//!
+//! It runs inside the nodes' threads, and takes no simulated time.
+
+mod epochs;
+mod files;
+mod journal;
+mod past;
+mod process;
+mod reference;
+mod state;
+
+use super::coverage;
+use crate::kernel::disk::View;
+use crate::kernel::{self, HostId, MS};
+use coreslot::contract::audit::{Data, Event, Occasion};
+use coreslot::data::store::Stores;
+use files::{Aof, Dump};
+use past::Past;
+use process::Process;
+use reference::Reference;
+use state::{Name, State};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+/// The prefix of the keys in database 0 for which [`has_held`] can answer. Their values are increasing numbers.
+pub const PROMISE: &str = "promise";
+
+/// Where a machine keeps a copy. The files count only as far as they would survive a power loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Place {
+    Memory,
+    Aof,
+    Dump,
+}
+
+#[derive(Default)]
+struct Machine {
+    process: Process,
+    aof: Aof,
+    dump: Dump,
+    /// Whether the process has yet to load its files.
+    is_starting: bool,
+    config_epoch: u64,
+    /// The highest value that each [`PROMISE`] key has ever had.
+    held: BTreeMap<(Place, Name), u64>,
+}
+
+static ORACLE: Mutex<Option<(BTreeMap<HostId, Machine>, Past)>> = Mutex::new(None);
+
+fn with<T>(host: HostId, work: impl FnOnce(&mut Machine, &mut Past) -> T) -> T {
+    let mut oracle = ORACLE.try_lock().expect("the oracle makes no system call");
+    let (machines, past) = oracle.get_or_insert_default();
+    work(machines.entry(host).or_default(), past)
+}
+
+/// Records that a machine starts a new process, possibly with another disk.
+pub fn restart(host: HostId) {
+    with(host, |it, _| *it = Machine { held: std::mem::take(&mut it.held), is_starting: true, ..Machine::default() });
+    check_disk(host);
+}
+
+/// Checks the files that would survive a power loss.
+pub fn check_disk(host: HostId) {
+    with(host, |machine, past| {
+        machine.aof.update(host, View::Durable, past);
+        machine.dump.update(host, past);
+        [Place::Aof, Place::Dump].into_iter().for_each(|place| machine.record_promises(place));
+    });
+}
+
+pub fn check_packets(host: HostId, bytes: &[u8]) {
+    if bytes.starts_with(b"RCmb") {
+        with(host, |machine, _| epochs::check(host, bytes, &mut machine.config_epoch));
+    }
+}
+
+pub fn handle(host: HostId, event: Event<'_>) {
+    with(host, |machine, past| machine.handle(host, event, past));
+}
+
+/// Returns the digest of a copy, or an error if a core has had data that the log does not explain so far.
+pub fn digest(host: HostId, place: Place) -> Result<u64, String> {
+    with(host, |machine, _| {
+        let in_memory = machine.process.settled_digest()?;
+        Ok(machine.state(place).map_or(in_memory, State::digest))
+    })
+}
+
+/// Returns whether a [`PROMISE`] key has ever reached `value` in a copy.
+pub fn has_held(host: HostId, place: Place, key: &str, value: u64) -> bool {
+    with(host, |machine, _| machine.held.get(&(place, Name::Key(0, key.into()))) >= Some(&value))
+}
+
+impl Machine {
+    fn state(&self, place: Place) -> Option<&State> {
+        match place {
+            Place::Memory => self.process.state(),
+            Place::Aof => Some(self.aof.state()),
+            Place::Dump => Some(self.dump.state()),
+        }
+    }
+
+    fn record_promises(&mut self, place: Place) {
+        let mut held = std::mem::take(&mut self.held);
+        let names = Name::Key(0, PROMISE.into())..Name::Key(0, format!("{PROMISE}~").into());
+        for (name, entry) in self.state(place).map(|state| state.entries().range(names)).unwrap_or_default() {
+            let highest = held.entry((place, name.clone())).or_default();
+            *highest = entry.value.max(*highest);
+        }
+        self.held = held;
+    }
+
+    fn handle(&mut self, host: HostId, event: Event<'_>, past: &mut Past) {
+        let process = &mut self.process;
+        match event {
+            Event::Data(occasion, data) => self.inspect(host, occasion, data, past),
+            Event::Changed(args) => coverage::count_write(args),
+            Event::Untracked => process.reset(None),
+            Event::Logged(db, commands, end) => process.log(db, commands, end, past),
+            Event::Applied(stream, end) => {
+                process.follow(stream, end, past);
+                self.record_promises(Place::Memory);
+            }
+            Event::CutLogged(number, offset) => process.reach_cut(number, offset, past),
+            Event::Serialized => process.journal.count_snapshot_step(),
+            Event::Unspooled(offsets) => process.journal.count_spooled(&offsets),
+            Event::AofLoaded => {
+                let mut aof = Aof::default();
+                aof.update(host, View::Cached, past);
+                process.reset(Some(aof.into_data()));
+            }
+            Event::Exported(slots) => {
+                past.add_export(process.state().expect("a migration source logs its changes").clone());
+                process.journal.count_exported(slots);
+            }
+            Event::Imported(slots) => process.finish_import(slots),
+            Event::Claimed(slots) => process.claim(slots),
+            Event::Promoted => process.journal.count_promotion(),
+        }
+    }
+
+    fn inspect(&mut self, host: HostId, occasion: Occasion, data: Data<'_>, past: &Past) {
+        let (stores, libraries) = (data.stores.downcast_mut::<Stores>().expect("stores"), &data.libraries);
+        match occasion {
+            Occasion::Tick if data.is_tracked => self.process.compare(stores, libraries),
+            Occasion::Tick => {}
+            Occasion::Cut(number) => self.process.cut(number, stores, libraries, data.is_tracked),
+            Occasion::Visibility => self.process.compare_imports(stores, libraries, past),
+            Occasion::Loaded => {
+                let mut state = State::read(stores, libraries);
+                if std::mem::take(&mut self.is_starting) && data.is_loading {
+                    state = with_expired_keys(host, &state).unwrap_or(state);
+                }
+                past.check_snapshot("the loaded snapshot", &state, None);
+                self.process
+                    .reset((data.is_tracked || data.is_loading).then(|| Reference::copy(stores, libraries, state)));
+                self.record_promises(Place::Memory);
+            }
+        }
+    }
+}
+
+/// Returns the state in `dump.rdb`, if `loaded` lacks only its expired keys. A primary skips those when it starts.
+fn with_expired_keys(host: HostId, loaded: &State) -> Option<State> {
+    let (file, _) = Reference::load(&files::read(host, View::Cached, "dump.rdb", 0)?.1).ok()?;
+    let (file, now) = (file.state(), kernel::with(|kernel| kernel.latest_wall_clock(host)) / MS);
+    let has_expired =
+        |name| loaded.get(name).is_none() && file.get(name).and_then(|it| it.deadline).is_some_and(|it| it < now);
+    loaded.differences(file, |_| true).into_iter().all(has_expired).then(|| file.clone())
+}

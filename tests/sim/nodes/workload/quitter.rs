@@ -1,0 +1,41 @@
+//! Clients that vanish while their commands are in flight. The checkpoint verifies that they leave nothing behind.
+
+use super::Session;
+use crate::kernel::{self, MS, US};
+use crate::nodes::client::{Lost, args};
+use crate::nodes::round::TAGS;
+
+/// Pipelines that leave state on other cores. `@` and `&` are keys that never exist.
+const PIPELINES: [&str; 8] = [
+    "BLPOP @ 0",
+    "BLPOP @ 0",
+    "BZPOPMIN @ & 0",
+    "XREAD BLOCK 0 STREAMS @ $",
+    "WATCH @ &",
+    "WATCH @|MULTI|DEL &|EXEC",
+    "DEL @ &|WAIT 9 0",
+    "SSUBSCRIBE @|SUBSCRIBE &",
+];
+
+pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
+    let tag = session.tag();
+    let [key, other] = [0, 1].map(|index| format!("{{{}}}absent{index}", TAGS[session.tag_with(tag)]));
+    let pipeline = session.chance.pick(&PIPELINES).replace('@', &key).replace('&', &other);
+    let pipeline = Vec::from_iter(pipeline.split('|').map(args));
+    if session.chance.once_in(2) {
+        let mut killer = Session::connect(session.round, session.node, false, session.chance.split())?;
+        let id = session.pipeline(&[args("CLIENT ID")])?.remove(0);
+        session.client.send(&pipeline)?;
+        // After a restart, the ID would be another client's.
+        if killer.server == session.server && id.kind() == ':' {
+            killer.pipeline(&[args(&format!("CLIENT KILL ID {}", id.text()))])?;
+        }
+    } else {
+        // Closing with an unread reply resets the connection.
+        session.client.send(&[args("PING")])?;
+        kernel::sleep(session.chance.pick(&[0, MS]));
+        session.client.send(&pipeline)?;
+        kernel::sleep(session.chance.below(50 * US));
+    }
+    Ok(())
+}
