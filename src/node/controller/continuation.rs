@@ -152,7 +152,7 @@ impl Controller {
                 self.migrations.imports.lost.batch_done(self.is_cluster_replica(), &mut self.cores, outgoing);
                 self.advance_imports(outgoing);
             }
-            Then::FindUnownedKeys => self.with_cluster(outgoing, |cluster| cluster.find_strays(slots(&answers), now())),
+            Then::FindUnownedKeys => self.delete_unowned_keys(slots(&answers), outgoing),
             Then::CloseAof => self.close_aof(outgoing),
             Then::Scraped(to, mut metrics) => {
                 metrics.answers.extend(answers);

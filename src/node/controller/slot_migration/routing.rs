@@ -25,6 +25,7 @@ use coreslot_replication::LinkId;
 use coreslot_replication::apply_queue::Framing;
 use coreslot_replication::primary::DiskWait;
 use coreslot_resp::{Error, Reply};
+use coreslot_slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -262,6 +263,14 @@ impl Controller {
                 }
             }
         }
+    }
+
+    /// Schedules the deletion of the keys in those `populated` slots that this node neither owns nor is importing.
+    pub(crate) fn delete_unowned_keys(&mut self, mut populated: Vec<Slot>, outgoing: &mut Outgoing) {
+        if let Some(importing) = self.migrations.imports.slots(|_| true) {
+            populated.retain(|slot| !importing.has(*slot));
+        }
+        self.with_cluster(outgoing, |cluster| cluster.find_strays(populated, now()));
     }
 
     /// Fails the imports in `numbers`, then advances every import.
