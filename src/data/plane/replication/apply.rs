@@ -55,7 +55,13 @@ impl Plane {
             self.outbox.notify(ThreadId::BUS, notice);
         }
         batch.share.into_iter().for_each(|share| self.replication.log.begin_share(share, self.cross_core.stamp));
-        self.apply_here(&batch);
+        if is_import && self.role.state().replica {
+            // The node was demoted during the import. Only its primary may change its data now.
+            self.outbox
+                .notify(ThreadId::BUS, Notice::CannotApply(batch.window, Box::default(), Box::new(Error::ReadOnly)));
+        } else {
+            self.apply_here(&batch);
+        }
         batch.share.into_iter().for_each(|share| self.replication.log.end_share(share));
         self.replication.importing = false;
         self.outbox.send(from, Message::Applied(batch));

@@ -244,6 +244,7 @@ impl Imports {
     pub fn explain_error(&mut self, window: u64, name: &str, error: &Error) -> Option<(u64, String)> {
         let reason = match error {
             Error::OutOfMemory => "the target is out of memory: raise its maxmemory".to_owned(),
+            Error::ReadOnly => "the target has become a replica".to_owned(),
             Error::NoSuchDatabase => "the target has too few databases: raise its cluster-databases".to_owned(),
             _ => format!("the command '{name}' can't be executed: {error}"),
         };

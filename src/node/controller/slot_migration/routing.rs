@@ -250,7 +250,9 @@ impl Controller {
     }
 
     pub(crate) fn advance_imports(&mut self, outgoing: &mut Outgoing) {
-        while let Some(ClusterDriver { cluster, .. }) = &self.cluster {
+        // During a promotion, the data cores still reject imported commands. The next tick continues.
+        while let Some(ClusterDriver { cluster, .. }) = self.cluster.as_ref().filter(|_| !self.replication.is_leaving())
+        {
             match self.migrations.imports.poll(cluster, &mut self.cores, outgoing) {
                 None => return,
                 Some(ImportEvent::Sync(number)) => {
