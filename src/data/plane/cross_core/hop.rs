@@ -343,6 +343,10 @@ impl Plane {
             let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
             self.check_command(service, entry.db, command, args)?;
         }
+        if command.spec.is(flag::WRITE) && self.role.state().replica && self.settings.replica_read_only {
+            // The node was demoted while the command was in flight.
+            return Err(Error::ReadOnly);
+        }
         if self.is_oom(command.spec.flags(), &[self.core()]) {
             return Err(Error::OutOfMemory);
         }
