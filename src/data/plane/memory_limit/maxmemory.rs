@@ -70,6 +70,10 @@ impl Plane {
             self.evictor().1.evict_scripts(home);
             return true;
         }
+        if self.holds.pauses_all_writes() {
+            // As in Redis, the data must not change during a pause. EXEC checks a queued command again.
+            return true;
+        }
         if self.is_nearly_full(cores)
             && !self.with_evictor(|_, memory| cores.iter().all(|core| memory.shrink(*core, u64::MAX, None)))
         {
