@@ -33,6 +33,8 @@ pub struct CoreResizer {
     cpus: usize,
     /// The requested core count, until the resize completes.
     resizing: Option<usize>,
+    /// The highest core count ever requested. All those cores must start, because their ports are listening.
+    most_cores: usize,
     moves: VecDeque<(Slot, CoreId)>,
     /// The halt in progress, and its start time in monotonic ns.
     halt: Option<(Halt, u64)>,
@@ -67,6 +69,7 @@ impl CoreResizer {
             starter,
             cpus,
             resizing: None,
+            most_cores: 0,
             moves: VecDeque::new(),
             halt: None,
             next_at: None,
@@ -119,7 +122,7 @@ impl CoreResizer {
     /// Starts the next halt if one is due. Returns whether it did.
     pub(crate) fn try_halt(&mut self, may_halt: bool, cores: usize, outgoing: &mut Outgoing) -> bool {
         self.next_at.take_if(|at| *at <= now().mono_ms);
-        let has_work = self.resizing.is_some() || self.has_moves();
+        let has_work = self.resizing.is_some() || self.has_moves() || self.lacks_cores(cores);
         let is_due = has_work && self.halt.is_none() && self.next_at.is_none() && may_halt;
         if is_due {
             let halt = Halt::begin(cores, self.lacks_cores(cores), &mut outgoing.messages);
@@ -129,7 +132,7 @@ impl CoreResizer {
     }
 
     pub(crate) fn lacks_cores(&self, cores: usize) -> bool {
-        self.resizing.is_some_and(|wanted| wanted > cores)
+        self.most_cores > cores
     }
 
     /// Records a data core's answer during a halt.
@@ -170,6 +173,7 @@ impl CoreResizer {
     /// Plans the slot moves for the configured number of cores.
     pub(crate) fn resize_cores(&mut self, config: &Config, owners: &OwnerMap) {
         let wanted = config.data_cores(self.cpus);
+        self.most_cores = self.most_cores.max(wanted);
         let goal = OwnerMap::new(wanted, config.has_core_ports());
         let moves = Slot::all().map(|slot| (slot, goal.of(slot))).filter(|(slot, core)| owners.of(*slot) != *core);
         (self.resizing, self.moves, self.next_at) = (Some(wanted), moves.collect(), Some(now().mono_ms));
