@@ -106,6 +106,27 @@ fn a_new_data_core_gets_its_port_or_is_refused() {
 }
 
 #[test]
+fn the_ports_of_a_revoked_increase_are_served() {
+    let node = Node::start_cluster(&["--data-cores", "1", "--save", "", "--rdb-key-save-delay", "100000000"]);
+    let mut client = node.connect();
+    // No core starts during a snapshot.
+    for line in ["SET a 1", "BGSAVE", "CONFIG SET data-cores 3", "CONFIG SET data-cores 1", "BGSAVE CANCEL"] {
+        assert!(client.run(line).starts_with(b"+"), "{line}");
+    }
+    assert_eq!(Client::connect(node.core_port(2)).run("GET a").strings(), ["1"]);
+}
+
+#[test]
+fn nothing_is_evicted_during_a_write_pause() {
+    let node = Node::start(&["--data-cores", "1", "--maxmemory-policy", "allkeys-random", "--save", ""]);
+    let mut client = node.connect();
+    for line in ["SET a 1", "CLIENT PAUSE 100000 WRITE", "CONFIG SET maxmemory 1", "MULTI", "GET a", "DISCARD"] {
+        assert!(client.run(line).starts_with(b"+"), "{line}");
+    }
+    assert_eq!(client.call(&["EVAL_RO", "return redis.call('exists','a')", "0"]).int(), 1);
+}
+
+#[test]
 fn hot_slots_of_one_core_are_spread() {
     let node = Node::start(&["--data-cores", "2", "--save", ""]);
     let (mut client, owners) = (node.connect(), OwnerMap::new(2, false));

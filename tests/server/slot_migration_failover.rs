@@ -44,16 +44,34 @@ fn send_syncslots(client: &mut Client, subcommand: &str) {
     client.send(&encode(&command));
 }
 
-#[test]
-fn target_failover_discards_partial_import() {
-    let [source, mut target, _third, replica] = cluster(1);
-    assert_eq!(source.connect().run("SET {b}key value"), "+OK\r\n");
+/// Plays the source of a migration that has sent one key of slot 3300.
+fn begin_import(source: &Node, target: &Node) -> Client {
     let mut sender = target.connect();
     let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 3300 3300", source.id(), "7".repeat(40));
     send_syncslots(&mut sender, &establish);
     assert_eq!(sender.reply(), "+OK\r\n");
     send_syncslots(&mut sender, "ACK");
     sender.send(&encode(&["SET", "{b}key", "value"]));
+    sender
+}
+
+#[test]
+fn import_right_after_a_promotion_keeps_its_keys() {
+    let [source, _primary, _third, target] = cluster(1);
+    let mut client = target.connect();
+    assert_eq!(client.run("CLUSTER FAILOVER TAKEOVER"), "+OK\r\n");
+    let _sender = begin_import(&source, &target);
+    eventually("the key has arrived", || client.run("CLUSTER COUNTKEYSINSLOT 3300").int() == 1);
+    // Keys in foreign slots are deleted once their owner has answered a ping.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert_eq!(client.run("CLUSTER COUNTKEYSINSLOT 3300").int(), 1);
+}
+
+#[test]
+fn target_failover_discards_partial_import() {
+    let [source, mut target, _third, replica] = cluster(1);
+    assert_eq!(source.connect().run("SET {b}key value"), "+OK\r\n");
+    let _sender = begin_import(&source, &target);
     eventually("the replica has the imported key", || replica.connect().run("CLUSTER COUNTKEYSINSLOT 3300").int() == 1);
     kill_and_wait_for(&mut target, &replica);
     eventually("the promoted replica deletes the imported key", || {

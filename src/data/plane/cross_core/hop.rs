@@ -343,7 +343,7 @@ impl Plane {
             let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
             self.check_command(service, entry.db, command, args)?;
         }
-        if command.spec.is(flag::WRITE) && self.role.state().replica && self.settings.replica_read_only {
+        if command.spec.is(flag::WRITE) && self.role.is_read_only() {
             // The node was demoted while the command was in flight.
             return Err(Error::ReadOnly);
         }

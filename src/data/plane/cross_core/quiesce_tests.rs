@@ -510,3 +510,14 @@ fn a_statistics_reset_reaches_the_stores_of_a_suspended_script() {
     node.settle();
     assert!(node.planes.iter().all(|plane| plane.stores.home().stats.misses == 0));
 }
+
+#[test]
+fn hop_is_rejected_by_a_demoted_owner() {
+    let mut node = Node::new(2, 1, Settings::default());
+    let owner = node.planes[0].stores.owners().of(coreslot_slot::Slot::of_key(b"a"));
+    let client = node.connect(1 - owner.index());
+    let demotion = Query::SetState(Arc::new(NodeState { replica: true, ..NodeState::default() }));
+    node.send_from_bus(owner.into(), Message::Ask(QueryId(1), demotion));
+    assert!(node.call(client, "SET a 1").starts_with("-READONLY"));
+    assert_eq!(node.call(client, "EXISTS a"), ":0\r\n");
+}
