@@ -26,6 +26,16 @@ pub enum Health {
     Full { room: usize },
     /// Each modification or fsync fails with probability 1 / `once_in`.
     Failing { once_in: u64 },
+    /// One kind of call fails, either on the files that already exist or on later ones. Everything else proceeds.
+    Broken { call: Call, on_new_files: bool },
+}
+
+/// A kind of system call that can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Call {
+    Write,
+    Sync,
+    Rename,
 }
 
 /// Which version of the files to look at.
@@ -93,6 +103,8 @@ pub struct Disk {
     nodes: Vec<Node>,
     chance: Chance,
     health: Health,
+    /// The first inode that was created after the last change of `health`.
+    first_new: Inode,
     sync_time: u64,
     /// The machine's wall clock, as Unix time in nanoseconds.
     time: u64,
@@ -101,7 +113,7 @@ pub struct Disk {
 impl Disk {
     pub(super) fn new(mut chance: Chance) -> Disk {
         let sync_time = chance.pick(&[50 * US, MS, 10 * MS]);
-        let mut disk = Disk { nodes: Vec::new(), chance, health: Health::Good, sync_time, time: 0 };
+        let mut disk = Disk { nodes: Vec::new(), chance, health: Health::Good, first_new: 0, sync_time, time: 0 };
         disk.add(Content::Directory(BTreeMap::new()));
         disk
     }
@@ -111,7 +123,7 @@ impl Disk {
     }
 
     pub fn set_health(&mut self, health: Health) {
-        self.health = health;
+        (self.health, self.first_new) = (health, self.nodes.len());
     }
 
     /// Makes everything durable, as the kernel's writeback eventually does.
@@ -176,6 +188,11 @@ impl Disk {
             Health::Failing { once_in } if self.chance.once_in(once_in) => Err(EIO),
             _ => Ok(()),
         }
+    }
+
+    fn check_call(&mut self, call: Call, inode: Inode) -> Result<(), Errno> {
+        let is_broken = self.health == Health::Broken { call, on_new_files: inode >= self.first_new };
+        if is_broken { Err(EIO) } else { self.check_health() }
     }
 
     fn entries(&self, inode: Inode) -> Result<&BTreeMap<OsString, Inode>, Errno> {
@@ -246,7 +263,7 @@ impl Disk {
         if inode.is_none() || exchanges && replaced.is_none() {
             return Err(ENOENT);
         }
-        self.check_health()?;
+        self.check_call(Call::Rename, inode.unwrap_or(ROOT))?;
         let left = replaced.filter(|_| exchanges);
         if source == target {
             self.change(source, Change::Entries(vec![(old_name, left), (new_name, inode)]));
@@ -266,7 +283,7 @@ impl Disk {
 
     pub(super) fn write(&mut self, inode: Inode, offset: usize, mut bytes: &[u8]) -> Result<usize, Errno> {
         let allocated = self.data(inode)?.len().saturating_sub(offset);
-        self.check_health()?;
+        self.check_call(Call::Write, inode)?;
         if let Health::Full { room } = &mut self.health {
             bytes = &bytes[..bytes.len().min(allocated + *room)];
             *room -= bytes.len().saturating_sub(allocated);
@@ -305,7 +322,7 @@ impl Disk {
     }
 
     pub(super) fn finish_sync(&mut self, inode: Inode, changes: usize) -> Result<(), Errno> {
-        self.check_health()?;
+        self.check_call(Call::Sync, inode)?;
         self.persist(inode, changes);
         Ok(())
     }

@@ -36,6 +36,8 @@ pub struct Client {
     input: Vec<u8>,
     framer: Framer,
     is_quiet: bool,
+    /// The pause between the pieces in which a pipeline is sent, or 0 to send it at once.
+    gap: u64,
 }
 
 /// Splits a command at its spaces.
@@ -53,12 +55,17 @@ impl Client {
         let stream =
             TcpStream::connect_timeout(&address.into(), Duration::from_nanos(TIMEOUT)).or(Err(Lost::Closed))?;
         SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(2))).unwrap();
-        Ok(Client { stream, address, input: Vec::new(), framer: Framer::default(), is_quiet: false })
+        Ok(Client { stream, address, input: Vec::new(), framer: Framer::default(), is_quiet: false, gap: 0 })
     }
 
     /// Excludes this connection's requests and replies from the trace.
     pub fn quiet(self) -> Client {
         Client { is_quiet: true, ..self }
+    }
+
+    /// Sends each pipeline in pieces, so that the node reads it in several turns.
+    pub fn with_gap(self, gap: u64) -> Client {
+        Client { gap, ..self }
     }
 
     pub fn send(&mut self, commands: &[Args]) -> Result<(), Lost> {
@@ -77,7 +84,14 @@ impl Client {
                 }
             }
         }
-        self.stream.write_all(&bytes).or(Err(Lost::Closed))
+        let length = if self.gap == 0 { bytes.len() } else { bytes.len().div_ceil(commands.len().clamp(1, 5)) };
+        for (index, piece) in bytes.chunks(length.max(1)).enumerate() {
+            if index > 0 {
+                kernel::sleep(self.gap);
+            }
+            self.stream.write_all(piece).or(Err(Lost::Closed))?;
+        }
+        Ok(())
     }
 
     /// Returns the next reply or push message.

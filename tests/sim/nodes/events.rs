@@ -7,10 +7,21 @@
 use super::checkpoint::Layout;
 use super::faults::Fault;
 use super::fleet::Node;
+use super::focus::Focus;
 use super::operator::Operation;
 use super::plan::Plan;
 use crate::chance::Chance;
 use crate::kernel::{MS, SECOND};
+
+/// How long the faults of a round last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Durations {
+    /// Mostly shorter than the time between two operations.
+    Short,
+    Any,
+    /// At least until the final fault, which stops the victim.
+    UntilEnd,
+}
 
 /// The fields of the same names in a [`Round`](super::round::Round).
 pub struct Events {
@@ -18,7 +29,7 @@ pub struct Events {
     pub operations: Vec<(u64, Operation)>,
     pub victim: Option<Node>,
     pub source: Node,
-    pub escalates: bool,
+    pub durations: Durations,
     pub end: u64,
 }
 
@@ -40,11 +51,12 @@ fn schedule<T: Copy>(
 
 impl Events {
     pub fn choose(plan: &Plan, layout: &Layout, start: u64, chance: &mut Chance) -> Events {
-        if plan.has_slow_links && chance.once_in(2) {
+        if plan.has_slow_links && chance.once_in(3) {
             return Events::slow_transfer(plan, layout, start, chance);
         }
-        if chance.once_in(3) {
-            return Events::repetition(plan, layout, start, chance);
+        let usual = (plan.replicas > 0 && chance.once_in(2)).then_some(Focus::Replication);
+        if let Some(focus) = plan.focus.or(usual).filter(|_| !chance.once_in(4)) {
+            return Events::drill(focus, plan, layout, start, chance);
         }
         let mut end = start + chance.pick(&[300 * MS, 2 * SECOND, 4 * SECOND]);
         let is_gentle = chance.once_in(5);
@@ -78,7 +90,8 @@ impl Events {
             operations.truncate(if chance.once_in(3) { 0 } else { usize::MAX });
         }
         let source = victim.unwrap_or_else(|| chance.pick(&layout.primaries));
-        Events { faults, operations, victim, source, escalates, end }
+        let durations = if escalates { Durations::UntilEnd } else { Durations::Any };
+        Events { faults, operations, victim, source, durations, end }
     }
 
     /// A primary sends a snapshot on a slow link. Meanwhile, the operator may do something else, and either end may stop.
@@ -100,31 +113,43 @@ impl Events {
             operations.extend(schedule(&Operation::choices(plan, false), 3, 3, began, end.min(began + SECOND), chance));
         }
         let victim = if chance.once_in(if faults.len() > 1 { 4 } else { 2 }) { receiver } else { source };
-        Events { faults, operations, victim: Some(victim), source, escalates: true, end }
+        Events { faults, operations, victim: Some(victim), source, durations: Durations::UntilEnd, end }
     }
 
-    /// The operator repeats one operation, and each time interferes with it while it is in progress. The last may meet a fault.
-    fn repetition(plan: &Plan, layout: &Layout, start: u64, chance: &mut Chance) -> Events {
-        use Operation::{Failover, FullSync, MoveSlot, Reconnect, Resize, Rewrite};
-        let is_gentle = chance.once_in(2);
-        let choices = Operation::choices(plan, is_gentle);
-        let lasting = choices
-            .iter()
-            .copied()
-            .filter(|it| matches!(it, Failover | FullSync | MoveSlot | Reconnect | Resize | Rewrite));
-        let (repeated, mut operations, mut end) = (chance.pick(&Vec::from_iter(lasting)), Vec::new(), start);
+    /// A series of short trials. In each, the operator starts an operation, perhaps under a fault, and a fault or a second operation
+    /// interferes. An event at the time of an operation follows it by a few [`steps`](super::steps).
+    fn drill(focus: Focus, plan: &Plan, layout: &Layout, start: u64, chance: &mut Chance) -> Events {
+        let is_gentle = chance.once_in(3);
+        let any_operation = Operation::choices(plan, is_gentle);
+        let any_fault = if is_gentle { vec![Fault::SlowThread] } else { Fault::choices(plan, true) };
+        let own_operations = Vec::from_iter(focus.operations().iter().copied().filter(|it| any_operation.contains(it)));
+        let own_faults = Vec::from_iter(focus.faults().iter().copied().filter(|it| any_fault.contains(it)));
+        let stops = Vec::from_iter(any_fault.into_iter().filter(|it| it.is_stop() || *it == Fault::Promote));
+        let kinds = [(); 2].map(|()| chance.pick(&own_operations));
+        let (has_faults, has_stop) = (!is_gentle || chance.once_in(2), !is_gentle && !chance.once_in(3));
+        let (mut faults, mut operations, mut end) = (Vec::new(), Vec::new(), start);
         let delay = |chance: &mut Chance| {
-            let longest = chance.pick(&[MS, 5 * MS, 30 * MS]);
+            let longest = chance.pick(&[0, 0, 0, MS, 5 * MS, 30 * MS]);
             chance.below(longest)
         };
-        for _ in 0..6 {
-            end += chance.within(50 * MS..=400 * MS);
-            operations.push((end, repeated));
-            operations.extend(chance.once_in(2).then(|| (end + delay(chance), chance.pick(&choices))));
+        for trial in (0..chance.within(3..=8)).rev() {
+            end += chance.within(80 * MS..=300 * MS);
+            operations.push((end, chance.pick(&kinds)));
+            if has_faults && chance.once_in(2) {
+                faults.push((end - chance.within(MS..=40 * MS), chance.pick(&own_faults)));
+            }
+            let time = end + delay(chance);
+            match chance.below(5) {
+                _ if trial == 0 && has_stop => faults.push((time, chance.pick(&stops))),
+                0 | 1 if has_faults => faults.push((time, chance.pick(&own_faults))),
+                0..=2 => operations.push((time, chance.pick(&any_operation))),
+                3 => operations.push((time, chance.pick(&own_operations))),
+                _ => {}
+            }
         }
-        let faults =
-            Vec::from_iter((!is_gentle).then(|| (end + delay(chance), chance.pick(&Fault::choices(plan, true)))));
-        let [victim, source] = [(); 2].map(|()| chance.pick(&layout.primaries));
-        Events { faults, operations, victim: Some(victim), source, escalates: false, end: end + 50 * MS }
+        let [primary, source] = [(); 2].map(|()| chance.pick(&layout.primaries));
+        let any_node = chance.below(plan.nodes() as u64) as Node;
+        let victim = Some(if focus == Focus::Replication || chance.once_in(4) { any_node } else { primary });
+        Events { faults, operations, victim, source, durations: Durations::Short, end: end + 200 * MS }
     }
 }

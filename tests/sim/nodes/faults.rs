@@ -2,13 +2,15 @@
 //! loss that they may cause, and removes the faults again.
 
 use super::client::{self, Client};
+use super::events::Durations;
 use super::fleet::{BUS_PORT, Fleet, Node, PORT, eventually};
 use super::loss::Stop;
 use super::operator::Operation;
 use super::plan::Plan;
 use super::round::Round;
+use super::steps;
 use crate::chance::Chance;
-use crate::kernel::disk::Health;
+use crate::kernel::disk::{Call, Health};
 use crate::kernel::network::{Rule, SlowLink};
 use crate::kernel::{self, MS, Pid, SECOND, US};
 use crate::net::Verdict;
@@ -64,7 +66,7 @@ impl Fault {
         add_if(plan.replicas > 0, &[BlockReplication; 6]);
         add_if(plan.replicas > 0 && !plan.is_cluster, &[Promote; 8]);
         add_if(plan.shards > 1, &[BlockBus, Crash, CleanRestart]);
-        add_if(plan.shards > 1 && !has_one_victim, &[SwapAddresses, SwapAddresses]);
+        add_if(plan.shards > 2 && !has_one_victim, &[SwapAddresses, SwapAddresses]);
         add_if(plan.has_automatic_failover() && has_one_victim, &[ReturnEmpty, ReturnEmpty]);
         choices
     }
@@ -129,15 +131,21 @@ impl<'a> Injector<'a> {
         for (time, fault) in &self.round.faults {
             self.run_until(*time);
             let node = self.round.target(&mut self.chance);
-            let longest = self.chance.pick(&[10 * MS, 500 * MS, 3 * SECOND, 3 * SECOND]);
-            let min_duration = if self.round.escalates { self.round.end - time } else { 0 };
+            if self.round.operations.iter().any(|(other, _)| other == time) {
+                steps::skip(&mut self.chance);
+            }
+            let longest = match self.round.durations {
+                Durations::Short if !self.chance.once_in(8) => self.chance.pick(&[50 * MS, 200 * MS]),
+                _ => self.chance.pick(&[10 * MS, 500 * MS, 3 * SECOND, 5 * SECOND]),
+            };
+            let min_duration = if self.round.durations == Durations::UntilEnd { self.round.end - time } else { 0 };
             let duration = min_duration + self.chance.within(MS..=longest);
             trace!("=== {fault:?} on node{node} for {} ms", duration / MS);
             let repairs = self.inject(*fault, node);
             self.repairs.extend(repairs.into_iter().map(|repair| (kernel::now() + duration, repair)));
         }
         let last = self.repairs.iter().map(|(time, _)| *time).max().unwrap_or(0);
-        self.run_until(last.clamp(self.round.end, self.round.end + 2 * SECOND));
+        self.run_until(last.clamp(self.round.end, self.round.end + 4 * SECOND));
         // Repair the disks first, so that the stopped nodes can restart.
         self.repairs.sort_by_key(|(_, repair)| matches!(repair, Repair::Start(_)));
         std::mem::take(&mut self.repairs).into_iter().for_each(|(_, repair)| self.repair(repair));
@@ -155,7 +163,7 @@ impl<'a> Injector<'a> {
             }
         }
         self.restart_exited();
-        if self.has_promoted {
+        if self.has_promoted || self.round.has_operation(Operation::Rechain) {
             self.fleet.nodes().for_each(|node| _ = self.fleet.run_until_ok(node, &self.replicaof(node)));
         }
         self.erased.iter().for_each(|node| self.readmit(*node));
@@ -236,8 +244,14 @@ impl<'a> Injector<'a> {
                 self.impair_disk(node, Health::Slow { up_to, stalls_writes })
             }
             Fault::FullDisk => {
-                let room = self.chance.below(2000) as usize;
+                let most = self.chance.pick(&[100, 2000, 40_000]);
+                let room = self.chance.below(most) as usize;
                 self.impair_disk(node, Health::Full { room })
+            }
+            Fault::FailingDisk if !self.chance.once_in(3) => {
+                let call = self.chance.pick(&[Call::Write, Call::Write, Call::Sync, Call::Sync, Call::Rename]);
+                let on_new_files = call == Call::Rename || self.chance.once_in(3);
+                self.impair_disk(node, Health::Broken { call, on_new_files })
             }
             Fault::FailingDisk => {
                 let once_in = self.chance.pick(&[1, 5, 30]);

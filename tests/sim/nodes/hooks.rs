@@ -4,6 +4,7 @@
 use super::coverage::{self, Goal};
 use super::oracle;
 use super::plan::Plan;
+use super::steps;
 use super::workload::records;
 use crate::kernel;
 use coreslot::base::simulation::{self, Hooks, RarePath};
@@ -34,7 +35,12 @@ pub fn set_calm(is_calm: bool) {
 fn on_event(event: Event<'_>) {
     let host = kernel::with(|kernel| kernel.host());
     let (is_cut, is_step) = (matches!(event, Event::Data(Occasion::Cut(_), _)), matches!(event, Event::Serialized));
+    let is_milestone =
+        is_cut || matches!(event, Event::CutLogged(..) | Event::Exported(_) | Event::Imported(_) | Event::Claimed(_));
     oracle::handle(host, event);
+    if is_milestone {
+        steps::count();
+    }
     if is_cut {
         records::react(host);
     } else if is_step {
@@ -60,6 +66,7 @@ impl log::Log for Logger {
             if record.level() <= log::Level::Info {
                 log_barrier::request();
             }
+            steps::count();
         }
     }
 

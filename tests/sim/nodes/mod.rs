@@ -16,14 +16,17 @@ mod coverage;
 mod events;
 mod faults;
 mod fleet;
+mod focus;
 mod history;
 mod hooks;
 mod loss;
 mod operator;
 mod oracle;
 mod plan;
+mod resharding;
 mod round;
 mod runner;
+mod steps;
 mod workload;
 
 // The command generator is shared with the differential tests. The simulator uses only part of it, hence `allow(dead_code)`.
@@ -48,7 +51,7 @@ use std::sync::Arc;
 /// Simulates one seed, and exits the process.
 fn simulate(seed: u64, is_tracing: bool) -> ! {
     let mut chance = Chance::new(seed);
-    let plan = Plan::choose(&mut chance);
+    let plan = Plan::choose(focus::Focus::of_seed(seed), &mut chance);
     hooks::install(&plan);
     let taps = kernel::Taps { after_fsync: oracle::check_disk, before_send: oracle::check_packets };
     kernel::run(chance.below(u64::MAX), is_tracing, taps, move || {
@@ -64,6 +67,7 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
             workload::records::populate(&fleet, &layout, &mut chance).expect("idle nodes answer");
             let round = Arc::new(Round::choose(number, fleet.clone(), layout, &mut chance));
             hooks::set_calm(round.faults.is_empty());
+            oracle::require_for_claims(round.copies_of_imports());
             let clients = workload::start(&round, &mut chance);
             let operator = operator::start(&round, &mut chance);
             let mut faults = faults::Injector::new(&round, chance.split());

@@ -2,14 +2,13 @@
 //!
 //! The operator's commands may fail because of concurrent faults, but they must never lose data.
 
-use super::checkpoint::{self, Layout};
 use super::client::args;
-use super::coverage::{self, Goal};
 use super::faults::Fault;
 use super::fleet::{Fleet, Node, PORT, eventually};
 use super::plan::{AckPolicy, DATABASES, Plan, TUNABLES};
-use super::round::{self, Round, TAGS, hash_tag, slots_of};
-use super::value::Value;
+use super::resharding::{move_keys, move_slot};
+use super::round::{self, Round};
+use super::steps;
 use crate::chance::Chance;
 use crate::kernel::{self, MS};
 use std::sync::Arc;
@@ -33,6 +32,7 @@ pub enum Operation {
     MoveSlot,
     MoveKeys,
     RestartAof,
+    Rechain,
 }
 
 impl Operation {
@@ -47,6 +47,7 @@ impl Operation {
         add_if(plan.has_aof(), &[Rewrite, Rewrite, Rewrite]);
         add_if(plan.replicas > 0, &[Reconnect, FullSync, FullSync]);
         add_if(plan.has_automatic_failover() || plan.replicas > 0 && is_gentle, &[Failover; 4]);
+        add_if(plan.replicas == 2 && !plan.is_cluster, &[Rechain, Rechain]);
         add_if(plan.shards > 1, &[MoveSlot; 7]);
         add_if(plan.shards > 1 && is_gentle, &[MoveKeys; 6]);
         add_if(plan.has_aof() && plan.ack_policy == AckPolicy::Memory && is_gentle, &[RestartAof]);
@@ -57,8 +58,12 @@ impl Operation {
 pub fn start(round: &Arc<Round>, chance: &mut Chance) -> JoinHandle<()> {
     let (round, mut chance) = (round.clone(), chance.split());
     round::spawn("operator".into(), move || {
+        let mut previous = 0;
         for (time, operation) in &round.operations {
             kernel::sleep(time.saturating_sub(kernel::now()));
+            if std::mem::replace(&mut previous, *time) == *time {
+                steps::skip(&mut chance);
+            }
             let any = chance.below(round.fleet.plan.nodes() as u64) as Node;
             let usual = if *operation == Operation::FullSync { round.source } else { round.target(&mut chance) };
             let node = if chance.once_in(5) { any } else { usual };
@@ -122,6 +127,7 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
             .map(drop)
             .or_else(|_| run("CLUSTER FAILOVER")),
         Operation::Failover => fail_over_standalone(fleet, chance),
+        Operation::Rechain => rechain(round, chance),
         Operation::MoveSlot => move_slot(round, chance),
         Operation::MoveKeys => move_keys(round, chance),
         Operation::RestartAof => {
@@ -137,6 +143,9 @@ fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String
     let old = fleet.standalone_primary();
     let new = chance.pick(&fleet.siblings(old));
     let result = fleet.run(old, &format!("FAILOVER TO {} {PORT} TIMEOUT 2000", fleet.address(new).ip()));
+    if chance.once_in(6) {
+        _ = fleet.run(old, "CLIENT KILL TYPE replica");
+    }
     let has_failed_over = eventually("the failover has ended", || {
         let info = fleet.connect(old)?.quiet().fields("INFO replication")?;
         let state = info.get("master_failover_state");
@@ -150,83 +159,14 @@ fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String
     result.map(drop)
 }
 
-fn tag_to_move(round: &Round, chance: &mut Chance) -> usize {
-    if chance.once_in(6) { chance.below(TAGS.len() as u64) as usize } else { round.hot_tag }
-}
-
-/// Starts an atomic slot migration, and sometimes cancels it.
-fn move_slot(round: &Round, chance: &mut Chance) -> Result<(), String> {
-    let (fleet, tag) = (&*round.fleet, tag_to_move(round, chance));
-    let source = round.route(tag);
-    let target = chance.pick(&Vec::from_iter(round.layout.primaries.iter().copied().filter(|node| *node != source)));
-    let target = round.victim.filter(|it| *it != source && round.layout.primaries.contains(it)).unwrap_or(target);
-    let ranges: String = slots_of(tag).map(|slot| format!("{slot} {slot} ")).collect();
-    round.risks().move_slot(tag);
-    fleet.run(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", round.layout.ids[target]))?;
-    if chance.once_in(6) && !round.has_fault(|fault| fault != Fault::SlowThread) {
-        kernel::sleep(chance.below(5 * MS));
-        fleet.run(source, "CLUSTER CANCELSLOTMIGRATIONS")?;
-    }
-    Ok(())
-}
-
-/// Moves the slots of a tag key by key, as `redis-cli --cluster reshard` does.
-fn move_keys(round: &Round, chance: &mut Chance) -> Result<(), String> {
-    let (fleet, tag) = (&*round.fleet, tag_to_move(round, chance));
-    if round.has_operation(Operation::Failover) {
+/// Makes one of two standalone replicas follow the primary, and the other follow either of them.
+fn rechain(round: &Round, chance: &mut Chance) -> Result<(), String> {
+    if round.has_fault(|fault| fault == Fault::Promote) {
         return Err("the roles may be changing".into());
     }
-    let layout = eventually("the cluster is stable", || checkpoint::read_layout(fleet));
-    let (source, target) = (layout.owners[tag], chance.pick(&layout.primaries));
-    if source == target {
-        return Err("the target has the slot".into());
-    }
-    round.risks().move_slot(tag);
-    fleet.run_until_ok(target, "CONFIG SET maxmemory 0");
-    slots_of(tag).for_each(|slot| move_keys_of(slot, fleet, &layout, [source, target], chance));
-    Ok(())
-}
-
-fn move_keys_of(slot: u16, fleet: &Fleet, layout: &Layout, [source, target]: [Node; 2], chance: &mut Chance) {
-    fleet.run_until_ok(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", layout.ids[source]));
-    _ = remove_stray_key(slot, fleet, target, chance);
-    fleet.run_until_ok(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", layout.ids[target]));
-    let run = |db: u64, line: &str| {
-        eventually(&format!("{line} succeeds"), || {
-            let mut client = fleet.connect(source)?;
-            let replies = [client.run(&format!("SELECT {db}"))?, client.run(line)?];
-            if replies.iter().any(Value::is_error) { Err(format!("{replies:?}")) } else { Ok(replies[1].clone()) }
-        })
-    };
-    for db in 0..DATABASES {
-        while let keys = run(db, &format!("CLUSTER GETKEYSINSLOT {slot} {}", chance.within(1..=20)))
-            && !keys.items().is_empty()
-        {
-            let keys = keys.texts().collect::<Vec<_>>().join(" ");
-            let reply =
-                run(db, &format!("MIGRATE {} {PORT}  {db} 60000 REPLACE KEYS {keys}", fleet.address(target).ip()));
-            if reply.text() == "OK" {
-                coverage::count(Goal::Write("migrate"));
-            }
-            kernel::sleep(chance.below(3 * MS));
-        }
-    }
-    for node in [target, source] {
-        fleet.run_until_ok(node, &format!("CLUSTER SETSLOT {slot} NODE {}", layout.ids[target]));
-    }
-}
-
-/// Puts a key into an empty slot that `target` is importing, as an interrupted migration would, and then empties the slot.
-fn remove_stray_key(slot: u16, fleet: &Fleet, target: Node, chance: &mut Chance) -> Result<(), String> {
-    let (mut client, count) = (fleet.connect(target)?, format!("CLUSTER COUNTKEYSINSLOT {slot}"));
-    let (name, line) = match chance.once_in(2) {
-        true => ("trimslots", format!("TRIMSLOTS RANGES 1 {slot} {slot}")),
-        false => ("cluster|flushslot", format!("CLUSTER FLUSHSLOT {slot}")),
-    };
-    client.run("ASKING")?;
-    if !client.run(&format!("SET {{{}}}stray 1", hash_tag(slot)))?.is_error() && !client.run(&line)?.is_error() {
-        assert_eq!(fleet.run(target, &count)?.text(), "0", "{line} has left a key");
-        coverage::count(Goal::Write(name));
-    }
-    Ok(())
+    let (fleet, primary) = (&*round.fleet, round.fleet.standalone_primary());
+    let (replicas, first) = (fleet.siblings(primary), chance.below(2) as usize);
+    let follow = |node, upstream| fleet.run(node, &format!("REPLICAOF {} {PORT}", fleet.address(upstream).ip()));
+    follow(replicas[first], primary)?;
+    follow(replicas[1 - first], if chance.once_in(4) { primary } else { replicas[first] }).map(drop)
 }

@@ -3,6 +3,7 @@
 //! traffic, faults and operator commands.
 
 use super::fleet::CORE_PORT;
+use super::focus::Focus;
 use crate::chance::Chance;
 use crate::kernel::US;
 use coreslot::base::simulation::Threshold;
@@ -82,6 +83,7 @@ const BASE: &str = "io-backend epoll\npin-cores no\njemalloc-bg-thread no\nbind 
     enable-debug-command yes\ntcp-keepalive 3\nshutdown-timeout 1\nproto-max-bulk-len 1mb\nnotify-keyspace-events K$\n";
 
 pub struct Plan {
+    pub focus: Option<Focus>,
     pub is_cluster: bool,
     pub shards: usize,
     /// The number of replicas per shard.
@@ -107,14 +109,12 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn choose(chance: &mut Chance) -> Plan {
+    pub fn choose(focus: Option<Focus>, chance: &mut Chance) -> Plan {
         use Persistence::{AofAlways, AofEverySecond, AofNoFsync, Snapshots};
-        let (is_cluster, shards) =
-            chance.pick(&[(false, 1), (false, 1), (false, 1), (true, 1), (true, 3), (true, 3), (true, 3)]);
-        let replicas =
-            if shards == 1 { chance.pick(&[0, 1, 1, 2]) } else { chance.pick(&[0, 0, 1, 1, 1, 1, 1, 1, 1, 2]) };
+        let (is_cluster, shards, replicas) = chance.pick(Focus::deployments(focus));
         let has_slow_links = shards + replicas > 1 && chance.once_in(2);
         let mut plan = Plan {
+            focus,
             is_cluster,
             shards,
             replicas,
@@ -133,13 +133,16 @@ impl Plan {
             thresholds: choose_thresholds(has_slow_links, chance),
             configs: Vec::new(),
         };
-        if chance.once_in(3) {
+        if chance.once_in(if shards > 1 { 2 } else { 3 }) {
             plan.ack_policy = plan.any_ack_policy(chance);
             plan.has_lease_reads = shards > 1 && plan.ack_policy.waits_for_replicas() && chance.once_in(2);
         }
         let common = plan.common_config(chance);
         plan.configs = (0..plan.nodes()).map(|_| common.clone() + &choose_tunables(chance)).collect();
-        if chance.once_in(8) {
+        if focus == Some(Focus::Cores) {
+            plan.configs[0] += "data-cores 4\n";
+        }
+        if chance.once_in(10) {
             let node = chance.below(plan.nodes() as u64) as usize;
             plan.configs[node] += "data-cores 16\n";
         }
@@ -163,7 +166,7 @@ impl Plan {
     }
 
     pub fn has_automatic_failover(&self) -> bool {
-        self.shards > 1 && self.replicas > 0
+        self.shards > 2 && self.replicas > 0
     }
 
     /// Returns whether a round's faults can last long enough for an unreachable primary to be replaced. That is the case if the
@@ -231,7 +234,9 @@ fn choose_thresholds(has_slow_links: bool, chance: &mut Chance) -> Vec<u64> {
             Threshold::ScriptSliceNs => return chance.pick(&[1, 300, 1000]),
             Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),
             // Above this limit, a pipeline is not isolated. See "Multiple cores" in compatibility.md.
-            Threshold::HopReplies if !chance.once_in(4) => return threshold.standard(),
+            Threshold::HopReplies => {
+                return if chance.once_in(3) { chance.within(16..=200) } else { threshold.standard() };
+            }
             // The data is small, so these must be too for a snapshot to take many steps, or to wait for its receiver.
             Threshold::SnapshotPart if !chance.once_in(4) => return threshold.minimum(),
             Threshold::WrittenAtOnce if chance.once_in(2) => return chance.within(64..=1000),

@@ -2,12 +2,14 @@
 //! shared by the threads that generate them.
 
 use super::checkpoint::Layout;
-use super::events::Events;
+use super::events::{Durations, Events};
 use super::faults::Fault;
 use super::fleet::{Fleet, Node};
 use super::history::History;
 use super::loss::Risks;
 use super::operator::Operation;
+use super::oracle::{Copies, Place};
+use super::plan::AckPolicy;
 use crate::chance::Chance;
 use crate::kernel::{self, MS, SECOND, US};
 use coreslot::base::limits::SLOTS;
@@ -57,8 +59,7 @@ pub struct Round {
     pub victim: Option<Node>,
     /// The node that syncs and migrations mostly start from, and whose links may be slow.
     pub source: Node,
-    /// Whether all faults stay active until the round's final fault, which stops the victim.
-    pub escalates: bool,
+    pub durations: Durations,
     pub end: u64,
     /// The hash tag that clients and migrations prefer.
     pub hot_tag: usize,
@@ -80,7 +81,7 @@ pub struct Round {
 impl Round {
     pub fn choose(number: usize, fleet: Arc<Fleet>, layout: Layout, chance: &mut Chance) -> Round {
         let (plan, start) = (&fleet.plan, kernel::now());
-        let Events { faults, mut operations, victim, source, escalates, end } =
+        let Events { faults, mut operations, victim, source, durations, end } =
             Events::choose(plan, &layout, start, chance);
         let erases_all = chance.once_in(12);
         if chance.once_in(if erases_all { 2 } else { 5 }) {
@@ -96,7 +97,7 @@ impl Round {
             operations,
             victim,
             source,
-            escalates,
+            durations,
             end,
             hot_tag,
             flushes: erases_all || chance.once_in(8),
@@ -160,6 +161,25 @@ impl Round {
     pub fn longest_wait(&self) -> Option<u64> {
         let has_timeouts = [Operation::Failover, Operation::MoveSlot].into_iter().any(|it| self.has_operation(it));
         self.faults.is_empty().then_some(if has_timeouts { 12 * SECOND } else { 4 * SECOND })
+    }
+
+    /// Returns where a migration target must have copied all changes before it claims the slots. The oracle knows only the current
+    /// state of a copy, so nothing is required in rounds that can reset one.
+    pub fn copies_of_imports(&self) -> Vec<Copies> {
+        let (fleet, policy) = (&self.fleet, self.fleet.plan.ack_policy);
+        let resets = self.has_fault(|it| it.is_stop() || it == Fault::SwapAddresses);
+        let mut copies = Vec::new();
+        for node in self.layout.primaries.iter().filter(|_| !resets && policy != AckPolicy::Memory) {
+            let target = fleet.host(*node);
+            let replicas = fleet.siblings(*node).into_iter().map(|it| fleet.host(it)).collect();
+            copies.extend(fleet.plan.syncs_aof().then(|| Copies { target, place: Place::Aof, any_of: vec![target] }));
+            copies.extend(policy.waits_for_replicas().then_some(Copies {
+                target,
+                place: Place::Memory,
+                any_of: replicas,
+            }));
+        }
+        copies
     }
 
     pub fn mark_healed(&self) {

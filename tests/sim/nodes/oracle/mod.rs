@@ -24,6 +24,7 @@ use crate::kernel::disk::View;
 use crate::kernel::{self, HostId, MS};
 use coreslot::contract::audit::{Data, Event, Occasion};
 use coreslot::data::store::Stores;
+use coreslot::slot::set::SlotSet;
 use files::{Aof, Dump};
 use past::Past;
 use process::Process;
@@ -84,7 +85,32 @@ pub fn check_packets(host: HostId, bytes: &[u8]) {
     }
 }
 
+/// Before `target` claims imported slots, one of the machines must have their data in this place.
+pub struct Copies {
+    pub target: HostId,
+    pub place: Place,
+    pub any_of: Vec<HostId>,
+}
+
+static REQUIRED_COPIES: Mutex<Vec<Copies>> = Mutex::new(Vec::new());
+
+pub fn require_for_claims(copies: Vec<Copies>) {
+    *REQUIRED_COPIES.lock().unwrap() = copies;
+}
+
+fn check_claim(host: HostId, slots: &SlotSet) {
+    let Some(imported) = with(host, |machine, _| machine.process.state().cloned()) else { return };
+    let is_equal = |copy: &State| copy.differences(&imported, |it| it.slot.is_some_and(|it| slots.has(it))).is_empty();
+    for Copies { place, any_of, .. } in REQUIRED_COPIES.lock().unwrap().iter().filter(|it| it.target == host) {
+        let has_copy = any_of.iter().any(|other| with(*other, |machine, _| machine.state(*place).is_none_or(is_equal)));
+        assert!(has_copy, "slots are claimed before their data is in the {place:?} of one of the hosts {any_of:?}");
+    }
+}
+
 pub fn handle(host: HostId, event: Event<'_>) {
+    if let Event::Claimed(slots) = event {
+        check_claim(host, slots);
+    }
     with(host, |machine, past| machine.handle(host, event, past));
 }
 

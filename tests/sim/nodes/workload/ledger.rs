@@ -91,12 +91,14 @@ pub fn read(session: &mut Session<'_>) -> Result<(), Lost> {
 
 fn run(session: &mut Session<'_>, protection: Protection, is_read_only: bool) -> Result<(), Lost> {
     let (longest, plain_share) = (session.chance.pick(&[1, 4, 12]), session.chance.pick(&[1, 4, 100]));
-    // A pipeline is isolated only if its replies from one core stay below this limit.
-    let longest = if Threshold::HopReplies.get() < 1 << 20 { 1 } else { longest };
     let waits = !is_read_only && !session.is_proxied && session.chance.once_in(4);
     while session.next_request() {
         let count = session.chance.within(1..=longest);
-        let units: Vec<Unit> = (0..count).map(|_| generate(session, is_read_only, plain_share, count == 1)).collect();
+        // A pipeline across cores is isolated only if its replies from one core stay below this limit.
+        let uses_one_core = count > 1 && (Threshold::HopReplies.get() < 1 << 20 || session.chance.once_in(4));
+        let only_tag = uses_one_core.then(|| session.tag());
+        let units: Vec<Unit> =
+            (0..count).map(|_| generate(session, only_tag, is_read_only, plain_share, count == 1)).collect();
         for (unit, node) in execute(session, &units, protection, is_read_only, false)? {
             let mut asking = Session::connect(session.round, node, false, session.chance.split())?;
             execute(&mut asking, &[unit], Protection::default(), is_read_only, true)?;
@@ -119,8 +121,14 @@ fn wait(session: &mut Session<'_>) -> Result<(), Lost> {
     Ok(())
 }
 
-fn generate(session: &mut Session<'_>, is_read_only: bool, plain_share: u64, is_alone: bool) -> Unit {
-    let tag = session.tag();
+fn generate(
+    session: &mut Session<'_>,
+    only_tag: Option<usize>,
+    is_read_only: bool,
+    plain_share: u64,
+    is_alone: bool,
+) -> Unit {
+    let tag = only_tag.unwrap_or_else(|| session.tag());
     let is_plain = !session.chance.once_in(plain_share);
     let is_multi = !is_plain && session.chance.once_in(2);
     let step = |session: &mut Session<'_>| {
@@ -138,7 +146,7 @@ fn generate(session: &mut Session<'_>, is_read_only: bool, plain_share: u64, is_
         let spans_slots = form == 2 && style == Style::Undeclared && is_read_only && is_alone && !is_multi;
         let count = if form == 0 { 1 } else { session.chance.within(2..=4) };
         let access = |_| {
-            let tag = if spans_slots { session.tag() } else { session.tag_with(tag) };
+            let tag = if spans_slots { session.tag() } else { only_tag.unwrap_or_else(|| session.tag_with(tag)) };
             let index = session.chance.below(if form == 1 { LIST } else { KEYS_PER_TAG } as u64) as usize;
             let writes = !is_read_only && form != 1 && !session.chance.once_in(4);
             (Key { tag, index }, writes.then(|| session.round.history().new_id()))

@@ -14,6 +14,7 @@ mod quitter;
 pub mod records;
 mod script;
 mod tracking;
+mod waiters;
 mod watch;
 
 use super::client::{Client, Lost};
@@ -22,7 +23,7 @@ use super::grammar::Args;
 use super::round::{self, Round, TAGS, slots_of};
 use super::value::Value;
 use crate::chance::Chance;
-use crate::kernel::{self, Pid, SECOND};
+use crate::kernel::{self, Pid, SECOND, US};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -89,6 +90,7 @@ const DURABLE_WORKLOADS: &[Row] = &[
     ("scanner", keyspace::scan, Target::Primary, 0..=1),
     ("cache", cache::run, Target::PrimaryOrProxy, 0..=2),
     ("promises", promises::run, Target::Hot, 1..=2),
+    ("waiter", waiters::run, Target::Hot, 0..=3),
     ("leases", leases::run, Target::Hot, 1..=1),
 ];
 
@@ -158,7 +160,7 @@ impl<'a> Session<'a> {
         } else if round.fleet.plan.has_core_ports && !chance.once_in(3) {
             address.set_port(CORE_PORT + chance.pick(&[0, 0, 1, 1, 2, 3]));
         }
-        let client = Client::connect(address)?;
+        let client = Client::connect(address)?.with_gap(chance.pick(&[0, 0, 0, 10 * US, 50 * US]));
         let node = round.fleet.node_at(&address.to_string()).expect("addresses are only swapped");
         let (id, requests_left) = (chance.below(u64::MAX), chance.pick(&[3, 30, 1000]));
         Ok(Session {

@@ -20,6 +20,8 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
     // As in Redis, a promoted replica acknowledges writes even if its AOF is still being rewritten after a full sync.
     let always_syncs =
         plan.persistence == Persistence::AofAlways && keeps_aof && round.layout.primaries.contains(&node);
+    let mut other = Session::connect(round, node, false, session.chance.split())?;
+    other.set_up("CLIENT ACK-POLICY memory")?;
     while session.next_request() {
         let (tag, value) = (session.tag(), kernel::now());
         let key = format!("{PROMISE}{{{}}}{}", TAGS[tag], session.number);
@@ -30,12 +32,18 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             assert!(is_kept, "{cause} promised {key} = {value} in the {place:?} of {count} of the nodes {nodes:?}");
         };
         let write = vec![args(&format!("SET {key} {value}"))];
-        let write = match session.chance.below(4) {
+        let neighbor = format!("{{{}}}neighbor", TAGS[session.tag_with(tag)]);
+        let noise = vec![args(&format!("INCR {neighbor}"))];
+        let write = match session.chance.below(8) {
+            2 => [noise.clone(), write].concat(),
+            3 => [write, noise.clone()].concat(),
+            4 => vec![args(&format!("MSET {neighbor} 0 {key} {value}"))],
             0 => transaction(write),
             1 => vec![script::eval(&write, |arg| arg == key, script::Style::Declared, "call", &mut session.chance)],
             _ => write,
         };
-        let (count, timeout) = (session.chance.below(replicas.len() as u64 + 1), session.chance.pick(&[1, 50, 2500]));
+        let (count, timeout) =
+            (session.chance.below(replicas.len() as u64 + 1), session.chance.pick(&[1, 50, 50, 1500]));
         let wait = args(&match session.chance.below(60) {
             0 => "SAVE".into(),
             1..30 if keeps_aof && plan.syncs_aof() => format!("WAITAOF {} {count} {timeout}", session.chance.below(2)),
@@ -52,6 +60,9 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         require(usize::from(on_disk), &[node], Place::Aof, "the reply");
         require(usize::from(policy.waits_for_replicas()), &replicas, Place::Memory, "the reply");
         require(usize::from(policy == AckPolicy::ReplicaDisk), &replicas, Place::Aof, "the reply");
+        if session.chance.once_in(2) {
+            other.pipeline(&noise)?;
+        }
         session.client.send(&Vec::from_iter((!is_pipelined).then(|| wait.clone())))?;
         let reply = session.reply()?;
         match (reply.kind(), reply.items()) {

@@ -10,6 +10,7 @@ use crate::nodes::fleet::Fleet;
 use crate::nodes::grammar::Args;
 use crate::nodes::plan::DATABASES;
 use crate::nodes::round::{SLOTS_PER_TAG, TAGS, hash_tag, slots_of};
+use crate::nodes::steps;
 use std::sync::Mutex;
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -134,7 +135,10 @@ pub fn trickle(session: &mut Session<'_>) -> Result<(), Lost> {
             break;
         };
         kernel::sleep(event - kernel::now());
-        let (commands, gap) = (burst(session, 40), session.chance.pick(&[60 * US, 300 * US]));
+        if session.chance.once_in(2) {
+            steps::skip(&mut session.chance);
+        }
+        let (commands, gap) = (burst(session, 30), session.chance.pick(&[60 * US, 300 * US]));
         for command in commands.chunks(1) {
             kernel::sleep(session.chance.below(gap));
             session.client.send(command)?;

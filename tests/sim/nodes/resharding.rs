@@ -1,0 +1,154 @@
+//! The operator's two ways to move slots between primaries.
+
+use super::checkpoint::{self, Layout};
+use super::coverage::{self, Goal};
+use super::faults::Fault;
+use super::fleet::{Fleet, Node, PORT, eventually};
+use super::operator::Operation;
+use super::plan::DATABASES;
+use super::round::{Round, TAGS, hash_tag, slots_of};
+use super::steps;
+use super::value::Value;
+use crate::chance::Chance;
+use crate::kernel::{self, MS};
+
+fn tag_to_move(round: &Round, chance: &mut Chance) -> usize {
+    if chance.once_in(6) { chance.below(TAGS.len() as u64) as usize } else { round.hot_tag }
+}
+
+/// Starts an atomic slot migration, and sometimes cancels it.
+pub fn move_slot(round: &Round, chance: &mut Chance) -> Result<(), String> {
+    let (fleet, tag) = (&*round.fleet, tag_to_move(round, chance));
+    let source = round.route(tag);
+    let target = chance.pick(&Vec::from_iter(round.layout.primaries.iter().copied().filter(|node| *node != source)));
+    let target = round.victim.filter(|it| *it != source && round.layout.primaries.contains(it)).unwrap_or(target);
+    let ranges: String = slots_of(tag).map(|slot| format!("{slot} {slot} ")).collect();
+    round.risks().move_slot(tag);
+    fleet.run(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", round.layout.ids[target]))?;
+    if chance.once_in(6) && !round.has_fault(|fault| fault != Fault::SlowThread) {
+        steps::skip(chance);
+        fleet.run(source, "CLUSTER CANCELSLOTMIGRATIONS")?;
+    }
+    Ok(())
+}
+
+/// Moves the slots of a tag key by key, as `redis-cli --cluster reshard` does.
+pub fn move_keys(round: &Round, chance: &mut Chance) -> Result<(), String> {
+    let (fleet, tag) = (&*round.fleet, tag_to_move(round, chance));
+    if round.has_operation(Operation::Failover) {
+        return Err("the roles may be changing".into());
+    }
+    let layout = eventually("the cluster is stable", || checkpoint::read_layout(fleet));
+    let (source, target) = (layout.owners[tag], chance.pick(&layout.primaries));
+    if source == target {
+        return Err("the target has the slot".into());
+    }
+    round.risks().move_slot(tag);
+    fleet.run_until_ok(target, "CONFIG SET maxmemory 0");
+    slots_of(tag).for_each(|slot| move_keys_of(slot, round, &layout, [source, target], chance));
+    Ok(())
+}
+
+fn run_in(fleet: &Fleet, node: Node, db: u64, line: &str) -> Result<Value, String> {
+    let mut client = fleet.connect(node)?;
+    let mut run = |line: &str| match client.run(line)? {
+        reply if reply.is_error() => Err(format!("{reply:?}")),
+        reply => Ok(reply),
+    };
+    run(&format!("SELECT {db}"))?;
+    run(line)
+}
+
+fn move_keys_of(slot: u16, round: &Round, layout: &Layout, [source, target]: [Node; 2], chance: &mut Chance) {
+    let (fleet, ip) = (&*round.fleet, round.fleet.address(target).ip().to_string());
+    let run = |node, db, line: &str| eventually(&format!("{line} succeeds"), || run_in(fleet, node, db, line));
+    let cargo = Cargo::create(slot, round, source, chance);
+    if chance.once_in(4) {
+        // The target rejects this, because it is not importing the slot yet.
+        _ = run_in(fleet, source, cargo.db, &format!("MIGRATE {ip} {PORT} {} {} 60000", cargo.key, cargo.db));
+    }
+    fleet.run_until_ok(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", layout.ids[source]));
+    _ = remove_stray_key(slot, fleet, target, chance);
+    fleet.run_until_ok(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", layout.ids[target]));
+    if chance.once_in(4) {
+        // Without REPLACE, the target then rejects this key and accepts the others.
+        run(source, cargo.db, &format!("MIGRATE {ip} {PORT} {} {} 60000 COPY REPLACE", cargo.key, cargo.db));
+    }
+    let cargo = cargo.change(fleet, source);
+    if chance.once_in(8) {
+        // This transfer times out or is cut off, and its replies must not be taken for those of the next one.
+        fleet.run_until_ok(target, "CLIENT PAUSE 150 WRITE");
+        _ = run_in(fleet, source, cargo.db, &format!("MIGRATE {ip} {PORT} {} {} 1 REPLACE", cargo.key, cargo.db));
+    }
+    for db in 0..DATABASES {
+        while let keys = run(source, db, &format!("CLUSTER GETKEYSINSLOT {slot} {}", chance.within(1..=20)))
+            && !keys.items().is_empty()
+        {
+            let keys = keys.texts().collect::<Vec<_>>().join(" ");
+            let line = |option| format!("MIGRATE {ip} {PORT}  {db} 60000 {option}KEYS {keys}");
+            let reply = run_in(fleet, source, db, &line("")).unwrap_or_else(|_| run(source, db, &line("REPLACE ")));
+            if reply.text() == "OK" {
+                coverage::count(Goal::Write("migrate"));
+            }
+            kernel::sleep(chance.below(3 * MS));
+        }
+    }
+    for node in [target, source] {
+        fleet.run_until_ok(node, &format!("CLUSTER SETSLOT {slot} NODE {}", layout.ids[target]));
+    }
+    cargo.check(round, target);
+}
+
+/// A key that no client uses, and that must therefore arrive unchanged.
+struct Cargo {
+    db: u64,
+    key: String,
+    /// Its digest and its expiry time on the source.
+    expected: (String, i64),
+}
+
+impl Cargo {
+    fn create(slot: u16, round: &Round, source: Node, chance: &mut Chance) -> Cargo {
+        let (db, key) = (chance.below(DATABASES), format!("{{{}}}cargo", hash_tag(slot)));
+        let fields: String = (0..chance.pick(&[1, 200])).map(|number| format!(" field{number} {number}")).collect();
+        _ = run_in(&round.fleet, source, db, &format!("HSET {key}{fields}"));
+        if chance.once_in(2) {
+            _ = run_in(&round.fleet, source, db, &format!("EXPIRE {key} 100000"));
+        }
+        Cargo { db, key, expected: Default::default() }
+    }
+
+    fn read(&self, fleet: &Fleet, node: Node) -> Result<(String, i64), String> {
+        let run = |command| run_in(fleet, node, self.db, &format!("{command} {}", self.key));
+        Ok((run("DEBUG DIGEST-VALUE")?.texts().collect(), run("EXPIRETIME")?.text().parse().expect("a time")))
+    }
+
+    fn change(self, fleet: &Fleet, source: Node) -> Cargo {
+        _ = run_in(fleet, source, self.db, &format!("HINCRBY {} field0 1", self.key));
+        Cargo { expected: self.read(fleet, source).unwrap_or_default(), ..self }
+    }
+
+    fn check(self, round: &Round, target: Node) {
+        let found = eventually("the target serves the slot", || self.read(&round.fleet, target));
+        // MIGRATE sends a relative TTL.
+        let is_equal = found.0 == self.expected.0 && found.1.abs_diff(self.expected.1) < 5;
+        let may_vanish = round.flushes || round.has_operation(Operation::LimitMemory);
+        assert!(is_equal || may_vanish, "{} arrived as {found:?}, not {:?}", self.key, self.expected);
+        _ = run_in(&round.fleet, target, self.db, &format!("DEL {}", self.key));
+    }
+}
+
+/// Puts a key into an empty slot that `target` is importing, as an interrupted migration would, and then empties the slot.
+fn remove_stray_key(slot: u16, fleet: &Fleet, target: Node, chance: &mut Chance) -> Result<(), String> {
+    let (mut client, count) = (fleet.connect(target)?, format!("CLUSTER COUNTKEYSINSLOT {slot}"));
+    let (name, line) = match chance.once_in(2) {
+        true => ("trimslots", format!("TRIMSLOTS RANGES 1 {slot} {slot}")),
+        false => ("cluster|flushslot", format!("CLUSTER FLUSHSLOT {slot}")),
+    };
+    client.run("ASKING")?;
+    if !client.run(&format!("SET {{{}}}stray 1", hash_tag(slot)))?.is_error() && !client.run(&line)?.is_error() {
+        assert_eq!(fleet.run(target, &count)?.text(), "0", "{line} has left a key");
+        coverage::count(Goal::Write(name));
+    }
+    Ok(())
+}
