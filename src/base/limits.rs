@@ -315,6 +315,12 @@ pub const SENT_AT_ONCE: usize = 64 * 1024;
 /// Number of timestamped replication offsets retained for WAIT. This is a few seconds of history on a busy node.
 pub const TIMELINE: usize = 4096;
 
+/// The lead in samples at which a connection moves to the core that it uses most. Reaching it takes about 1,000 commands.
+pub(crate) const RELOCATION_LEAD: usize = 32;
+
+/// The commands per second above which a core is busy. Below it, the core has spare capacity and an imbalance may be noise.
+pub(crate) const BUSY_CORE: usize = 10_000;
+
 /// Maximum bytes of pub/sub messages that a core sends without confirmation. Above this limit, publishing clients wait until
 /// the receiving threads have processed the messages.
 pub const PUBLISH_AHEAD: usize = 256 * 1024;

@@ -148,6 +148,9 @@ thresholds! {
     ScriptOutput: SCRIPT_OUTPUT >= 1_048_576,
     /// As for `ScriptOutput`.
     ScriptReply: SCRIPT_REPLY >= 1_048_576,
+    Timeline: TIMELINE >= 1,
+    RelocationLead: RELOCATION_LEAD >= 1,
+    BusyCore: BUSY_CORE >= 1,
 }
 
 impl Threshold {
@@ -290,6 +293,12 @@ rare_paths! {
     InvalidationSent,
     /// The proxy retried a command after MOVED or ASK.
     ProxyRedirected,
+    /// A connection moved to another data core.
+    ConnectionRelocated,
+    /// The balancer chose a slot to move.
+    SlotBalanced,
+    /// A hop went back to its sender, because the ACL users had changed.
+    HopRechecked,
 }
 
 impl RarePath {

@@ -4,7 +4,7 @@
 //! by time T, the write is in a batch that was created by time T. Batches that have been evicted from the timeline are treated as
 //! older than any queried time. This can make a client wait longer than necessary, but never ends its wait too early.
 
-use coreslot_base::limits;
+use coreslot_base::simulation::Threshold;
 use std::collections::VecDeque;
 
 /// Batches created within this many nanoseconds share one entry, with the earliest timestamp.
@@ -37,7 +37,7 @@ impl OffsetTimeline {
             self.known.pop_back();
         }
         self.known.push_back((created_ns, end));
-        if self.known.len() > limits::TIMELINE {
+        if self.known.len() > Threshold::Timeline.get() {
             self.before = self.known.pop_front().map_or(self.before, |(_, end)| end);
         }
     }
@@ -52,6 +52,7 @@ impl OffsetTimeline {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use coreslot_base::limits;
 
     const MS: u64 = 1_000_000;
 

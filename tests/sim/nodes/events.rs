@@ -127,13 +127,18 @@ impl Events {
         let stops = Vec::from_iter(any_fault.into_iter().filter(|it| it.is_stop() || *it == Fault::Promote));
         let kinds = [(); 2].map(|()| chance.pick(&own_operations));
         let (has_faults, has_stop) = (!is_gentle || chance.once_in(2), !is_gentle && !chance.once_in(3));
-        let (mut faults, mut operations, mut end) = (Vec::new(), Vec::new(), start);
+        let (mut faults, mut operations, mut end) = (Vec::new(), Vec::new(), start + 100 * MS);
         let delay = |chance: &mut Chance| {
-            let longest = chance.pick(&[0, 0, 0, MS, 5 * MS, 30 * MS]);
+            let longest = if focus == Focus::Cores { 2 * MS } else { chance.pick(&[0, 0, 0, 0, 2 * MS, 30 * MS]) };
             chance.below(longest)
         };
-        for trial in (0..chance.within(3..=8)).rev() {
-            end += chance.within(80 * MS..=300 * MS);
+        // Reconnections and retries wait for timers, and need longer trials.
+        let is_slow = focus != Focus::Cores && chance.once_in(3);
+        let (trials, length, durations) = match is_slow {
+            true => (chance.within(1..=3), 1500 * MS, Durations::Any),
+            false => (chance.within(2..=8), 250 * MS, Durations::Short),
+        };
+        for trial in (0..trials).rev() {
             operations.push((end, chance.pick(&kinds)));
             if has_faults && chance.once_in(2) {
                 faults.push((end - chance.within(MS..=40 * MS), chance.pick(&own_faults)));
@@ -144,12 +149,14 @@ impl Events {
                 0 | 1 if has_faults => faults.push((time, chance.pick(&own_faults))),
                 0..=2 => operations.push((time, chance.pick(&any_operation))),
                 3 => operations.push((time, chance.pick(&own_operations))),
+                _ if has_stop => faults.push((time, chance.pick(&[Fault::Crash, Fault::CleanRestart]))),
                 _ => {}
             }
+            end += chance.within(length / 3..=length);
         }
         let [primary, source] = [(); 2].map(|()| chance.pick(&layout.primaries));
         let any_node = chance.below(plan.nodes() as u64) as Node;
         let victim = Some(if focus == Focus::Replication || chance.once_in(4) { any_node } else { primary });
-        Events { faults, operations, victim, source, durations: Durations::Short, end: end + 200 * MS }
+        Events { faults, operations, victim, source, durations, end }
     }
 }

@@ -8,7 +8,6 @@ use super::loss::Stop;
 use super::operator::Operation;
 use super::plan::Plan;
 use super::round::Round;
-use super::steps;
 use crate::chance::Chance;
 use crate::kernel::disk::{Call, Health};
 use crate::kernel::network::{Rule, SlowLink};
@@ -132,7 +131,7 @@ impl<'a> Injector<'a> {
             self.run_until(*time);
             let node = self.round.target(&mut self.chance);
             if self.round.operations.iter().any(|(other, _)| other == time) {
-                steps::skip(&mut self.chance);
+                self.round.skip_steps(&mut self.chance);
             }
             let longest = match self.round.durations {
                 Durations::Short if !self.chance.once_in(8) => self.chance.pick(&[50 * MS, 200 * MS]),
@@ -240,7 +239,8 @@ impl<'a> Injector<'a> {
             }
             Fault::SlowLink => self.throttle(self.round.source),
             Fault::SlowDisk => {
-                let (up_to, stalls_writes) = (self.chance.pick(&[100 * MS, 3 * SECOND]), self.chance.once_in(3));
+                let (up_to, stalls_writes) =
+                    (self.chance.pick(&[30 * MS, 100 * MS, 4 * SECOND]), self.chance.once_in(3));
                 self.impair_disk(node, Health::Slow { up_to, stalls_writes })
             }
             Fault::FullDisk => {
@@ -306,6 +306,9 @@ impl<'a> Injector<'a> {
             && let Ok(mut client) = self.fleet.connect(node)
         {
             _ = client.send(&[client::args("SHUTDOWN")]).and_then(|()| client.read(200 * MS));
+            if self.chance.once_in(2) && self.fleet.run(node, "SHUTDOWN ABORT").is_ok() {
+                kernel::sleep(100 * MS);
+            }
         }
         if self.fleet.exit_status(node).is_none() {
             self.fleet.terminate(node);

@@ -35,7 +35,7 @@ impl Focus {
             Focus::Persistence => &[Rewrite, Rewrite, Rewrite, Save, Save, Reload, RestartAof, RestartAof, FullSync],
             Focus::Replication => &[Reconnect, Reconnect, FullSync, FullSync, Failover, Failover, Rechain],
             Focus::Migration => &[MoveSlot, MoveSlot, MoveKeys],
-            Focus::Cores => &[Resize, Resize, Resize, Resize, Save, Reload, PauseClients, KillClients],
+            Focus::Cores => &[Resize, Resize, Resize, Resize, Save, Reload, PauseClients, KillClients, ChangeUsers],
         }
     }
 
@@ -43,9 +43,17 @@ impl Focus {
     pub fn faults(self) -> &'static [Fault] {
         match self {
             Focus::Persistence => &[SlowDisk, SlowDisk, FullDisk, FullDisk, FailingDisk, FailingDisk, SlowThread],
-            Focus::Replication => {
-                &[BlockReplication, ResetConnections, PacketLoss, SlowLink, SlowThread, SlowDisk, FailingDisk, Pause]
-            }
+            Focus::Replication => &[
+                BlockReplication,
+                ResetConnections,
+                PacketLoss,
+                SlowLink,
+                SlowThread,
+                SlowDisk,
+                FailingDisk,
+                FullDisk,
+                Pause,
+            ],
             Focus::Migration => {
                 &[BlockBus, BlockReplication, ResetConnections, PacketLoss, SlowLink, SlowThread, SlowDisk, Pause]
             }

@@ -35,11 +35,18 @@ pub fn set_calm(is_calm: bool) {
 fn on_event(event: Event<'_>) {
     let host = kernel::with(|kernel| kernel.host());
     let (is_cut, is_step) = (matches!(event, Event::Data(Occasion::Cut(_), _)), matches!(event, Event::Serialized));
-    let is_milestone =
-        is_cut || matches!(event, Event::CutLogged(..) | Event::Exported(_) | Event::Imported(_) | Event::Claimed(_));
+    let is_milestone = is_cut
+        || matches!(
+            event,
+            Event::Data(Occasion::Loaded, _)
+                | Event::Promoted
+                | Event::Exported(_)
+                | Event::Imported(_)
+                | Event::Claimed(_)
+        );
     oracle::handle(host, event);
     if is_milestone {
-        steps::count();
+        steps::count(true);
     }
     if is_cut {
         records::react(host);
@@ -66,7 +73,7 @@ impl log::Log for Logger {
             if record.level() <= log::Level::Info {
                 log_barrier::request();
             }
-            steps::count();
+            steps::count(false);
         }
     }
 

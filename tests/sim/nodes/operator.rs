@@ -8,7 +8,6 @@ use super::fleet::{Fleet, Node, PORT, eventually};
 use super::plan::{AckPolicy, DATABASES, Plan, TUNABLES};
 use super::resharding::{move_keys, move_slot};
 use super::round::{self, Round};
-use super::steps;
 use crate::chance::Chance;
 use crate::kernel::{self, MS};
 use std::sync::Arc;
@@ -33,6 +32,7 @@ pub enum Operation {
     MoveKeys,
     RestartAof,
     Rechain,
+    ChangeUsers,
 }
 
 impl Operation {
@@ -43,7 +43,7 @@ impl Operation {
         let mut choices =
             vec![Save, Reload, Configure, Resize, LimitMemory, LimitMemory, PauseClients, KillClients, FlushScripts];
         let mut add_if = |condition: bool, more: &[Operation]| choices.extend(more.iter().filter(|_| condition));
-        add_if(true, &[FlushDatabase, FlushDatabase]);
+        add_if(true, &[FlushDatabase, FlushDatabase, ChangeUsers]);
         add_if(plan.has_aof(), &[Rewrite, Rewrite, Rewrite]);
         add_if(plan.replicas > 0, &[Reconnect, FullSync, FullSync]);
         add_if(plan.has_automatic_failover() || plan.replicas > 0 && is_gentle, &[Failover; 4]);
@@ -62,7 +62,7 @@ pub fn start(round: &Arc<Round>, chance: &mut Chance) -> JoinHandle<()> {
         for (time, operation) in &round.operations {
             kernel::sleep(time.saturating_sub(kernel::now()));
             if std::mem::replace(&mut previous, *time) == *time {
-                steps::skip(&mut chance);
+                round.skip_steps(&mut chance);
             }
             let any = chance.below(round.fleet.plan.nodes() as u64) as Node;
             let usual = if *operation == Operation::FullSync { round.source } else { round.target(&mut chance) };
@@ -107,9 +107,12 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
             run(&format!("CONFIG SET maxmemory {}", used - chance.below(used / 4)))
         }
         Operation::PauseClients => {
-            run(&format!("CLIENT PAUSE {} {}", chance.within(1..=300), chance.pick(&["WRITE", "ALL"])))
+            run(&format!("CLIENT PAUSE {} {}", chance.within(1..=300), chance.pick(&["WRITE", "ALL"])))?;
+            kernel::sleep(chance.below(3 * MS));
+            if chance.once_in(2) { run("CLIENT UNPAUSE") } else { Ok(()) }
         }
         Operation::KillClients => run(chance.pick(&["CLIENT KILL TYPE normal", "CLIENT KILL TYPE pubsub"])),
+        Operation::ChangeUsers => (0..20).try_for_each(|it| run(&format!("ACL SETUSER default resetkeys ~{it} ~*"))),
         Operation::FlushScripts => run("SCRIPT FLUSH"),
         Operation::FlushDatabase => {
             let mut client = fleet.connect(node)?;
@@ -131,9 +134,12 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
         Operation::MoveSlot => move_slot(round, chance),
         Operation::MoveKeys => move_keys(round, chance),
         Operation::RestartAof => {
-            fleet.run_until_ok(node, "CONFIG SET appendonly no");
-            kernel::sleep(chance.below(20 * MS));
-            fleet.run_until_ok(node, "CONFIG SET appendonly yes");
+            for setting in ["no", "yes"].repeat(chance.pick(&[1, 1, 2])) {
+                _ = run(chance.pick(&["PING", "BGREWRITEAOF", "BGSAVE"]));
+                let longest = chance.pick(&[MS, 20 * MS]);
+                kernel::sleep(chance.below(longest));
+                fleet.run_until_ok(node, &format!("CONFIG SET appendonly {setting}"));
+            }
             Ok(())
         }
     }
@@ -142,7 +148,8 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
 fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String> {
     let old = fleet.standalone_primary();
     let new = chance.pick(&fleet.siblings(old));
-    let result = fleet.run(old, &format!("FAILOVER TO {} {PORT} TIMEOUT 2000", fleet.address(new).ip()));
+    let timeout = chance.pick(&[1, 2000, 2000]);
+    let result = fleet.run(old, &format!("FAILOVER TO {} {PORT} TIMEOUT {timeout}", fleet.address(new).ip()));
     if chance.once_in(6) {
         _ = fleet.run(old, "CLIENT KILL TYPE replica");
     }

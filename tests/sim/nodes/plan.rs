@@ -53,14 +53,17 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("hop-spin-us", &["0", "0", "2"]),
     ("batch-wait-us", &["0", "500"]),
     ("cluster-confine-scripts", &["no", "no", "yes"]),
-    ("core-balancing", &["yes", "no"]),
+    ("core-balancing", &["yes", "yes", "no"]),
+    ("repl-backlog-ttl", &["3600", "3600", "1"]),
+    ("aof-disable-auto-gc", &["no", "no", "yes"]),
+    ("lazyfree-lazy-user-flush", &["no", "yes"]),
     ("repl-backlog-size", &["16kb", "1mb"]),
     ("repl-sync-spool-size", &["1gb", "64kb", "16kb", "16kb", "0"]),
     ("snapshot-memory-budget", &["0", "0", "1"]),
     ("repl-diskless-sync", &["yes", "no"]),
     ("repl-diskless-sync-delay", &["0", "0", "1"]),
     ("repl-diskless-load", &["disabled", "on-empty-db", "swapdb"]),
-    ("repl-ping-replica-period", &["1", "10"]),
+    ("repl-ping-replica-period", &["1", "2"]),
     ("client-output-buffer-limit", &["replica 256mb 0 0", "replica 256mb 0 0", "replica 256mb 0 0", "replica 8kb 0 0"]),
     ("aof-use-rdb-preamble", &["yes", "yes", "no"]),
     ("aof-timestamp-enabled", &["no", "yes"]),
@@ -202,6 +205,7 @@ impl Plan {
         let mut add_if = |condition: bool, line: &str| lines.extend(condition.then(|| line.to_owned()));
         add_if(chance.once_in(6), "debug-tiny-io yes");
         add_if(chance.once_in(2), "replica-ignore-disk-write-errors yes");
+        add_if(chance.once_in(3), "repl-timeout 4");
         add_if(self.has_lease_reads, "read-policy lease");
         add_if(self.has_proxy, "proxy-port 6380\nproxy-timeout 3000");
         if self.is_cluster {
@@ -238,7 +242,9 @@ fn choose_thresholds(has_slow_links: bool, chance: &mut Chance) -> Vec<u64> {
                 return if chance.once_in(3) { chance.within(16..=200) } else { threshold.standard() };
             }
             // The data is small, so these must be too for a snapshot to take many steps, or to wait for its receiver.
-            Threshold::SnapshotPart if !chance.once_in(4) => return threshold.minimum(),
+            Threshold::SnapshotPart | Threshold::RelocationLead | Threshold::BusyCore if !chance.once_in(4) => {
+                return threshold.minimum();
+            }
             Threshold::WrittenAtOnce if chance.once_in(2) => return chance.within(64..=1000),
             Threshold::SnapshotChunk | Threshold::LinkOutput | Threshold::SpoolFrom if has_slow_links => {
                 return chance.within(128..=1024);

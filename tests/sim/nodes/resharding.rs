@@ -1,13 +1,13 @@
 //! The operator's two ways to move slots between primaries.
 
 use super::checkpoint::{self, Layout};
+use super::client::args;
 use super::coverage::{self, Goal};
 use super::faults::Fault;
 use super::fleet::{Fleet, Node, PORT, eventually};
 use super::operator::Operation;
 use super::plan::DATABASES;
 use super::round::{Round, TAGS, hash_tag, slots_of};
-use super::steps;
 use super::value::Value;
 use crate::chance::Chance;
 use crate::kernel::{self, MS};
@@ -24,10 +24,18 @@ pub fn move_slot(round: &Round, chance: &mut Chance) -> Result<(), String> {
     let target = round.victim.filter(|it| *it != source && round.layout.primaries.contains(it)).unwrap_or(target);
     let ranges: String = slots_of(tag).map(|slot| format!("{slot} {slot} ")).collect();
     round.risks().move_slot(tag);
-    fleet.run(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", round.layout.ids[target]))?;
+    let (node, start, cancel) = match chance.once_in(5) {
+        true => (target, format!("MIGRATION IMPORT {}", ranges.trim_end()), "MIGRATION CANCEL ALL"),
+        false => (
+            source,
+            format!("MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", round.layout.ids[target]),
+            "CANCELSLOTMIGRATIONS",
+        ),
+    };
+    fleet.run(node, &format!("CLUSTER {start}"))?;
     if chance.once_in(6) && !round.has_fault(|fault| fault != Fault::SlowThread) {
-        steps::skip(chance);
-        fleet.run(source, "CLUSTER CANCELSLOTMIGRATIONS")?;
+        round.skip_steps(chance);
+        fleet.run(node, &format!("CLUSTER {cancel}"))?;
     }
     Ok(())
 }
@@ -75,10 +83,8 @@ fn move_keys_of(slot: u16, round: &Round, layout: &Layout, [source, target]: [No
         run(source, cargo.db, &format!("MIGRATE {ip} {PORT} {} {} 60000 COPY REPLACE", cargo.key, cargo.db));
     }
     let cargo = cargo.change(fleet, source);
-    if chance.once_in(8) {
-        // This transfer times out or is cut off, and its replies must not be taken for those of the next one.
-        fleet.run_until_ok(target, "CLIENT PAUSE 150 WRITE");
-        _ = run_in(fleet, source, cargo.db, &format!("MIGRATE {ip} {PORT} {} {} 1 REPLACE", cargo.key, cargo.db));
+    if chance.once_in(4) {
+        _ = interrupt_transfer(fleet, &cargo, [source, target], chance);
     }
     for db in 0..DATABASES {
         while let keys = run(source, db, &format!("CLUSTER GETKEYSINSLOT {slot} {}", chance.within(1..=20)))
@@ -97,6 +103,23 @@ fn move_keys_of(slot: u16, round: &Round, layout: &Layout, [source, target]: [No
         fleet.run_until_ok(node, &format!("CLUSTER SETSLOT {slot} NODE {}", layout.ids[target]));
     }
     cargo.check(round, target);
+}
+
+/// Starts a MIGRATE that times out, or loses its client or its link. Late replies must not be taken for those of the next one.
+fn interrupt_transfer(
+    fleet: &Fleet,
+    cargo: &Cargo,
+    [source, target]: [Node; 2],
+    chance: &mut Chance,
+) -> Result<(), String> {
+    let (Cargo { db, key, .. }, ip, timeout) = (cargo, *fleet.address(target).ip(), chance.pick(&[1, 1000]));
+    let mut client = fleet.connect(source)?;
+    client.run(&format!("SELECT {db}"))?;
+    fleet.run(target, "CLIENT PAUSE 20 WRITE")?;
+    client.send(&[args(&format!("MIGRATE {ip} {PORT} {key} {db} {timeout} REPLACE"))])?;
+    kernel::sleep(chance.below(2 * MS));
+    fleet.run(chance.pick(&[source, target]), chance.pick(&["PING", "CLIENT KILL TYPE normal"]))?;
+    Ok(client.read(3000 * MS).map(drop)?)
 }
 
 /// A key that no client uses, and that must therefore arrive unchanged.

@@ -10,6 +10,7 @@ use super::loss::Risks;
 use super::operator::Operation;
 use super::oracle::{Copies, Place};
 use super::plan::AckPolicy;
+use super::steps;
 use crate::chance::Chance;
 use crate::kernel::{self, MS, SECOND, US};
 use coreslot::base::limits::SLOTS;
@@ -146,6 +147,11 @@ impl Round {
     pub fn next_event(&self, time: u64) -> Option<u64> {
         let times = self.faults.iter().map(|(time, _)| *time).chain(self.operations.iter().map(|(time, _)| *time));
         times.filter(|other| *other > time).min()
+    }
+
+    /// Sleeps for a few [`steps`], but not beyond the next event.
+    pub fn skip_steps(&self, chance: &mut Chance) {
+        steps::skip(self.next_event(kernel::now()).unwrap_or(self.end).saturating_sub(kernel::now()), chance);
     }
 
     /// Returns how long a client waits before its next request.

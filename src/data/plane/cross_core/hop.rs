@@ -184,6 +184,7 @@ impl Plane {
     /// is locked until the batch comes back, so that no later work overtakes it.
     #[cold]
     fn request_acl_recheck(&mut self, from: ThreadId, batch: Box<HopBatch>) {
+        RarePath::HopRechecked.reached();
         self.lock_own_shard(Holder::AclCheck(from));
         self.outbox.send(from, Message::HopDone(batch));
     }

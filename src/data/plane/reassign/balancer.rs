@@ -6,13 +6,10 @@
 use crate::sampler::PERIOD;
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits::SLOTS;
+use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_slot::Slot;
 use coreslot_slot::owner::OwnerMap;
 use std::collections::BTreeMap;
-
-/// The number of samples per second above which a core is considered busy. Below it, the core has spare capacity and an imbalance
-/// may be noise.
-const BUSY_THRESHOLD: u64 = 10_000 / PERIOD as u64;
 
 /// Maximum moves per evaluation.
 const MAX_MOVES: usize = 64;
@@ -42,7 +39,7 @@ impl Balancer {
         loads.iter().for_each(|(slot, load)| sums[owners.of(*slot).index()] += load);
         let mean = sums.iter().sum::<u64>() / sums.len() as u64;
         let busiest = |sums: &[u64]| (0..sums.len()).max_by_key(|core| sums[*core]).unwrap_or(0);
-        let is_uneven = sums[busiest(&sums)] > BUSY_THRESHOLD.max(mean + mean / 5);
+        let is_uneven = sums[busiest(&sums)] > ((Threshold::BusyCore.get() / PERIOD) as u64).max(mean + mean / 5);
         if !std::mem::replace(&mut self.was_uneven, is_uneven) || !is_uneven {
             return Vec::new();
         }
@@ -59,6 +56,7 @@ impl Balancer {
             let Some((&slot, &load)) = loads.iter().filter(fits).max_by_key(|(_, load)| **load) else { break };
             loads.remove(&slot);
             (sums[from], sums[to]) = (sums[from] - load, sums[to] + load);
+            RarePath::SlotBalanced.reached();
             moves.push((slot, CoreId(to as u8)));
         }
         moves

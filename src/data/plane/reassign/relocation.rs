@@ -21,6 +21,7 @@ use crate::message::{Message, Notice, Relocated};
 use crate::request::StallReason;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_mesh::shared_stats::Counts;
 use coreslot_resp::parse::ParseState;
 use coreslot_slot::Slot;
@@ -31,9 +32,6 @@ use std::os::fd::OwnedFd;
 /// A client's *lead* is a score for its most used core. A sampled command for that core adds 1, and one for another core
 /// subtracts this penalty. The lead therefore grows only if over 75% of the samples are for one core.
 const MISS_PENALTY: u8 = 3;
-
-/// The lead at which a client is moved. Reaching it takes about 1,000 commands.
-const LEAD_THRESHOLD: u8 = 32;
 
 /// A core with at most this many clients accepts another one, even if it has more than the average. This suits a job queue, whose
 /// few connections all use one slot.
@@ -67,7 +65,7 @@ impl Relocations {
         (me, owners): (CoreId, &OwnerMap),
         counts: &Counts,
     ) {
-        let chosen = &mut self.chosen;
+        let (chosen, max_lead) = (&mut self.chosen, Threshold::RelocationLead.get() as u8);
         counts.add(me.index(), clients.len() as i64 - counts.get(me.index()) as i64);
         let (all, active) = ((0..owners.cores().count()).map(|core| counts.get(core)).sum::<u64>(), owners.active());
         let has_room = |core: CoreId| {
@@ -81,11 +79,11 @@ impl Relocations {
             }
             let (core, affinity) = (owners.of(*slot), &mut client.affinity);
             match affinity.lead.checked_sub(MISS_PENALTY) {
-                _ if core == affinity.core => affinity.lead = LEAD_THRESHOLD.min(affinity.lead + 1),
+                _ if core == affinity.core => affinity.lead = max_lead.min(affinity.lead + 1),
                 Some(lead) => affinity.lead = lead,
                 None => (affinity.core, affinity.lead) = (core, 1),
             }
-            let should_move = affinity.lead == LEAD_THRESHOLD && core != me && has_room(core);
+            let should_move = affinity.lead == max_lead && core != me && has_room(core);
             if should_move && chosen.len() < MAX_MOVES_PER_TICK && !chosen.contains(&client.reference) {
                 chosen.push(client.reference);
                 counts.add(core.index(), 1);
@@ -146,6 +144,7 @@ impl Plane {
 
     /// Removes a client that another core has taken over.
     pub(crate) fn end_relocation(&mut self, former: ClientRef) {
+        RarePath::ConnectionRelocated.reached();
         if let Some(client) = self.clients.get_mut(former) {
             client.stall = None;
             self.close(former.index);

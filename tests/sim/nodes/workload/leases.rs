@@ -11,6 +11,8 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
     let (round, ttl) = (session.round, session.chance.pick(&[60, 150]));
     let key = format!("{{{}}}lease{}", TAGS[round.hot_tag], session.id);
     let is_checked = !round.has_fault(|it| it == Fault::ClockJump) && !round.has_operation(Operation::LimitMemory);
+    // MIGRATE sends a relative TTL, which extends it.
+    let is_exact = !round.has_operation(Operation::MoveKeys);
     let (now_ms, mut previous) = (|| (EPOCH + kernel::now()) / MS, 0);
     session.set_up("CLIENT ACK-POLICY memory")?;
     while !round.is_stopping() {
@@ -27,8 +29,9 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             return Ok(());
         }
         if is_checked && now_ms() < previous && round.risks().is_lossless() {
-            let found = [replies[0].text(), replies[1].items()[0].text()];
-            assert_eq!(found, [previous.to_string().as_str(); 2], "{key} or its field has lost its expiry time");
+            let found = [replies[0].text(), replies[1].items()[0].text()].map(|it| it.parse().unwrap_or(0));
+            let is_kept = found == [previous; 2] || !is_exact && found[0] > previous && found[1] == previous;
+            assert!(is_kept, "{key} and its field expire at {found:?}, not {previous}");
         }
         previous = if [&replies[3].items()[0], &replies[4]].iter().all(|it| it.text() == "1") { deadline } else { 0 };
         kernel::sleep(ttl * MS * 2 / 3);

@@ -150,6 +150,9 @@ impl<'a> Session<'a> {
         if target == Target::AnyNode && round.fleet.plan.is_cluster {
             session.set_up("READONLY")?;
         }
+        if !is_proxied && session.chance.once_in(12) {
+            session.set_up("CLIENT NO-TOUCH ON")?;
+        }
         Ok(session)
     }
 

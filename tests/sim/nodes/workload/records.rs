@@ -10,7 +10,6 @@ use crate::nodes::fleet::Fleet;
 use crate::nodes::grammar::Args;
 use crate::nodes::plan::DATABASES;
 use crate::nodes::round::{SLOTS_PER_TAG, TAGS, hash_tag, slots_of};
-use crate::nodes::steps;
 use std::sync::Mutex;
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -136,7 +135,7 @@ pub fn trickle(session: &mut Session<'_>) -> Result<(), Lost> {
         };
         kernel::sleep(event - kernel::now());
         if session.chance.once_in(2) {
-            steps::skip(&mut session.chance);
+            session.round.skip_steps(&mut session.chance);
         }
         let (commands, gap) = (burst(session, 30), session.chance.pick(&[60 * US, 300 * US]));
         for command in commands.chunks(1) {

@@ -5,7 +5,6 @@ use super::{Session, transaction};
 use crate::kernel::{self, MS, US};
 use crate::nodes::client::{Lost, args};
 use crate::nodes::round::TAGS;
-use crate::nodes::steps;
 use crate::nodes::value::Value;
 
 /// A command that blocks on `@`, and one that adds the element `job` to `@`. `&` is a second key, and `%` a timeout.
@@ -50,6 +49,10 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             _ => vec![expand(add, &key)],
         };
         if session.chance.once_in(6) {
+            // This makes the key ready, and leaves nothing to take.
+            commands.splice(..0, transaction(vec![expand(add, &key), args(&format!("DEL {key}"))]));
+        }
+        if session.chance.once_in(6) {
             commands.insert(0, args(&format!("CLIENT UNBLOCK {}", id.text())));
         }
         if other.pipeline(&commands)?.iter().any(has_error) {
@@ -77,7 +80,7 @@ fn pause(session: &mut Session<'_>) {
         1 => kernel::sleep(chance.below(4 * MS)),
         2 => {
             kernel::sleep(until_event);
-            steps::skip(chance);
+            session.round.skip_steps(chance);
         }
         _ => kernel::sleep(until_event + chance.below(200 * MS)),
     }
