@@ -2,8 +2,10 @@
 //! often), the events for the oracle, the logger, and the result line that the parent process reads (`runner.rs`).
 
 use super::coverage::{self, Goal};
+use super::operator::Operation;
 use super::oracle;
 use super::plan::Plan;
+use super::round::Round;
 use super::steps;
 use super::workload::records;
 use crate::kernel;
@@ -19,6 +21,7 @@ pub const FAILED: &str = "FAILED";
 
 static THRESHOLDS: OnceLock<Vec<u64>> = OnceLock::new();
 static SNAPSHOT_STEP_TIME: AtomicU64 = AtomicU64::new(0);
+static MAY_FLUSH: AtomicBool = AtomicBool::new(false);
 static IS_CALM: AtomicBool = AtomicBool::new(true);
 
 /// Log messages that show damaged data. A node may recover by a full sync, which would hide the cause.
@@ -27,9 +30,11 @@ const DAMAGE: [&str; 5] = ["CRITICAL", "rotocol error", "checksum", "diverged", 
 const TIMEOUTS: [&str; 5] =
     ["has delayed its part", "timedout", "does not answer in time", "has stalled", "MASTER timeout"];
 
-/// Sets whether the current round has no faults.
-pub fn set_calm(is_calm: bool) {
-    IS_CALM.store(is_calm, Ordering::Relaxed);
+/// Sets what the nodes may do in this round.
+pub fn begin_round(round: &Round) {
+    IS_CALM.store(round.faults.is_empty(), Ordering::Relaxed);
+    MAY_FLUSH.store(round.flushes || round.has_operation(Operation::FlushDatabase), Ordering::Relaxed);
+    oracle::require_for_claims(round.copies_of_imports());
 }
 
 fn on_event(event: Event<'_>) {
@@ -69,7 +74,12 @@ impl log::Log for Logger {
             let text = record.args().to_string();
             trace!("{text}");
             let timeouts = TIMEOUTS.iter().filter(|_| IS_CALM.load(Ordering::Relaxed));
-            assert!(!DAMAGE.iter().chain(timeouts).any(|sign| text.contains(sign)), "the node logs: {text}");
+            // A flush on the target aborts an import, and the changes that are already on their way then find no keys.
+            let is_expected = text.contains("from a slot migration") && MAY_FLUSH.load(Ordering::Relaxed);
+            assert!(
+                is_expected || !DAMAGE.iter().chain(timeouts).any(|sign| text.contains(sign)),
+                "the node logs: {text}"
+            );
             if record.level() <= log::Level::Info {
                 log_barrier::request();
             }

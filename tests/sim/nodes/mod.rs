@@ -66,8 +66,7 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
         for number in 0..fleet.plan.rounds {
             workload::records::populate(&fleet, &layout, &mut chance).expect("idle nodes answer");
             let round = Arc::new(Round::choose(number, fleet.clone(), layout, &mut chance));
-            hooks::set_calm(round.faults.is_empty());
-            oracle::require_for_claims(round.copies_of_imports());
+            hooks::begin_round(&round);
             let clients = workload::start(&round, &mut chance);
             let operator = operator::start(&round, &mut chance);
             let mut faults = faults::Injector::new(&round, chance.split());
