@@ -245,6 +245,8 @@ fn check_clients_are_freed(fleet: &Fleet, node: Node) {
         require(ours.len() == 1, || format!("node{node} still has {ours:?}"))?;
         require_zero(node, &info(fleet, node)?, &CLIENT_FIELDS)
     });
+    // A pause is answered only when no work is in flight.
+    fleet.run_until_ok(node, "CLIENT PAUSE 1 WRITE");
 }
 
 /// Checks that `INFO commandstats` counts no `EVAL` twice, although a script may have been suspended, restarted or forwarded.

@@ -54,9 +54,9 @@ impl Events {
         if plan.has_slow_links && chance.once_in(3) {
             return Events::slow_transfer(plan, layout, start, chance);
         }
-        let usual = (plan.replicas > 0 && chance.once_in(2)).then_some(Focus::Replication);
-        if let Some(focus) = plan.focus.or(usual).filter(|_| !chance.once_in(4)) {
-            return Events::drill(focus, plan, layout, start, chance);
+        let usual = if plan.shards > 1 && chance.once_in(2) { Focus::Migration } else { Focus::Replication };
+        if !chance.once_in(if plan.focus.is_some() { 5 } else { 3 }) {
+            return Events::drill(plan.focus.unwrap_or(usual), plan, layout, start, chance);
         }
         let mut end = start + chance.pick(&[300 * MS, 2 * SECOND, 4 * SECOND]);
         let is_gentle = chance.once_in(5);

@@ -34,7 +34,7 @@ impl Focus {
         match self {
             Focus::Persistence => &[Rewrite, Rewrite, Rewrite, Save, Save, Reload, RestartAof, RestartAof, FullSync],
             Focus::Replication => &[Reconnect, Reconnect, FullSync, FullSync, Failover, Failover, Rechain],
-            Focus::Migration => &[MoveSlot, MoveSlot, MoveKeys],
+            Focus::Migration => &[MoveSlot, MoveSlot, MoveKeys, MoveKeysAcrossFailover, MoveKeysAcrossFailover],
             Focus::Cores => &[Resize, Resize, Resize, Resize, Save, Reload, PauseClients, KillClients, ChangeUsers],
         }
     }

@@ -5,7 +5,7 @@
 use super::client::args;
 use super::faults::Fault;
 use super::fleet::{Fleet, Node, PORT, eventually};
-use super::plan::{AckPolicy, DATABASES, Plan, TUNABLES};
+use super::plan::{AckPolicy, DATABASES, Persistence, Plan, TUNABLES};
 use super::resharding::{move_keys, move_slot};
 use super::round::{self, Round};
 use crate::chance::Chance;
@@ -30,12 +30,19 @@ pub enum Operation {
     Failover,
     MoveSlot,
     MoveKeys,
+    /// The source or the target is replaced by its replica while a slot is half moved.
+    MoveKeysAcrossFailover,
     RestartAof,
     Rechain,
     ChangeUsers,
 }
 
 impl Operation {
+    pub fn includes(self, other: Operation) -> bool {
+        self == other
+            || self == Operation::MoveKeysAcrossFailover && matches!(other, Operation::MoveKeys | Operation::Failover)
+    }
+
     /// Returns the operations that apply to the deployment `plan`. Some are safe only if `is_gentle` is true, which means that
     /// slow threads are the only faults injected while the operations run.
     pub fn choices(plan: &Plan, is_gentle: bool) -> Vec<Operation> {
@@ -50,7 +57,9 @@ impl Operation {
         add_if(plan.replicas == 2 && !plan.is_cluster, &[Rechain, Rechain]);
         add_if(plan.shards > 1, &[MoveSlot; 7]);
         add_if(plan.shards > 1 && is_gentle, &[MoveKeys; 6]);
-        add_if(plan.has_aof() && plan.ack_policy == AckPolicy::Memory && is_gentle, &[RestartAof]);
+        add_if(plan.has_automatic_failover() && is_gentle, &[MoveKeysAcrossFailover; 3]);
+        let may_lose_aof = is_gentle || plan.persistence != Persistence::AofAlways && plan.nodes() == 1;
+        add_if(plan.has_aof() && plan.ack_policy == AckPolicy::Memory && may_lose_aof, &[RestartAof]);
         choices
     }
 }
@@ -125,6 +134,7 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
         Operation::FullSync => {
             run("DEBUG CHANGE-REPL-ID").and(run("CLIENT KILL TYPE replica")).and(run("CLIENT KILL TYPE master"))
         }
+        Operation::Failover if round.has_operation(Operation::MoveKeys) => Err("keys may be moving".into()),
         Operation::Failover if fleet.plan.is_cluster => fleet
             .run(chance.pick(&fleet.siblings(node)), "CLUSTER FAILOVER")
             .map(drop)
@@ -132,8 +142,10 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
         Operation::Failover => fail_over_standalone(fleet, chance),
         Operation::Rechain => rechain(round, chance),
         Operation::MoveSlot => move_slot(round, chance),
-        Operation::MoveKeys => move_keys(round, chance),
+        Operation::MoveKeys => move_keys(round, false, chance),
+        Operation::MoveKeysAcrossFailover => move_keys(round, true, chance),
         Operation::RestartAof => {
+            round.risks().impair_disk(node);
             for setting in ["no", "yes"].repeat(chance.pick(&[1, 1, 2])) {
                 _ = run(chance.pick(&["PING", "BGREWRITEAOF", "BGSAVE"]));
                 let longest = chance.pick(&[MS, 20 * MS]);

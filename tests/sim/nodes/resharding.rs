@@ -41,19 +41,26 @@ pub fn move_slot(round: &Round, chance: &mut Chance) -> Result<(), String> {
 }
 
 /// Moves the slots of a tag key by key, as `redis-cli --cluster reshard` does.
-pub fn move_keys(round: &Round, chance: &mut Chance) -> Result<(), String> {
+pub fn move_keys(round: &Round, fails_over: bool, chance: &mut Chance) -> Result<(), String> {
     let (fleet, tag) = (&*round.fleet, tag_to_move(round, chance));
-    if round.has_operation(Operation::Failover) {
-        return Err("the roles may be changing".into());
-    }
     let layout = eventually("the cluster is stable", || checkpoint::read_layout(fleet));
     let (source, target) = (layout.owners[tag], chance.pick(&layout.primaries));
     if source == target {
         return Err("the target has the slot".into());
     }
     round.risks().move_slot(tag);
-    fleet.run_until_ok(target, "CONFIG SET maxmemory 0");
-    slots_of(tag).for_each(|slot| move_keys_of(slot, round, &layout, [source, target], chance));
+    let mut ends = [source, target];
+    for node in [fleet.siblings(target), vec![target]].concat() {
+        fleet.run_until_ok(node, "CONFIG SET maxmemory 0");
+    }
+    for (index, slot) in slots_of(tag).enumerate() {
+        let cargo = open_slot(slot, round, &layout, ends, chance);
+        if fails_over && index == 0 {
+            ends = replace_one_end(slot, fleet, &layout, ends, chance);
+        }
+        move_keys_of(slot, fleet, &layout, ends, chance);
+        cargo.check(round, ends[1]);
+    }
     Ok(())
 }
 
@@ -67,9 +74,13 @@ fn run_in(fleet: &Fleet, node: Node, db: u64, line: &str) -> Result<Value, Strin
     run(line)
 }
 
-fn move_keys_of(slot: u16, round: &Round, layout: &Layout, [source, target]: [Node; 2], chance: &mut Chance) {
+fn run_until_ok_in(fleet: &Fleet, node: Node, db: u64, line: &str) -> Value {
+    eventually(&format!("{line} succeeds"), || run_in(fleet, node, db, line))
+}
+
+/// Marks a slot as importing and migrating, with some transfers that fail.
+fn open_slot(slot: u16, round: &Round, layout: &Layout, [source, target]: [Node; 2], chance: &mut Chance) -> Cargo {
     let (fleet, ip) = (&*round.fleet, round.fleet.address(target).ip().to_string());
-    let run = |node, db, line: &str| eventually(&format!("{line} succeeds"), || run_in(fleet, node, db, line));
     let cargo = Cargo::create(slot, round, source, chance);
     if chance.once_in(4) {
         // The target rejects this, because it is not importing the slot yet.
@@ -80,19 +91,51 @@ fn move_keys_of(slot: u16, round: &Round, layout: &Layout, [source, target]: [No
     fleet.run_until_ok(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", layout.ids[target]));
     if chance.once_in(4) {
         // Without REPLACE, the target then rejects this key and accepts the others.
-        run(source, cargo.db, &format!("MIGRATE {ip} {PORT} {} {} 60000 COPY REPLACE", cargo.key, cargo.db));
+        run_until_ok_in(
+            fleet,
+            source,
+            cargo.db,
+            &format!("MIGRATE {ip} {PORT} {} {} 60000 COPY REPLACE", cargo.key, cargo.db),
+        );
     }
     let cargo = cargo.change(fleet, source);
     if chance.once_in(4) {
         _ = interrupt_transfer(fleet, &cargo, [source, target], chance);
     }
+    cargo
+}
+
+/// Fails the source or the target over, and returns the new pair. Both must still have the slot open.
+fn replace_one_end(slot: u16, fleet: &Fleet, layout: &Layout, mut ends: [Node; 2], chance: &mut Chance) -> [Node; 2] {
+    let replaced = chance.below(2) as usize;
+    ends[replaced] = chance.pick(&fleet.siblings(ends[replaced]));
+    eventually("the replica has taken over", || match fleet.run(ends[replaced], "CLUSTER FAILOVER") {
+        Err(error) if error.contains("to a replica") => Ok(()),
+        reply => Err(format!("{reply:?}")),
+    });
+    for (node, arrow, peer) in [(ends[0], "->-", ends[1]), (ends[1], "-<-", ends[0])] {
+        eventually("the slot is open between the new pair", || {
+            let view = fleet.run(node, "CLUSTER NODES")?;
+            view.text()
+                .contains(&format!("[{slot}{arrow}{}]", layout.ids[peer]))
+                .then_some(())
+                .ok_or(view.text().into())
+        });
+    }
+    ends
+}
+
+fn move_keys_of(slot: u16, fleet: &Fleet, layout: &Layout, [source, target]: [Node; 2], chance: &mut Chance) {
+    let ip = *fleet.address(target).ip();
     for db in 0..DATABASES {
-        while let keys = run(source, db, &format!("CLUSTER GETKEYSINSLOT {slot} {}", chance.within(1..=20)))
+        while let keys =
+            run_until_ok_in(fleet, source, db, &format!("CLUSTER GETKEYSINSLOT {slot} {}", chance.within(1..=20)))
             && !keys.items().is_empty()
         {
             let keys = keys.texts().collect::<Vec<_>>().join(" ");
             let line = |option| format!("MIGRATE {ip} {PORT}  {db} 60000 {option}KEYS {keys}");
-            let reply = run_in(fleet, source, db, &line("")).unwrap_or_else(|_| run(source, db, &line("REPLACE ")));
+            let reply = run_in(fleet, source, db, &line(""))
+                .unwrap_or_else(|_| run_until_ok_in(fleet, source, db, &line("REPLACE ")));
             if reply.text() == "OK" {
                 coverage::count(Goal::Write("migrate"));
             }
@@ -102,7 +145,6 @@ fn move_keys_of(slot: u16, round: &Round, layout: &Layout, [source, target]: [No
     for node in [target, source] {
         fleet.run_until_ok(node, &format!("CLUSTER SETSLOT {slot} NODE {}", layout.ids[target]));
     }
-    cargo.check(round, target);
 }
 
 /// Starts a MIGRATE that times out, or loses its client or its link. Late replies must not be taken for those of the next one.

@@ -66,6 +66,8 @@ pub struct Round {
     pub hot_tag: usize,
     /// Whether the databases other than 0 are flushed and swapped.
     pub flushes: bool,
+    /// Whether the hot tag's slot gets hundreds of keys.
+    pub has_crowd: bool,
     /// Whether any key may be flushed or evicted. The clients that rely on their keys then do not run.
     pub erases_all: bool,
     /// A multiplier for the clients' pauses between requests. Rounds with little traffic run faster, so more faults get tried.
@@ -103,6 +105,7 @@ impl Round {
             hot_tag,
             flushes: erases_all || chance.once_in(8),
             erases_all,
+            has_crowd: chance.once_in(if plan.nodes() <= 2 { 3 } else { 10 }),
             think_time_factor: chance.pick(&[1, 4, 8, 8]),
             healed: OnceLock::new(),
             is_stopping: OnceLock::new(),
@@ -135,7 +138,7 @@ impl Round {
     }
 
     pub fn has_operation(&self, operation: Operation) -> bool {
-        self.operations.iter().any(|(_, other)| *other == operation)
+        self.operations.iter().any(|(_, other)| other.includes(operation))
     }
 
     /// Returns the round's victim, or a random node if there is no victim.

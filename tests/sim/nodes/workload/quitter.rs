@@ -6,11 +6,17 @@ use crate::nodes::client::{Lost, args};
 use crate::nodes::round::TAGS;
 
 /// Pipelines that leave state on other cores. `@` and `&` are keys that never exist.
-const PIPELINES: [&str; 8] = [
+const PIPELINES: [&str; 14] = [
     "BLPOP @ 0",
     "BLPOP @ 0",
     "BZPOPMIN @ & 0",
     "XREAD BLOCK 0 STREAMS @ $",
+    "MIGRATE 10.0.1.100 6379 @ 0 100",
+    "EVAL redis.call('del',KEYS[2]) 2 @ &",
+    "RENAME @ &",
+    "DEL @|DEL &|DBSIZE",
+    "BLMOVE @ & LEFT LEFT 0",
+    "CLIENT TRACKING ON|MGET @ &",
     "WATCH @ &",
     "WATCH @|MULTI|DEL &|EXEC",
     "DEL @ &|WAIT 9 0",

@@ -10,6 +10,7 @@ use crate::nodes::fleet::Fleet;
 use crate::nodes::grammar::Args;
 use crate::nodes::plan::DATABASES;
 use crate::nodes::round::{SLOTS_PER_TAG, TAGS, hash_tag, slots_of};
+use std::ops::Range;
 use std::sync::Mutex;
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -166,6 +167,9 @@ fn burst(session: &mut Session<'_>, longest: u64) -> Vec<Args> {
             _ => vec![first],
         });
     }
+    if session.round.has_crowd && session.chance.once_in(3) {
+        commands.splice(..0, resize_crowd(session));
+    }
     if session.round.flushes && session.chance.once_in(12) {
         let all = if session.round.erases_all { "FLUSHALL" } else { "FLUSHDB ASYNC" };
         let lines = ["SELECT 2", session.chance.pick(&["FLUSHDB", "SWAPDB 1 2", "SWAPDB 2 1", all])];
@@ -173,4 +177,17 @@ fn burst(session: &mut Session<'_>, longest: u64) -> Vec<Args> {
         commands.splice(..0, transaction(lines.map(args).into()));
     }
     commands
+}
+
+/// Adds or deletes many keys of one slot, so that its hash table grows, splits and shrinks. The first keys are never deleted.
+fn resize_crowd(session: &mut Session<'_>) -> Vec<Args> {
+    let (tag, value) = (TAGS[session.round.hot_tag], session.chance.below(1000));
+    let set =
+        |range: Range<u64>| format!("MSET{}", String::from_iter(range.map(|it| format!(" {{{tag}}}{it} {value}"))));
+    let line = match session.chance.below(6) {
+        0 => set(0..30),
+        1 | 2 => set(30..session.chance.pick(&[80, 150, 300])),
+        _ => format!("DEL{}", String::from_iter((30..300).map(|it| format!(" {{{tag}}}{it}")))),
+    };
+    vec![args("SELECT 1"), args(&line)]
 }
