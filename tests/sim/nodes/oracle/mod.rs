@@ -29,7 +29,7 @@ use files::{Aof, Dump};
 use past::Past;
 use process::Process;
 use reference::Reference;
-use state::{Name, State};
+use state::{Entry, Name, State};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
@@ -98,20 +98,25 @@ pub fn require_for_claims(copies: Vec<Copies>) {
     *REQUIRED_COPIES.lock().unwrap() = copies;
 }
 
-fn check_claim(host: HostId, slots: &SlotSet) {
+/// Runs before the slots are revealed, because their keys can expire from then on.
+fn check_copies(host: HostId, slots: &SlotSet) {
     let Some(imported) = with(host, |machine, _| machine.process.state().cloned()) else { return };
-    let is_equal = |copy: &State| copy.differences(&imported, |it| it.slot.is_some_and(|it| slots.has(it))).is_empty();
+    let is_imported = |entry: &Entry| entry.slot.is_some_and(|slot| slots.has(slot));
     for Copies { place, any_of, .. } in REQUIRED_COPIES.lock().unwrap().iter().filter(|it| it.target == host) {
-        let has_copy = any_of.iter().any(|other| with(*other, |machine, _| machine.state(*place).is_none_or(is_equal)));
-        assert!(has_copy, "slots are claimed before their data is in the {place:?} of one of the hosts {any_of:?}");
+        let copies = any_of.iter().map(|other| with(*other, |machine, _| machine.state(*place).cloned()));
+        let Some(copies) = copies.collect::<Option<Vec<State>>>() else { continue };
+        if !copies.iter().any(|copy| copy.differences(&imported, is_imported).is_empty()) {
+            let problem =
+                format!("their copy in the {place:?} of {any_of:?}: {}", imported.describe(&copies, is_imported));
+            with(host, |machine, _| machine.process.forbid_claim(slots.clone(), problem));
+        }
     }
 }
 
 pub fn handle(host: HostId, event: Event<'_>) {
-    if let Event::Claimed(slots) = event {
-        check_claim(host, slots);
-    }
+    let imported = if let Event::Imported(slots) = event { Some(slots) } else { None };
     with(host, |machine, past| machine.handle(host, event, past));
+    imported.into_iter().for_each(|slots| check_copies(host, slots));
 }
 
 /// Returns the digest of a copy, or an error if a core has had data that the log does not explain so far.

@@ -28,7 +28,7 @@ pub struct Process {
     last_cut: u64,
     /// The slots of completed imports that have not been compared yet.
     imported: Vec<SlotSet>,
-    /// Imported slots that differ from their source, and how. The node must not claim them.
+    /// Imported slots that differ from another copy, and how. The node must not claim them.
     damaged: Vec<(SlotSet, String)>,
     pub journal: Journal,
 }
@@ -129,12 +129,13 @@ impl Process {
         self.imported.push(slots.clone());
     }
 
+    pub fn forbid_claim(&mut self, slots: SlotSet, difference: String) {
+        self.damaged.push((slots, difference));
+    }
+
     pub fn claim(&self, slots: &SlotSet) {
         for (damaged, difference) in &self.damaged {
-            assert!(
-                !damaged.iter().any(|slot| slots.has(slot)),
-                "migrated slots differ from their source: {difference}"
-            );
+            assert!(!damaged.iter().any(|slot| slots.has(slot)), "migrated slots differ from {difference}");
         }
     }
 
@@ -146,7 +147,7 @@ impl Process {
             let difference = past
                 .compare_import(&State::read(stores, libraries), |entry| entry.slot.is_some_and(|it| visible.has(it)));
             *slots = slots.iter().filter(|slot| !visible.has(*slot)).collect();
-            self.damaged.extend(difference.map(|text| (visible, text)));
+            self.damaged.extend(difference.map(|text| (visible, format!("their source: {text}"))));
         }
         self.imported.retain(|slots| !slots.is_empty());
     }
