@@ -188,8 +188,8 @@ impl DataCore {
             if completed > 1 {
                 self.prefetch_inputs();
             }
-            for _ in 0..completed {
-                let Some(completion) = self.completions.pop_front_if(|_| !self.reply_gate.is_full()) else { break };
+            for left in (1..=completed).rev() {
+                let Some(completion) = self.next_completion(left) else { break };
                 let Some(completion) = self.input_budget.admit(completion, self.ring.buffer_size()) else { continue };
                 match self.links.link_of(&completion) {
                     Some(link) => self.complete_for_link(link, completion)?,
@@ -237,6 +237,17 @@ impl DataCore {
             self.bump.reset();
         }
         Ok(())
+    }
+
+    /// Takes one of the first `count` completions. While too many replies are withheld, only links are served: those replies may
+    /// wait for a round that needs the shard which a MIGRATE holds until its target answers.
+    #[inline]
+    fn next_completion(&mut self, count: usize) -> Option<Completion> {
+        if !self.reply_gate.is_full() {
+            return self.completions.pop_front();
+        }
+        let index = self.completions.iter().take(count).position(|it| self.links.link_of(it).is_some())?;
+        self.completions.remove(index)
     }
 
     /// Gives the plane the time at which this turn has `started`.
