@@ -93,12 +93,13 @@ fn hops(criterion: &mut Criterion) {
 }
 
 fn one_thread(criterion: &mut Criterion) {
-    let (mut sender, mut receiver) = coreslot::mesh::queue::queue::<Message>(1024);
+    let mut port = Mesh::new(1024, || 0).begin::<Message>(1).remove(0);
     criterion.bench_function("hop/push and pop on one thread", |bencher| {
         bencher.iter(|| {
-            let _ = sender.push(black_box([1; 8]));
-            sender.flush();
-            black_box(receiver.pop())
+            let _ = port.push(0, black_box([1; 8]));
+            port.flush(|_| {});
+            port.look();
+            black_box(port.take())
         });
     });
 }

@@ -1,18 +1,18 @@
-//! Message queues between the cores of the process.
+//! Messages between the cores of the process.
 //!
-//! In this module, a *node* is a data core or the bus core, not a cluster node. The mesh has one bounded single-producer
-//! single-consumer [`queue`] for each ordered pair of nodes, and one [`parker`] per node, which shows whether that node is
-//! asleep. [`Mesh`] creates them and gives each node its [`Endpoint`], which belongs to one thread. A sender first *stages*
-//! messages, then publishes them together in a *flush*. Each flush has a sequence number, its *stamp*.
+//! In this module, a *node* is a data core or the bus core, not a cluster node. Each node has one inbox, and a [`parker`] that
+//! shows whether it is asleep. [`Mesh`] creates them and gives each node its [`Endpoint`], which belongs to one thread. A sender
+//! first *stages* messages, then publishes them together in a *flush*. Each flush has a sequence number, its *stamp*. The time and
+//! memory of sending and receiving depend on the number of messages, not on the number of nodes.
 //!
 //! ```text
 //!   node i                                       node j
-//!   push(j, ..)*  --staged-->  [ queue i -> j ]
+//!   push(j, ..)*  --staged-->  [ inbox of j ]
 //!   flush(wake)   publishes to all at once
 //!                 asks parker j: wake(j) if j sleeps
 //!                                                look()   polls for published messages
 //!                                                take()*  oldest first, across all senders
-//!                                                prepare_park: sets the flag, rechecks all queues
+//!                                                prepare_park: sets the flag, rechecks the inbox
 //! ```
 //!
 //! # Causal order
@@ -21,132 +21,127 @@
 //! send *b* to j, then j takes *a* before *b*. Causality includes paths through sockets, as when a client reads a reply and then
 //! sends a request to another core. Three rules ensure this:
 //!
-//! 1. A flush becomes visible to all nodes through one atomic store of its stamp in `published`. Replies to clients are sent
+//! 1. A flush becomes visible to all nodes through one atomic store of its stamp. Replies to clients are sent
 //!    only after that store.
 //! 2. A message carries its flush's stamp, which exceeds the stamp of every message the sender has taken, and is at least the
 //!    time on the shared clock. An effect therefore has a higher stamp than its cause, by any path.
-//! 3. [`Endpoint::look`] reads each node's published stamp, then rereads the stamps older than the newest message found, until
-//!    none changes. A cause is published before its effect, so these rereads find every cause of every message found.
-//!    [`Endpoint::take`] returns the messages in stamp order.
+//! 3. [`Endpoint::look`] polls again until it finds nothing older than the newest message of its first poll. A cause is published
+//!    before its effect, so this finds every cause of every message found. [`Endpoint::take`] returns them in stamp order.
 //!
-//! A full queue does not break causal order: [`Endpoint::push_all`] stages all messages or none, and a data core withholds its
-//! replies to clients until those messages are published.
+//! The *queue* from one node to another is the messages that the receiver has not taken yet, and has a limited capacity. A full
+//! queue does not break causal order: [`Endpoint::push_all`] stages all messages or none, and a data core withholds its replies to
+//! clients until those messages are published.
 //!
 //! # Total order
 //!
 //! Different nodes may take two concurrent flushes in different orders. Where that matters, the flushes are *ordered*
-//! ([`Endpoint::order_next_flush`]): each stages its messages without a stamp, then assigns and publishes the stamp under a
-//! mutex. The flush that locks the mutex first thus causally precedes the other, and every node takes them in the same order.
+//! ([`Endpoint::order_next_flush`]): each stages its messages without a stamp, and then gets one by compare-and-swap on a shared
+//! word. Before that, it publishes the previous ordered flush if necessary. That flush thus causally precedes it, and every node
+//! takes them in the same order.
 //!
 //! # Cuts
 //!
 //! A [`Cut`] is a consistent point in time across the process. It is unrelated to the cut of a snapshot. A node obtains one by
-//! reading the stamps as in rule 3, but for all published messages, including messages to other nodes. Each core can then
-//! determine whether it has processed all its messages up to that point.
+//! reading the stamps of all nodes. Each core can then determine whether it has processed all its messages up to that point.
 //!
 //! Invariants:
-//! - This is the only module with atomics. Messages are moved between threads, never shared. The mesh shares only the counters
-//!   in [`shared_stats`], on which no thread waits, and a [`watermark`].
-//! - Nothing here blocks: a full queue returns the message, and an empty one returns `None`. The caller makes the system calls to
-//!   sleep and wake; the mesh only reports when they are needed. The exception is an ordered flush, which holds its mutex for a
-//!   few stores. If the holder is descheduled there, other ordered flushes block.
+//! - This is the only module with atomics. Messages are moved between threads, never shared.
+//! - An endpoint never blocks: a full queue returns the message, and an empty one returns `None`. The caller makes the system calls
+//!   to sleep and wake; the mesh only reports when they are needed.
 //! - No wake-up is lost: see [`parker`].
 //!
 //! The memory orderings are checked by loom: `scripts/test loom`.
 #![warn(missing_docs)]
 
+mod inbox;
 pub mod parker;
-pub mod queue;
 pub mod shared_stats;
+mod stamps;
 mod sync;
 pub mod watermark;
 
+pub use stamps::Cut;
+
 use crate::parker::{Parker, Published, Unparker};
-use queue::{Receiver, Sender};
+use inbox::{Inbox, Parcel};
+use stamps::Stamps;
+use std::any::Any;
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
-use sync::{Arc, AtomicU64, Mutex, Ordering, Padded};
+use std::collections::VecDeque;
+use sync::{Arc, AtomicU64, Ordering, Padded};
 
-/// The stamp of an absent or unpublished message.
+const NODE_BITS: u32 = if cfg!(loom) { 2 } else { 8 };
+const MAX_NODES: usize = 1 << NODE_BITS;
+
+/// The maximum number of empty envelopes that a node keeps for its next messages.
+const MAX_SPARE: usize = 256;
+
+/// The stamp of a message whose ordered flush has no stamp yet.
 const NO_STAMP: u64 = u64::MAX;
-
-/// A consistent cut: the stamp up to which each node had published. It is causally closed, so it contains every cause of each
-/// message in it.
-#[derive(Clone, Debug)]
-pub struct Cut(Box<[Progress<u64>]>);
-
-/// The stamps of a node's latest flushes.
-#[derive(Clone, Copy, Debug, Default)]
-struct Progress<S> {
-    /// The stamp of its last flush.
-    any: S,
-    /// An upper bound on the stamp of its last flush that was not [passive](Endpoint::set_passive).
-    active: S,
-}
-
-impl Cut {
-    /// Returns whether the message that `node` sent with this stamp is part of the cut.
-    pub fn has(&self, node: usize, stamp: u64) -> bool {
-        self.0.get(node).is_some_and(|last| stamp <= last.any)
-    }
-
-    /// Returns whether this cut may contain a flush that `earlier` lacks, ignoring [passive](Endpoint::set_passive) flushes.
-    pub fn is_ahead_of(&self, earlier: &Cut) -> bool {
-        self.0.iter().enumerate().any(|(node, last)| !earlier.has(node, last.active))
-    }
-}
 
 /// Creates the endpoints of a process, at startup or later.
 pub struct Mesh {
-    /// Each node's published stamps and unparker.
-    nodes: Vec<(Arc<Padded<Progress<AtomicU64>>>, Unparker)>,
-    ordered: Arc<Padded<Mutex<u64>>>,
+    /// A [`Link`] to each node.
+    nodes: Vec<Box<dyn Any + Send + Sync>>,
+    stamps: Arc<Stamps>,
     capacity: usize,
     clock: fn() -> u64,
 }
 
-/// The stamp of a queued message.
-enum Stamp {
-    Known(u64),
-    /// The stamp shared by the messages of an ordered flush. It is [`NO_STAMP`] until the flush is published.
-    Ordered(Arc<AtomicU64>),
+struct Envelope<T> {
+    stamp: u64,
+    /// The stamp shared by the messages of an ordered flush. The receiver copies it to `stamp` once it is published.
+    ordered: Option<Arc<AtomicU64>>,
+    from: usize,
+    /// The number of messages on this queue, up to this one.
+    number: u64,
+    tag: u64,
+    message: Option<T>,
 }
 
-impl Stamp {
-    #[inline(always)]
-    fn get(&self) -> u64 {
-        match self {
-            Stamp::Known(stamp) => *stamp,
-            // Relaxed: the sender stores this value before it publishes the flush, and the receiver takes the message only after
-            // it has seen that the flush is published.
-            Stamp::Ordered(stamp) => stamp.load(Ordering::Relaxed),
-        }
-    }
-}
+type Letter<T> = Box<Parcel<Envelope<T>>>;
 
-/// The content of one queue slot.
-enum Entry<T> {
-    One(T),
-    /// Messages that share one slot because their number exceeds the queue's capacity. Never empty.
-    Many(VecDeque<T>),
+/// The part of a node that its peers access.
+struct Mailbox<T> {
+    inbox: Padded<Inbox<Envelope<T>>>,
+    /// How many messages the node has taken from each peer. A peer reads this only when its queue appears full.
+    taken: [AtomicU64; MAX_NODES],
 }
 
 /// A node's connection to one peer.
 pub struct Link<T> {
-    sender: Sender<(Stamp, Entry<T>)>,
-    receiver: Receiver<(Stamp, Entry<T>)>,
-    peer: (Arc<Padded<Progress<AtomicU64>>>, Unparker),
+    mailbox: Arc<Mailbox<T>>,
+    unparker: Unparker,
+    sent: u64,
+    /// The value last read from `Mailbox::taken`.
+    taken: u64,
+    has_staged: bool,
+}
+
+impl<T> Link<T> {
+    fn new(mailbox: &Arc<Mailbox<T>>, unparker: &Unparker) -> Link<T> {
+        Link { mailbox: mailbox.clone(), unparker: unparker.clone(), sent: 0, taken: 0, has_staged: false }
+    }
+
+    /// Returns whether the queue from node `me` is shorter than `capacity`.
+    #[inline]
+    fn has_room(&mut self, me: usize, capacity: u64) -> bool {
+        if self.sent - self.taken >= capacity {
+            // Relaxed: the count guards no memory.
+            self.taken = self.mailbox.taken[me].load(Ordering::Relaxed);
+        }
+        self.sent - self.taken < capacity
+    }
 }
 
 impl Mesh {
-    /// Creates an empty mesh. Each queue holds `capacity` messages, rounded up to a power of two. `clock` must be monotonic
-    /// across all threads.
+    /// Creates an empty mesh. Each queue holds `capacity` messages. `clock` must be monotonic across all threads.
     pub fn new(capacity: usize, clock: fn() -> u64) -> Mesh {
-        Mesh { nodes: Vec::new(), ordered: Arc::new(Padded(Mutex::new(0))), capacity, clock }
+        Mesh { nodes: Vec::new(), stamps: Arc::new(Stamps::new()), capacity, clock }
     }
 
     /// Creates the endpoints of the initial nodes.
-    pub fn begin<T: Send>(&mut self, nodes: usize) -> Vec<Endpoint<T>> {
+    pub fn begin<T: Send + 'static>(&mut self, nodes: usize) -> Vec<Endpoint<T>> {
         let mut endpoints: Vec<Endpoint<T>> = Vec::new();
         for _ in 0..nodes {
             let (endpoint, links) = self.add_node();
@@ -157,39 +152,33 @@ impl Mesh {
     }
 
     /// Adds a node. Returns its endpoint, and the link that each existing node must [`attach`](Endpoint::attach).
-    pub fn add_node<T: Send>(&mut self) -> (Endpoint<T>, Vec<Link<T>>) {
+    pub fn add_node<T: Send + 'static>(&mut self) -> (Endpoint<T>, Vec<Link<T>>) {
+        assert!(self.nodes.len() < MAX_NODES);
         let (parker, unparker) = parker::pair();
-        let new = (Arc::new(Padded(Progress::default())), unparker);
-        let mut endpoint = Endpoint {
-            me: self.nodes.len(),
-            senders: Vec::new(),
-            receivers: Vec::new(),
-            published: Vec::new(),
-            ordered: self.ordered.clone(),
+        let mailbox = Arc::new(Mailbox { inbox: Padded::default(), taken: std::array::from_fn(|_| AtomicU64::new(0)) });
+        let links = Vec::from_iter(self.nodes.iter().map(|_| Link::new(&mailbox, &unparker)));
+        self.nodes.push(Box::new(Link::new(&mailbox, &unparker)));
+        let peers = self.nodes.iter().map(|node| node.downcast_ref::<Link<T>>().expect("all nodes have one type"));
+        let endpoint = Endpoint {
+            me: links.len(),
+            peers: peers.map(|peer| Link::new(&peer.mailbox, &peer.unparker)).collect(),
+            mailbox,
+            stamps: self.stamps.clone(),
+            capacity: self.capacity as u64,
+            clock: self.clock,
             ordered_stamp: None,
             is_passive: false,
-            clock: self.clock,
             stamp: None,
-            latest: 0,
-            seen: Vec::new(),
-            heads: BinaryHeap::new(),
-            horizon: 0,
-            taken: 0,
-            unparkers: Vec::new(),
-            parker,
+            tag: 0,
             staged: Vec::new(),
-            counts: Vec::new(),
+            latest: 0,
+            unpublished: Vec::new(),
+            ready: Vec::new(),
+            horizon: 0,
+            taken: (0, 0),
+            spare: Vec::new(),
+            parker,
         };
-        let mut links = Vec::new();
-        for earlier in &self.nodes {
-            let ((to_earlier, from_new), (to_new, from_earlier)) =
-                (queue::queue(self.capacity), queue::queue(self.capacity));
-            endpoint.attach(Link { sender: to_earlier, receiver: from_earlier, peer: earlier.clone() });
-            links.push(Link { sender: to_new, receiver: from_new, peer: new.clone() });
-        }
-        let (sender, receiver) = queue::queue(self.capacity);
-        endpoint.attach(Link { sender, receiver, peer: new.clone() });
-        self.nodes.push(new);
         (endpoint, links)
     }
 }
@@ -198,50 +187,62 @@ impl Mesh {
 /// that sending to itself needs no special case.
 pub struct Endpoint<T> {
     me: usize,
-    senders: Vec<Sender<(Stamp, Entry<T>)>>,
-    receivers: Vec<Receiver<(Stamp, Entry<T>)>>,
-    /// Each node's last published stamp.
-    published: Vec<Arc<Padded<Progress<AtomicU64>>>>,
-    /// The stamp of the last ordered flush of any node.
-    ordered: Arc<Padded<Mutex<u64>>>,
+    peers: Vec<Link<T>>,
+    mailbox: Arc<Mailbox<T>>,
+    stamps: Arc<Stamps>,
+    capacity: u64,
+    clock: fn() -> u64,
     /// During an ordered flush: the stamp that its messages share.
     ordered_stamp: Option<Arc<AtomicU64>>,
     is_passive: bool,
-    clock: fn() -> u64,
     /// The stamp of the staged messages, or a lower bound during an ordered flush.
     stamp: Option<u64>,
-    /// The highest stamp that this node has published or observed.
-    latest: u64,
-    /// The values last read from `published`.
-    seen: Vec<u64>,
-    /// A min-heap of each peer's oldest message within `horizon`, encoded as `stamp << 64 | peer`.
-    heads: BinaryHeap<Reverse<u128>>,
-    /// `take` returns only messages with a stamp up to this value. Set by `look` and `cut`.
-    horizon: u64,
-    /// The stamp of the message that was taken last.
-    taken: u64,
-    unparkers: Vec<Unparker>,
-    parker: Parker,
+    tag: u64,
     /// The peers with staged messages.
     staged: Vec<usize>,
-    /// Scratch space in which [`Endpoint::push_all`] counts the messages for each peer. All zero between calls.
-    counts: Vec<usize>,
+    /// The highest stamp that this node has published or observed.
+    latest: u64,
+    /// Received messages whose flush is unfinished, or whose sender is not attached yet.
+    unpublished: Vec<Letter<T>>,
+    /// The published messages that `look` or `cut` has found, newest first.
+    ready: Vec<Letter<T>>,
+    /// `take` returns only messages with a stamp up to this value. Set by `look` and `cut`.
+    horizon: u64,
+    /// The stamp and the tag of the message that was taken last.
+    taken: (u64, u64),
+    spare: Vec<Letter<T>>,
+    parker: Parker,
+}
+
+impl<T> Envelope<T> {
+    /// Returns whether the message is published, and from one of the first `nodes` nodes. If so, `stamp` is final.
+    #[inline(always)]
+    fn is_published(&mut self, stamps: &Stamps, nodes: usize) -> bool {
+        // Read in this order: the stamp of an ordered flush can change until it is published.
+        let published = stamps.published(self.from);
+        self.ordered.iter().for_each(|stamp| self.stamp = stamp.load(Ordering::Relaxed));
+        self.stamp <= published && self.from < nodes
+    }
 }
 
 impl<T: Send> Endpoint<T> {
     /// Adds the next node as a peer. The next [`look`](Endpoint::look) finds any messages that it has already sent.
-    pub fn attach(&mut self, Link { sender, receiver, peer: (published, unparker) }: Link<T>) {
-        self.senders.push(sender);
-        self.receivers.push(receiver);
-        self.published.push(published);
-        self.unparkers.push(unparker);
-        self.seen.push(0);
-        self.counts.push(0);
+    pub fn attach(&mut self, link: Link<T>) {
+        self.peers.push(link);
     }
 
     /// Returns the number of nodes, including this one.
     pub fn nodes(&self) -> usize {
-        self.senders.len()
+        self.peers.len()
+    }
+
+    /// Returns the bytes that this node uses for the mesh, without the heap memory that messages point to.
+    pub fn memory(&self) -> usize {
+        let list = |list: &Vec<Letter<T>>| {
+            list.len() * size_of::<Parcel<Envelope<T>>>() + list.capacity() * size_of::<Letter<T>>()
+        };
+        let lists: usize = [&self.unpublished, &self.ready, &self.spare].map(list).iter().sum();
+        lists + size_of::<Mailbox<T>>() + self.peers.capacity() * size_of::<Link<T>>()
     }
 
     /// Stages a message for `peer`, which sees it after the next [`flush`](Endpoint::flush).
@@ -250,54 +251,53 @@ impl<T: Send> Endpoint<T> {
     /// has drained the queue.
     #[inline]
     pub fn push(&mut self, peer: usize, message: T) -> Result<(), T> {
-        if !self.senders[peer].has_room(1) {
+        if !self.peers[peer].has_room(self.me, self.capacity) {
             return Err(message);
         }
-        self.stage(peer, Entry::One(message));
+        self.stage(peer, message);
         Ok(())
     }
 
-    /// Stages all `messages`, or none if a queue lacks room: publishing only some would let an effect overtake its cause.
-    /// If the messages for one peer exceed its queue's capacity, they wait until that queue is empty and then share one slot.
+    /// Stages all `messages`, or none if one of their queues is full: publishing only some would let an effect overtake its cause.
+    /// A queue can thus exceed its capacity by the messages of one call.
     ///
-    /// Returns false if nothing was staged for lack of room, and also if messages had to share a slot. In the second case, they
-    /// were all staged and `messages` is empty.
+    /// Returns false if nothing was staged for lack of room, and also if a queue now exceeds its capacity. In the second case,
+    /// `messages` is empty.
+    #[inline]
     pub fn push_all<P: Copy + Into<usize>>(&mut self, messages: &mut VecDeque<(P, T)>) -> bool {
-        if messages.is_empty() {
-            return true;
-        }
-        messages.iter().for_each(|(peer, _)| self.counts[(*peer).into()] += 1);
-        let (mut oversized, mut has_room) = (Vec::new(), true);
-        for peer in messages.iter().map(|(peer, _)| (*peer).into()) {
-            let (count, sender) = (std::mem::take(&mut self.counts[peer]), &mut self.senders[peer]);
-            has_room &= sender.has_room(count.min(sender.capacity()));
-            if count > sender.capacity() {
-                oversized.push((peer, VecDeque::new()));
-            }
-        }
-        if !has_room {
+        if !messages.iter().all(|(peer, _)| self.peers[(*peer).into()].has_room(self.me, self.capacity)) {
             return false;
         }
-        for (peer, message) in messages.drain(..) {
-            match oversized.iter_mut().find(|(to, _)| *to == peer.into()) {
-                Some((_, batch)) => batch.push_back(message),
-                None => self.stage(peer.into(), Entry::One(message)),
-            }
+        let mut fits = true;
+        while let Some((peer, message)) = messages.pop_front() {
+            fits &= self.peers[peer.into()].has_room(self.me, self.capacity);
+            self.stage(peer.into(), message);
         }
-        let fits = oversized.is_empty();
-        oversized.into_iter().for_each(|(peer, batch)| self.stage(peer, Entry::Many(batch)));
         fits
     }
 
-    #[inline]
-    fn stage(&mut self, peer: usize, entry: Entry<T>) {
-        let stamp = Stamp::Known(self.next_stamp());
-        let stamp = self.ordered_stamp.clone().map_or(stamp, Stamp::Ordered);
-        if !self.senders[peer].has_staged() {
+    #[inline(always)]
+    fn stage(&mut self, peer: usize, message: T) {
+        let (stamp, link) = (self.next_stamp(), &mut self.peers[peer]);
+        if !std::mem::replace(&mut link.has_staged, true) {
             self.staged.push(peer);
         }
-        let pushed = self.senders[peer].push((stamp, entry));
-        assert!(pushed.is_ok(), "the caller checked for room");
+        link.sent += 1;
+        let (ordered, message) = (self.ordered_stamp.clone(), Some(message));
+        let envelope = Envelope { stamp, ordered, from: self.me, number: link.sent, tag: self.tag, message };
+        link.mailbox.inbox.0.push(match self.spare.pop() {
+            Some(mut letter) => {
+                // A spare envelope owns nothing.
+                std::mem::forget(std::mem::replace(&mut letter.content, envelope));
+                letter
+            }
+            None => Parcel::new(envelope),
+        });
+    }
+
+    /// Sets a number that accompanies all later messages. Receivers read it with [`tag`](Endpoint::tag).
+    pub fn set_tag(&mut self, tag: u64) {
+        self.tag = tag;
     }
 
     /// Makes the next flush an ordered one. Must be called before any message is staged.
@@ -335,7 +335,7 @@ impl<T: Send> Endpoint<T> {
 
     /// Returns whether the caller must wake `peer` after a flush, because it is asleep and not [polling](Self::set_polling).
     pub fn needs_lazy_wakeup(&self, peer: usize) -> bool {
-        let (unparker, published) = (&self.unparkers[peer], Published::now());
+        let (unparker, published) = (&self.peers[peer].unparker, Published::now());
         !unparker.is_polling(&published) && unparker.wake_needed(&published)
     }
 
@@ -343,125 +343,107 @@ impl<T: Send> Endpoint<T> {
     pub fn flush_except(&mut self, deferred_peer: Option<usize>, mut wake: impl FnMut(usize)) {
         let ordered_stamp = self.ordered_stamp.take();
         let Some(earliest) = self.stamp.take() else { return };
-        self.staged.iter().for_each(|peer| _ = self.senders[*peer].flush());
-        self.latest = match ordered_stamp {
-            None => self.publish(earliest),
-            Some(stamp) => {
-                let mut last = self.ordered.0.lock().expect("nothing under this lock panics");
-                *last = earliest.max(*last + 1);
-                stamp.store(*last, Ordering::Relaxed);
-                self.publish(*last)
+        let prepare = |stamp| {
+            ordered_stamp.iter().for_each(|shared| shared.store(stamp, Ordering::Relaxed));
+            if !self.is_passive {
+                self.stamps.set_active(self.me, stamp);
             }
         };
+        self.latest = if ordered_stamp.is_some() {
+            self.stamps.order(self.me, earliest, prepare)
+        } else {
+            prepare(earliest);
+            earliest
+        };
+        self.stamps.publish(self.me, self.latest);
         let published = Published::now();
-        for peer in self.staged.drain(..) {
-            if deferred_peer != Some(peer) && self.unparkers[peer].wake_needed(&published) {
+        for &peer in &self.staged {
+            let link = &mut self.peers[peer];
+            link.has_staged = false;
+            if deferred_peer != Some(peer) && link.unparker.wake_needed(&published) {
                 wake(peer);
             }
         }
-    }
-
-    fn publish(&self, stamp: u64) -> u64 {
-        if !self.is_passive {
-            self.published[self.me].0.active.store(stamp, Ordering::Relaxed);
-        }
-
-        // Release: pairs with the load in `refresh`, which then finds the messages in all queues.
-        self.published[self.me].0.any.store(stamp, Ordering::Release);
-        stamp
+        self.staged.clear();
     }
 
     /// Returns whether [`look`](Endpoint::look) will find a message. An unfinished flush is ignored, because its sender may be
     /// descheduled. The sender wakes this node when it finishes the flush.
+    #[inline]
     pub fn has_messages(&mut self) -> bool {
-        self.receivers.iter_mut().zip(&self.published).any(|(receiver, published)| {
-            receiver.peek().is_some_and(|(stamp, _)| published.0.any.load(Ordering::Acquire) >= stamp.get())
-        })
+        !self.ready.is_empty() || self.may_have_new() && self.has_new()
+    }
+
+    #[inline]
+    fn may_have_new(&self) -> bool {
+        !self.mailbox.inbox.0.is_empty() || !self.unpublished.is_empty()
+    }
+
+    fn has_new(&mut self) -> bool {
+        self.unpublished.extend(self.mailbox.inbox.0.take_all());
+        self.unpublished.iter_mut().any(|letter| letter.content.is_published(&self.stamps, self.peers.len()))
+    }
+
+    /// Moves the newly published messages to `ready`. Returns the lowest of their stamps.
+    fn poll(&mut self) -> u64 {
+        let (stamps, nodes, known) = (&*self.stamps, self.peers.len(), self.ready.len());
+        for mut letter in self.mailbox.inbox.0.take_all() {
+            if letter.content.is_published(stamps, nodes) { &mut self.ready } else { &mut self.unpublished }
+                .push(letter);
+        }
+        if !self.unpublished.is_empty() {
+            self.ready.extend(self.unpublished.extract_if(.., |letter| letter.content.is_published(stamps, nodes)));
+        }
+        let Some(oldest) = self.ready[known..].iter().map(|letter| letter.content.stamp).min() else { return NO_STAMP };
+        self.ready.sort_by_key(|letter| Reverse((letter.content.stamp, letter.content.from, letter.content.number)));
+        oldest
     }
 
     /// Polls for published messages. Until the next poll, [`take`](Endpoint::take) returns only the messages found by this call.
+    #[inline]
     pub fn look(&mut self) {
-        self.horizon = 0;
-        if !self.has_messages() {
-            return;
+        if self.may_have_new() {
+            self.poll();
         }
-        for peer in 0..self.nodes() {
-            self.refresh(peer);
-            if self.seen[peer] > self.horizon && self.head(peer) != NO_STAMP {
-                self.horizon = self.seen[peer];
-            }
-        }
-        self.refresh_dependencies();
+        self.horizon = self.ready.first().map_or(0, |newest| newest.content.stamp);
+        // Each sender's stamps rise, so this ends.
+        while self.horizon > 0 && self.may_have_new() && self.poll() <= self.horizon {}
     }
 
     /// Returns a cut of all published messages, for any recipient. This node has processed its part of the cut once
     /// [`take`](Endpoint::take) returns `None`.
     pub fn cut(&mut self) -> Cut {
-        (0..self.nodes()).for_each(|peer| _ = self.refresh(peer));
-        self.horizon = self.seen.iter().copied().max().unwrap_or(0);
-        self.refresh_dependencies();
-        self.latest = self.latest.max(self.horizon);
-        let nodes = self.seen.iter().map(|seen| self.horizon.min(*seen)).zip(&self.published);
-        // Relaxed: `active` is stored before `any`, which `refresh` has loaded with Acquire.
-        Cut(nodes.map(|(any, node)| Progress { any, active: node.0.active.load(Ordering::Relaxed).min(any) }).collect())
-    }
-
-    /// Rereads every published stamp that is below `horizon`, until none changes. A peer may publish a message just after this
-    /// node has read that peer's stamp. The message may cause a second peer to send one, which this node does find. Without the
-    /// reread, this node would take the effect before its cause.
-    fn refresh_dependencies(&mut self) {
-        while (0..self.nodes()).filter(|peer| self.seen[*peer] < self.horizon && self.refresh(*peer)).count() > 0 {}
-        self.heads.clear();
-        (0..self.nodes()).for_each(|peer| self.push_head(peer));
-    }
-
-    #[inline]
-    fn push_head(&mut self, peer: usize) {
-        let stamp = self.head(peer);
-        if stamp <= self.horizon {
-            self.heads.push(Reverse(u128::from(stamp) << 64 | peer as u128));
-        }
-    }
-
-    /// Reads a peer's published stamp. Returns whether it has changed.
-    fn refresh(&mut self, peer: usize) -> bool {
-        // Acquire: pairs with the store in `publish`.
-        let stamp = self.published[peer].0.any.load(Ordering::Acquire);
-        std::mem::replace(&mut self.seen[peer], stamp) != stamp
-    }
-
-    /// Returns the stamp of a peer's oldest message, or `NO_STAMP` if none is known to be published.
-    #[inline(always)]
-    fn head(&mut self, peer: usize) -> u64 {
-        let seen = self.seen[peer];
-        self.receivers[peer].peek().map(|(stamp, _)| stamp.get()).filter(|stamp| *stamp <= seen).unwrap_or(NO_STAMP)
+        let (cut, horizon) = self.stamps.cut(self.nodes());
+        self.poll();
+        // The poll can find newer messages, whose causes it has missed.
+        let is_newer = |letter: &mut Letter<T>| !cut.has(letter.content.from, letter.content.stamp);
+        self.unpublished.extend(self.ready.extract_if(.., is_newer));
+        (self.horizon, self.latest) = (horizon, self.latest.max(horizon));
+        cut
     }
 
     /// Returns the next message in stamp order, with its sender.
-    #[inline]
+    #[inline(always)]
     pub fn take(&mut self) -> Option<(usize, T)> {
-        if self.horizon == 0 {
-            return None;
-        }
-        let Reverse(head) = self.heads.pop()?;
-        let (stamp, peer) = ((head >> 64) as u64, head as u64 as usize);
-        let receiver = &mut self.receivers[peer];
-        let message = match receiver.peek_mut()? {
-            (_, Entry::Many(messages)) if messages.len() > 1 => messages.pop_front()?,
-            _ => match receiver.pop()?.1 {
-                Entry::One(message) => message,
-                Entry::Many(mut last) => last.pop_front()?,
-            },
-        };
-        self.latest = self.latest.max(stamp);
-        self.taken = stamp;
-        self.push_head(peer);
-        Some((peer, message))
+        let mut letter = self.ready.pop_if(|letter| letter.content.stamp <= self.horizon)?;
+        let Envelope { stamp, from, number, tag, .. } = letter.content;
+        let taken = &self.mailbox.taken[from % MAX_NODES];
+        debug_assert_eq!(taken.load(Ordering::Relaxed) + 1, number, "a sender's messages keep their order");
+        taken.store(number, Ordering::Relaxed);
+        (self.latest, self.taken, letter.content.ordered) = (self.latest.max(stamp), (stamp, tag), None);
+        self.spare.truncate(MAX_SPARE - 1);
+        self.spare.push(letter);
+        Some((from, self.spare.last_mut()?.content.message.take()?))
     }
 
     /// Returns the stamp of the message that was taken last.
     pub fn stamp(&self) -> u64 {
-        self.taken
+        self.taken.0
+    }
+
+    /// Returns the tag of the message that was taken last.
+    pub fn tag(&self) -> u64 {
+        self.taken.1
     }
 
     /// Announces that this node is about to sleep, so that peers wake it. Returns false if a message has arrived, in which case
@@ -470,7 +452,7 @@ impl<T: Send> Endpoint<T> {
     /// Flush first, or staged messages stay undelivered during the sleep.
     #[must_use]
     pub fn prepare_park(&mut self) -> bool {
-        debug_assert!(!self.senders.iter().any(Sender::has_staged));
+        debug_assert!(self.staged.is_empty());
         self.parker.prepare_park();
         let idle = !self.has_messages();
         if !idle {

@@ -1,16 +1,16 @@
 //! A sleep flag for each *node* of the mesh (a data core or the bus core), and the protocol that prevents lost wake-ups. A
-//! producer publishes messages by advancing the `tail` of its queue to that node.
+//! producer publishes messages by raising its stamp.
 //!
 //! ```text
 //!   sleeper (Parker)                       producer (Unparker)
-//!   S1  asleep = true                      P1  tail = ..   (Sender::flush)
+//!   S1  asleep = true                      P1  publish     (Endpoint::flush)
 //!   S2  fence SeqCst                       P2  fence SeqCst
-//!   S3  recheck all queues                 P3  if asleep: asleep = false, wake the sleeper
+//!   S3  recheck the inbox                  P3  if asleep: asleep = false, wake the sleeper
 //!   S4  sleep in the kernel
 //! ```
 //!
 //! The fences S2 and P2 are totally ordered. If S2 is first, P3 sees the flag set by S1, unless another producer has cleared it
-//! and wakes the sleeper instead. If P2 is first, S3 sees the tail stored by P1. So either the sleeper is woken or it does not
+//! and wakes the sleeper instead. If P2 is first, S3 sees the messages of P1. So either the sleeper is woken or it does not
 //! sleep. A producer that loses the race for the flag is covered too: the sleeper repeats S1 to S3 before its next sleep, and by
 //! the same argument S3 sees that producer's messages.
 //!
@@ -22,7 +22,7 @@
 //! arrives between S3 and S4, as it does for both an io_uring completion and an eventfd.
 //!
 //! A sleeper with a short timer can announce that it is *polling*. Producers then skip P3 for messages that are not urgent.
-//! When the sleeper stops polling, it issues a fence and rechecks its queues, as in S2 and S3, so it misses no message.
+//! When the sleeper stops polling, it issues a fence and rechecks its inbox, as in S2 and S3, so it misses no message.
 
 use crate::sync::{Arc, AtomicBool, Ordering, Padded, fence};
 
@@ -47,7 +47,8 @@ impl Parker {
         fence(Ordering::SeqCst);
     }
 
-    /// Announces that this node is about to sleep (S1, S2). It must recheck all its queues before sleeping.
+    /// Announces that this node is about to sleep (S1, S2). It must recheck its inbox before sleeping.
+    #[inline]
     pub fn prepare_park(&mut self) {
         // Relaxed: the fence below orders this swap, and the flag publishes no data.
         self.asleep.0.swap(true, Ordering::Relaxed);
@@ -55,10 +56,13 @@ impl Parker {
         fence(Ordering::SeqCst);
     }
 
-    /// Announces that this node is awake. It must poll its queues for messages published while it slept.
+    /// Announces that this node is awake. It must poll its inbox for messages published while it slept.
+    #[inline]
     pub fn end_park(&mut self) {
-        // Relaxed: a stale read only causes a spurious wake-up.
-        self.asleep.0.swap(false, Ordering::Relaxed);
+        // Relaxed: a stale read only causes a spurious wake-up. Load first, so that a busy node's cache line stays shared.
+        if self.asleep.0.load(Ordering::Relaxed) {
+            self.asleep.0.swap(false, Ordering::Relaxed);
+        }
     }
 }
 
@@ -76,6 +80,7 @@ impl Unparker {
     }
 
     /// Returns whether the caller must wake the node (P3). Only one of several competing producers gets true.
+    #[inline]
     pub fn wake_needed(&self, _published: &Published) -> bool {
         // Relaxed: `Published` proves that fence P2 was issued. Load first, so that an awake node's cache line stays shared.
         self.asleep.0.load(Ordering::Relaxed) && self.asleep.0.swap(false, Ordering::Relaxed)
@@ -87,6 +92,7 @@ pub struct Published(());
 
 impl Published {
     /// Issues the fence. Call it after the last `flush`.
+    #[inline]
     pub fn now() -> Published {
         // Pairs with the fence in `Parker::prepare_park`.
         fence(Ordering::SeqCst);

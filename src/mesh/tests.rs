@@ -217,7 +217,7 @@ fn ordered_flushes_are_taken_in_the_same_order_everywhere() {
 #[test]
 fn flush_is_atomic_on_overflow() {
     model(|| {
-        let mut endpoints = Mesh::new(2, || 0).begin::<usize>(3);
+        let mut endpoints = mesh(3, 1);
         let kernel = Kernel::new();
         endpoints[0].push(2, 0).unwrap();
         let mut messages = VecDeque::from([(1_usize, 9), (2, 1), (2, 2), (2, 3)]);
@@ -239,7 +239,6 @@ fn stalled_ordered_sender_blocks_no_other_node() {
         let mut endpoints = mesh(3, 2);
         endpoints[0].order_next_flush();
         endpoints[0].push(2, 10).unwrap();
-        endpoints[0].senders[2].flush();
         assert!(endpoints[2].prepare_park());
         endpoints[1].order_next_flush();
         endpoints[1].push(2, 11).unwrap();
@@ -247,6 +246,61 @@ fn stalled_ordered_sender_blocks_no_other_node() {
         endpoints[0].flush(|_| {});
         assert_eq!(take(&mut endpoints[2], &Kernel::new(), 2), [11, 10]);
     });
+}
+
+#[test]
+fn a_sender_that_stalls_with_its_stamp_is_published_by_the_next() {
+    model(|| {
+        // The shared word holds only the low bits of such stamps.
+        let mut endpoints = Mesh::new(2, || u64::MAX / 2).begin(3);
+        for (sender, message) in [(1, 10), (0, 11)] {
+            endpoints[sender].order_next_flush();
+            endpoints[sender].push(2, message).unwrap();
+        }
+        let shared = endpoints[1].ordered_stamp.clone().unwrap();
+        endpoints[1].stamps.order(1, u64::MAX / 2, |stamp| shared.store(stamp, Ordering::Relaxed));
+        assert!(!endpoints[2].has_messages());
+        endpoints[0].flush(|_| {});
+        assert_eq!(take(&mut endpoints[2], &Kernel::new(), 2), [10, 11]);
+    });
+}
+
+#[test]
+fn an_observer_sees_ordered_flushes_in_stamp_order() {
+    model(|| {
+        let mut endpoints = mesh(3, 2);
+        let mut observer = endpoints.pop().unwrap();
+        let senders = Vec::from_iter(endpoints.into_iter().map(|mut endpoint| {
+            endpoint.order_next_flush();
+            endpoint.push(2, 0).unwrap();
+            thread::spawn(move || endpoint.flush(|_| {}))
+        }));
+        let mut stamps = Vec::new();
+        let mut observe = || {
+            observer.look();
+            stamps.extend(std::iter::from_fn(|| observer.take().map(|_| observer.stamp())));
+        };
+        observe();
+        senders.into_iter().for_each(|sender| sender.join().unwrap());
+        observe();
+        assert_eq!(stamps, [1, 2]);
+    });
+}
+
+#[test]
+#[cfg(not(loom))]
+fn memory_follows_the_messages_in_flight() {
+    let mut endpoints = Mesh::new(1024, || 0).begin::<[u64; 9]>(128);
+    for endpoint in &mut endpoints {
+        assert!(endpoint.push_all(&mut (0..1280).map(|number| (number % 128_usize, [0; 9])).collect()));
+        endpoint.flush(|_| {});
+    }
+    for endpoint in &mut endpoints {
+        endpoint.look();
+        assert!(endpoint.memory() > 128 << 10);
+        assert_eq!(std::iter::from_fn(|| endpoint.take()).count(), 1280);
+        assert!(endpoint.memory() < 64 << 10);
+    }
 }
 
 #[test]
