@@ -299,6 +299,8 @@ rare_paths! {
     SlotBalanced,
     /// A hop went back to its sender, because the ACL users had changed.
     HopRechecked,
+    /// A thread found the commit log locked, and left its submissions to the holder.
+    CommitCombined,
 }
 
 impl RarePath {

@@ -1,10 +1,12 @@
 //! A data core's write log. The logs of all cores are merged into one stream for the replicas and the AOF.
 //!
-//! A core submits one batch per turn, and its batches stay in order. When a shard lock has moved a store between cores,
-//! [`after`](LogBatch::after) lists the batches of other cores that must come first. With several cores, each command also has a
-//! [`Place`] in the node-wide order.
+//! A core submits the [entries](LogEntry) of a turn before it sends the turn's messages and replies, so they arrive in causal order.
+//! With several cores, each command also has a [`Place`] in the node-wide order.
 
+use bytes::Bytes;
 use coreslot_base::ids::{CoreId, Db};
+use coreslot_mesh::tally::Tally;
+use std::sync::Arc;
 
 /// The prefix of the AOF annotation that records a replication offset.
 pub const OFFSET_ANNOTATION: &str = "#OFFSET:";
@@ -15,33 +17,52 @@ pub const IMPORTS_ANNOTATION: &str = "#IMPORTING:";
 #[doc(hidden)]
 pub const UNTIMED_ANNOTATION: &str = "#UNTIMED";
 
-/// The writes that one core logged in one turn.
+/// What a core submits to the commit log.
+#[derive(Debug)]
+pub enum LogEntry {
+    /// Commands.
+    Batch(LogBatch),
+    /// The core starts its share of the round with this stamp.
+    Begin(Share, u64),
+    /// The core has finished a share, or rejected it.
+    End(Share),
+    /// The core has executed a whole share at its place in the round with this stamp, and has logged these commands for it.
+    Whole(Share, u64, Option<LogBatch>),
+}
+
+impl LogEntry {
+    /// Returns the entry's commands.
+    pub fn batch(&self) -> Option<&LogBatch> {
+        if let LogEntry::Batch(batch) | LogEntry::Whole(.., Some(batch)) = self { Some(batch) } else { None }
+    }
+}
+
+/// Consecutive writes of one core.
 #[derive(Debug, Default)]
 pub struct LogBatch {
     /// The core that logged it.
     pub core: CoreId,
-    /// Its sequence number on that core, starting at 1.
-    pub number: u64,
     /// Whether the batch was logged on a replica. If so, it is written only to the local AOF, because a replica forwards its
     /// primary's stream to its own replicas.
     pub of_replica: bool,
-    /// Its creation time on the monotonic clock, in nanoseconds.
-    pub made_ns: u64,
-    /// The batches of other cores that must precede this batch in the merged stream.
-    pub after: Vec<LogMark>,
     /// Commands in RESP, without SELECT.
     pub bytes: Vec<u8>,
     /// The segments of `bytes` and the markers between them, in order.
     pub parts: Vec<LogPart>,
 }
 
-/// A position in a core's log, just after a batch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogMark {
-    /// The core that owns the log.
-    pub core: CoreId,
-    /// The batch number, or 0 for the start of the log.
-    pub number: u64,
+/// The commands of a submitted batch.
+#[derive(Debug)]
+pub struct Content {
+    /// As in [`LogBatch`].
+    pub bytes: Bytes,
+    /// As in [`LogBatch`].
+    pub parts: Vec<LogPart>,
+    /// Whether large commands are referenced instead of copied. A reference keeps all of `bytes` alive, so this is set only if
+    /// large commands make up most of the buffer.
+    pub shares_buffer: bool,
+    /// As in [`LogBatch`].
+    pub of_replica: bool,
 }
 
 /// The destinations of logged commands. `All`, unless a script calls `redis.set_repl`.
@@ -72,11 +93,6 @@ pub enum LogPart {
     Cut(u64),
     /// Sets the node-wide position of the following parts. The sequencer orders them by this position.
     At(Place),
-    /// Marks, for the sequencer, where this core starts to execute its share of a round. The second field is the round's
-    /// sequence number in the mesh (`Place::stamp`).
-    Begin(Share, u64),
-    /// Marks, for the sequencer, where this core finishes its share of a round.
-    End(Share),
 }
 
 /// A position in the node-wide order. Positions never decrease within a core's log, and a command never has a lower position
@@ -98,22 +114,28 @@ impl Place {
 
 /// Identifies a *share*: the part of a round that is sent to one core. A round is an ordered sequence of commands that a thread
 /// has split up and sent to several cores at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug)]
 pub struct Share {
-    /// The sending thread.
-    pub sender: u16,
-    /// The round's sequence number on that thread.
-    pub round: u64,
-    /// How many shares the round has.
-    pub of: u32,
+    /// The round.
+    pub round: Round,
+    /// The share's number within it.
+    pub index: usize,
+}
+
+/// The record in which the cores collect a round's commands.
+pub type Round = Arc<Tally<Content>>;
+
+impl Share {
+    /// Starts a round, and returns its shares.
+    pub fn of_new_round(count: usize) -> impl Iterator<Item = Share> {
+        std::iter::repeat_n(Arc::new(Tally::new(count)), count).enumerate().map(|(index, round)| Share { round, index })
+    }
 }
 
 /// The position that a core's log had reached when the core passed a store to another core. All later writes to that store are
 /// ordered after this position.
 #[derive(Clone, Copy, Debug)]
 pub struct LogEnd {
-    /// The core's last batch.
-    pub mark: LogMark,
     /// The stamp of the core's last position in the node-wide order.
     pub stamp: u64,
 }

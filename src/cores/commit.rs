@@ -1,18 +1,22 @@
-//! Group commit: locks the [commit log](coreslot_replication::commit), changes it, and does the resulting work outside the lock.
+//! Group commit: changes the [commit log](coreslot_replication::commit), and does the resulting work outside its lock.
 //!
-//! At the end of its turn, a data core submits its log batch. If that batch is the last one of a round, the core also
-//! *interleaves* the round: it sorts the commands from all cores back into input order. The AOF and each replica have a writer
-//! with its own thread, which writes all pending data. If a writer is idle and little is pending, the core does the write
-//! itself, which saves two context switches. Replies wait until their batch is *committed*: written to the AOF and sent to the
-//! replicas.
+//! At the end of its turn, a data core submits its writes and tries the lock. If another thread has it, that thread absorbs the
+//! writes, and the core goes on ([`intake`](coreslot_mesh::intake)). The thread that absorbs the end of a round also *interleaves*
+//! the round: it sorts the commands from all cores back into input order. The AOF and each replica have a writer with its own
+//! thread, which writes all pending data. If a writer is idle and little is pending, the core does the write itself, which saves two
+//! context switches. Replies wait until their position is *committed*: written to the AOF and sent to the replicas.
 
 use super::wake::Waker;
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits::MAX_CORES;
 use coreslot_base::lock::lock;
 use coreslot_base::simulation::{RarePath, Threshold};
-use coreslot_mesh::watermark::Watermark;
-use coreslot_replication::commit::{CommitLog, Effort, Progress, SharedLog, Work};
-use smallvec::SmallVec;
-use std::sync::{Arc, Mutex};
+use coreslot_mesh::sleepers::Sleepers;
+use coreslot_replication::commit::{CommitLog, Effort, Progress, SharedLog, Submitter, Work};
+use std::sync::{Arc, MutexGuard, OnceLock};
+
+/// How often in a row one thread absorbs submissions. It leaves the rest to the next core or the bus core.
+const MAX_STEPS: usize = 8;
 
 /// The maximum bytes of the log that the bus core sends on its own thread: enough for a PING or a REPLCONF GETACK.
 const CONTROL_BYTES: usize = 64;
@@ -20,20 +24,32 @@ const CONTROL_BYTES: usize = 64;
 /// The commit log and its committed position, shared by all threads of a node.
 pub struct GroupCommit {
     log: SharedLog,
-    committed: Watermark,
-    /// The wakers of sleeping data cores, each with the log position whose commit the core is waiting for.
-    sleepers: Mutex<Vec<(u64, Arc<Waker>)>>,
+    submitter: Submitter,
+    /// The committed position, and the data cores that wait for it.
+    sleepers: Sleepers,
+    wakers: [OnceLock<Waker>; MAX_CORES],
     bus: Waker,
 }
 
 impl GroupCommit {
     /// Creates an empty log. `bus` wakes the bus core.
     pub fn new(bus: Waker) -> Arc<GroupCommit> {
-        let (log, committed, sleepers) = Default::default();
-        Arc::new(GroupCommit { log, committed, sleepers, bus })
+        let log = SharedLog::default();
+        let (submitter, wakers) = (lock(&log).submitter().clone(), std::array::from_fn(|_| OnceLock::new()));
+        Arc::new(GroupCommit { log, submitter, sleepers: Sleepers::new(MAX_CORES), wakers, bus })
     }
 
-    /// Returns the log. A change through this handle takes effect with the next [`commit`](Self::commit).
+    pub(crate) fn add_core(&self, core: CoreId, waker: Waker) {
+        self.wakers[core.index()].set(waker).expect("a core starts once");
+    }
+
+    #[inline]
+    pub(crate) fn submitter(&self) -> &Submitter {
+        &self.submitter
+    }
+
+    /// Returns the log, for the bus core. A change through this handle takes effect with the next [`commit`](Self::commit), and so
+    /// do the submissions of the cores that found it locked.
     pub fn log(&self) -> &SharedLog {
         &self.log
     }
@@ -41,7 +57,7 @@ impl GroupCommit {
     /// Returns the committed position.
     #[inline]
     pub fn committed(&self) -> u64 {
-        self.committed.get()
+        self.sleepers.position()
     }
 
     /// Wakes the bus core.
@@ -52,33 +68,87 @@ impl GroupCommit {
     /// Applies `change` to the log, interleaves any completed rounds, and starts the writes to the sinks (the AOF and the
     /// replicas). `effort` limits how much of that I/O this thread does itself.
     pub fn commit<T>(&self, effort: Effort, change: impl FnOnce(&mut CommitLog) -> T) -> T {
-        let (result, mut work) = self.update(|log| (change(log), log.take_work()));
-        let mut sinks = std::mem::take(&mut work.sinks);
-        while let Some(job) = work.jobs.pop() {
-            let pieces = job.run();
-            let Work { jobs, sinks: more } = self.update(|log| {
-                log.finish(&job, pieces);
-                log.take_work()
-            });
-            work.jobs.extend(jobs);
-            sinks.extend(more);
+        self.commit_locked(lock(&self.log), effort, change)
+    }
+
+    /// Like [`commit`](Self::commit), but leaves all I/O to the writers' threads.
+    pub fn update<T>(&self, change: impl FnOnce(&mut CommitLog) -> T) -> T {
+        self.commit(Effort::Delegate, change)
+    }
+
+    /// Like [`update`](Self::update), unless the log is locked.
+    pub(crate) fn try_update<T>(&self, change: impl FnOnce(&mut CommitLog) -> T) -> Option<T> {
+        Some(self.commit_locked(self.log.try_lock().ok()?, Effort::Delegate, change))
+    }
+
+    /// Applies `change` before any later update, without waiting for the lock. Writers report their progress this way.
+    pub fn report(&self, change: impl FnOnce(&mut CommitLog) + Copy + Send + 'static) {
+        if self.try_update(change).is_none() {
+            self.submitter.defer(change);
+            self.try_commit(Effort::Delegate);
         }
-        let limit = if effort == Effort::Send { CONTROL_BYTES } else { Threshold::InlineCommit.get() };
-        for (sink, size) in sinks {
-            RarePath::CommitDelegated.reached_if(size > limit);
-            sink.drive(if size > limit { Effort::Delegate } else { effort });
-        }
+    }
+
+    /// Commits what has been submitted. Returns false if it was left to another thread.
+    pub(crate) fn try_commit(&self, effort: Effort) -> bool {
+        self.perform(&mut Work::default(), effort)
+    }
+
+    fn commit_locked<T>(
+        &self,
+        log: MutexGuard<'_, CommitLog>,
+        effort: Effort,
+        change: impl FnOnce(&mut CommitLog) -> T,
+    ) -> T {
+        let mut work = Work::default();
+        let result = self.step(log, &mut work, change);
+        self.perform(&mut work, effort);
         result
     }
 
-    /// Applies `change` to the log, then wakes the threads that were waiting for the resulting progress. The AOF and replica
-    /// writers call this to report what they have written.
-    pub fn update<T>(&self, change: impl FnOnce(&mut CommitLog) -> T) -> T {
-        let (result, Progress { committed, wakes_bus }) = self.serial_step(change);
+    /// Runs jobs and absorbs submissions until none are left or the log is locked, and then drives the sinks.
+    fn perform(&self, work: &mut Work, effort: Effort) -> bool {
+        let mut steps = 0;
+        let has_absorbed = loop {
+            while let Some(job) = work.jobs.pop() {
+                self.submitter.run(job);
+            }
+            if !self.submitter.has_pending() {
+                break true;
+            }
+            if steps == MAX_STEPS {
+                self.bus.ring();
+                break true;
+            }
+            let Ok(log) = self.log.try_lock() else { break steps > 0 };
+            self.step(log, work, |_| ());
+            steps += 1;
+        };
+        RarePath::CommitCombined.reached_if(!has_absorbed);
+        let limit = if effort == Effort::Send { CONTROL_BYTES } else { Threshold::InlineCommit.get() };
+        for (sink, size) in &work.sinks {
+            RarePath::CommitDelegated.reached_if(*size > limit);
+            sink.drive(if *size > limit { Effort::Delegate } else { effort });
+        }
+        has_absorbed
+    }
+
+    /// Changes the log, unlocks it, and wakes the threads that were waiting for the resulting progress.
+    #[inline]
+    fn step<T>(
+        &self,
+        mut log: MutexGuard<'_, CommitLog>,
+        work: &mut Work,
+        change: impl FnOnce(&mut CommitLog) -> T,
+    ) -> T {
+        let (result, Progress { committed, wakes_bus }) = serial_step(&mut log, work, change);
+        if cfg!(debug_assertions) {
+            // The simulator switches threads only in calls like this one, and would otherwise never find the log locked.
+            crate::clock::monotonic_ns();
+        }
+        drop(log);
         if let Some(position) = committed {
-            self.committed.raise(position);
-            let due: SmallVec<[_; 4]> = lock(&self.sleepers).extract_if(.., |(at, _)| *at <= position).collect();
-            due.into_iter().for_each(|(_, waker)| waker.ring());
+            self.sleepers.raise(position, |core| self.wakers[core].get().into_iter().for_each(Waker::ring));
         }
         if wakes_bus {
             self.bus.ring();
@@ -86,23 +156,17 @@ impl GroupCommit {
         result
     }
 
-    /// Runs `change` under the log's lock. `scripts/bench` looks for this function's name to measure the time spent under the
-    /// lock.
-    #[inline(never)]
-    fn serial_step<T>(&self, change: impl FnOnce(&mut CommitLog) -> T) -> (T, Progress) {
-        let mut log = lock(&self.log);
-        (change(&mut log), log.take_progress())
+    /// Arranges to wake `core` once `position` is committed, replacing its earlier request. Returns false if it already is.
+    pub(crate) fn wake_at(&self, position: u64, core: CoreId) -> bool {
+        self.sleepers.wait_for(core.index(), position)
     }
+}
 
-    /// Arranges to ring `waker` once `position` is committed, replacing any earlier request for that waker. Returns false if
-    /// `position` is already committed.
-    pub fn wake_at(&self, position: u64, waker: &Arc<Waker>) -> bool {
-        let mut sleepers = lock(&self.sleepers);
-        sleepers.retain(|(_, other)| !Arc::ptr_eq(other, waker));
-        // No wakeup is lost, because `update` raises `committed` before it locks `sleepers`: either this check sees the new
-        // position, or `update` finds this waker.
-        let waits = self.committed() < position;
-        sleepers.extend(waits.then(|| (position, waker.clone())));
-        waits
-    }
+/// Everything that runs under the log's lock. The benchmarks look for this function's name.
+#[inline(never)]
+fn serial_step<T>(log: &mut CommitLog, work: &mut Work, change: impl FnOnce(&mut CommitLog) -> T) -> (T, Progress) {
+    log.absorb();
+    let result = change(log);
+    log.add_work(work);
+    (result, log.take_progress())
 }

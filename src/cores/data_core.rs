@@ -60,10 +60,10 @@ pub struct DataCore {
     has_round: bool,
     reply_gate: ReplyGate,
     group_commit: Arc<GroupCommit>,
-    /// The log batches that are submitted but not yet committed, as (commit log position, batch number).
-    uncommitted: VecDeque<(u64, u64)>,
-    /// Lets the commit log wake this core.
-    waker: Arc<Waker>,
+    /// The highest log position whose writes this core's replies and messages may reveal.
+    revealed: u64,
+    /// The number of consecutive commits for which this core has found the log locked.
+    unabsorbed_turns: u32,
     /// The number of socket reads and hop batches that this turn has handled.
     inputs: usize,
     next_tick_ns: u64,
@@ -114,6 +114,7 @@ pub struct Parts {
 impl DataCore {
     /// Creates a data core.
     pub fn new(parts: Parts) -> DataCore {
+        parts.group_commit.add_core(parts.plane.core(), parts.waker);
         DataCore {
             plane: parts.plane,
             ring: parts.ring,
@@ -134,8 +135,8 @@ impl DataCore {
             has_round: false,
             reply_gate: ReplyGate::default(),
             group_commit: parts.group_commit,
-            uncommitted: VecDeque::new(),
-            waker: Arc::new(parts.waker),
+            revealed: 0,
+            unabsorbed_turns: 0,
             inputs: 0,
             next_tick_ns: 0,
             idle_since: u64::MAX,
@@ -360,6 +361,7 @@ impl DataCore {
                 return Ok(true);
             };
             self.plane.set_stamp(self.port.stamp());
+            self.note_revealed(&message);
             let from = ThreadId::at(peer);
             self.inputs += usize::from(matches!(message, Message::Hop(_)));
             match &message {
@@ -449,9 +451,7 @@ impl DataCore {
         self.issue_log_barrier();
         self.has_round |= self.plane.end_turn();
         self.commit();
-        if self.reply_gate.must_wait(self.plane.awaited_batch()) {
-            self.plane.pass_on_awaited();
-        }
+        self.port.set_tag(self.revealed);
         let bus = ThreadId::BUS;
         self.reply_gate.messages(self.plane.outbox.queue().drain(..), bus, &mut self.backlog);
         if self.has_round {

@@ -54,10 +54,13 @@
 #![warn(missing_docs)]
 
 mod inbox;
+pub mod intake;
 pub mod parker;
 pub mod shared_stats;
+pub mod sleepers;
 mod stamps;
 mod sync;
+pub mod tally;
 pub mod watermark;
 
 pub use stamps::Cut;

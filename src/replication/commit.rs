@@ -5,10 +5,11 @@
 //!                                                 -> the AOF's writer                 ->
 //! ```
 //!
-//! All threads share the log under one mutex, so its methods do no I/O, and share payloads instead of copying them. Expensive
+//! Data cores use a [`Submitter`], and never wait for the log. Whichever thread holds its mutex absorbs their work, so
+//! its methods do no I/O, and share payloads instead of copying them. Expensive
 //! operations are returned as [`Work`], which `cores::commit` performs after unlocking.
 //!
-//! A *position* is a batch's number in submission order. A position is *sequenced* once its commands have offsets, and
+//! A *position* numbers a batch or a round in submission order. A position is *sequenced* once its commands have offsets, and
 //! *committed* once they are written to the AOF and to the sockets of all non-lagging replicas. A replica whose socket is full is
 //! *lagging* until it catches up.
 //!
@@ -19,26 +20,32 @@
 mod acks;
 pub mod disk;
 mod followers;
+mod submitter;
 
 use super::LinkId;
 use super::offset_timeline::OffsetTimeline;
 use super::sequencer::assembly::{Assembly, ExportFilter};
-use super::sequencer::batch::Prepared;
 use super::sequencer::{Piece, Sequencer};
 use super::stream::Stream;
 use acks::AckRequests;
 pub use acks::ConfirmRequest;
 use bytes::Bytes;
 use coreslot_base::ids::Db;
+use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_contract::audit::{self, Event};
-use coreslot_contract::log::{Audience, Share, select};
+use coreslot_contract::log::{Audience, Round, select};
 use disk::DiskFeed;
 use followers::Followers;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use submitter::Submission;
+pub use submitter::{Receipt, Submitter};
+
+/// How often [`CommitLog::drain`] abandons the rounds that have opened while it abandoned the previous ones.
+const MAX_ABANDONS: usize = 64;
 
 /// The handle by which threads share the log.
 pub type SharedLog = Arc<Mutex<CommitLog>>;
@@ -82,6 +89,8 @@ pub struct Work {
     pub jobs: SmallVec<[Arc<Job>; 1]>,
     /// Sinks to drive, each with its number of pending bytes.
     pub sinks: SmallVec<[(Arc<dyn Sink>, usize); 3]>,
+    /// Finished jobs, whose memory is freed with this.
+    retired: SmallVec<[Arc<Job>; 1]>,
 }
 
 /// The changes that other threads wait for.
@@ -103,12 +112,12 @@ struct Mark {
 /// The node's log: the sequencer, the backlog, and the progress of each sink.
 #[derive(Default)]
 pub struct CommitLog {
-    /// For each core, the number of its last submitted batch. This is the core's own count, not a position.
-    received: Vec<u64>,
+    submitter: Submitter,
     sequencer: Sequencer,
     /// The jobs in log order. A finished job is paired with the part of its output that has not been assigned offsets yet.
     jobs: VecDeque<(Arc<Job>, Option<VecDeque<Piece>>)>,
     unclaimed: SmallVec<[Arc<Job>; 1]>,
+    retired: SmallVec<[Arc<Job>; 1]>,
     sequenced: u64,
     /// Set while the log is stopped at a cut: the snapshot's number, and whether the cut was reported to the bus core.
     cut: Option<(u64, bool)>,
@@ -131,6 +140,8 @@ pub struct CommitLog {
     exported: Vec<(Db, Option<Vec<u8>>)>,
     exported_bytes: usize,
     uncommitted: VecDeque<Mark>,
+    /// The position of the last mark.
+    marked: u64,
     /// The position that the bus core waits for.
     awaited: Option<u64>,
     wakes_bus: bool,
@@ -138,27 +149,49 @@ pub struct CommitLog {
 
 /// Ordering.
 impl CommitLog {
-    /// Adds a data core's batch to the log.
-    pub fn submit(&mut self, batch: Prepared) {
-        let core = batch.core().index();
-        self.received.resize(self.received.len().max(core + 1), 0);
-        self.received[core] = batch.mark.number;
-        debug_assert!(
-            batch.after.iter().all(|mark| self.received.get(mark.core.index()) >= Some(&mark.number)),
-            "a batch follows its dependencies"
-        );
-        if self.jobs.is_empty() && self.filter.is_none() && self.sequencer.bypass(&batch) {
-            batch.for_each_piece(|piece| self.place(piece));
-            self.sequenced += 1;
-            return self.end_step();
+    /// Returns the log's entrance.
+    pub fn submitter(&self) -> &Submitter {
+        &self.submitter
+    }
+
+    /// Processes what has been submitted.
+    #[inline]
+    pub fn absorb(&mut self) {
+        if self.take_submissions() {
+            self.queue_job();
+            if self.sequencer.is_full() {
+                self.give_up();
+            }
+            self.advance();
         }
-        self.sequencer.push(batch);
-        self.queue_job();
+    }
+
+    /// Returns whether there were any.
+    #[inline(always)]
+    fn take_submissions(&mut self) -> bool {
+        self.submitter.0.take().map(|submission| self.accept(submission)).fold(false, |_, ()| true)
+    }
+
+    fn accept(&mut self, submission: Submission) {
+        match submission {
+            Submission::Batch(ticket, batch)
+                if batch.is_plain && self.sequencer.is_idle() && self.jobs.is_empty() && self.filter.is_none() =>
+            {
+                batch.for_each_piece(|piece| self.place(piece));
+                self.sequencer.arrive(ticket, 0);
+            }
+            Submission::Batch(ticket, batch) => self.sequencer.push(ticket, &batch),
+            Submission::Open(ticket, round, stamp) => self.sequencer.open(Some(ticket), round, stamp),
+            Submission::Complete(round) => self.sequencer.complete(&round),
+            Submission::Finished(job, pieces) => self.record_result(&job, pieces),
+            Submission::Confirm(request) => self.confirm(request),
+            Submission::Change(change) => change(self),
+        }
     }
 
     /// Returns the position of the last batch.
     pub fn position(&self) -> u64 {
-        self.sequencer.taken()
+        self.submitter.position()
     }
 
     /// Returns the position up to which all commands have offsets, and are queued for the AOF.
@@ -166,23 +199,41 @@ impl CommitLog {
         self.sequenced
     }
 
-    /// Makes the log wait for all batches of a round that the bus core is sending to the data cores. `share` identifies the
-    /// round. `stamp` is the current value of the mesh's clock.
-    pub fn expect(&mut self, share: Share, stamp: u64) {
-        self.sequencer.expect(share, stamp);
+    /// Makes the log wait for all batches of a round that the bus core is sending to the data cores.
+    /// `stamp` is the current value of the mesh's clock.
+    pub fn expect(&mut self, round: Round, stamp: u64) {
+        self.sequencer.open(None, round, stamp);
     }
 
     /// Stops waiting for rounds that have timed out. `now` is in milliseconds.
     pub fn tick(&mut self, now: u64) {
-        self.sequencer.tick(now);
+        if self.sequencer.tick(now) {
+            log::warn!(
+                "A data core has delayed its part of a pipeline for {} ms. Replicas and the AOF will receive later \
+                 commands of that pipeline first.",
+                limits::SEQUENCER_WAIT_MS
+            );
+            self.give_up();
+            self.advance();
+        }
+    }
+
+    /// Releases all batches without waiting for missing shares.
+    #[cold]
+    fn give_up(&mut self) {
+        self.take_submissions();
+        for _ in 0..MAX_ABANDONS {
+            if !self.sequencer.abandon_rounds() || !self.take_submissions() {
+                break;
+            }
+        }
         self.queue_job();
     }
 
     /// Sequences every batch up to the next cut, even if rounds are incomplete. If another core has claimed a job but not
     /// finished it, runs the job again on this thread instead of waiting.
     pub fn drain(&mut self) {
-        self.sequencer.give_up();
-        self.queue_job();
+        self.give_up();
         self.unclaimed.clear();
         self.jobs.iter_mut().for_each(|(job, pieces)| _ = pieces.get_or_insert_with(|| job.run()));
         self.advance();
@@ -190,10 +241,14 @@ impl CommitLog {
 
     /// Records the result of a job.
     pub fn finish(&mut self, job: &Arc<Job>, pieces: VecDeque<Piece>) {
+        self.record_result(job, pieces);
+        self.advance();
+    }
+
+    fn record_result(&mut self, job: &Arc<Job>, pieces: VecDeque<Piece>) {
         if let Some(index) = self.jobs.iter().position(|(queued, _)| Arc::ptr_eq(queued, job)) {
             RarePath::CommitOutOfOrder.reached_if(index > 0);
             self.jobs[index].1.get_or_insert(pieces);
-            self.advance();
         }
     }
 
@@ -210,10 +265,20 @@ impl CommitLog {
     }
 
     fn queue_job(&mut self) {
-        if let Some(assembly) = self.sequencer.pop() {
+        let assembly = self.sequencer.release();
+        if !assembly.has_commands() && (self.jobs.is_empty() || assembly.positions == 0) {
+            self.mark_sequenced(assembly.positions, assembly.made_ns);
+        } else {
             let job = Arc::new(Job { assembly, filter: self.filter.clone() });
             self.unclaimed.push(job.clone());
             self.jobs.push_back((job, None));
+        }
+    }
+
+    fn mark_sequenced(&mut self, positions: u64, made_ns: u64) {
+        self.sequenced += positions;
+        if positions > 0 && self.stream.is_active() && !self.is_copy {
+            self.timeline.record(made_ns, self.stream.end());
         }
     }
 
@@ -225,8 +290,9 @@ impl CommitLog {
             match pieces.pop_front() {
                 Some(piece) => self.place(piece),
                 None => {
-                    self.sequenced += job.assembly.batches();
-                    self.jobs.pop_front();
+                    let Assembly { positions, made_ns, .. } = job.assembly;
+                    self.mark_sequenced(positions, made_ns);
+                    self.retired.extend(self.jobs.pop_front().map(|(job, _)| job));
                 }
             }
         }
@@ -253,8 +319,7 @@ impl CommitLog {
                 audit::report(|| Event::CutLogged(number, self.stream.end()));
                 (self.cut, self.wakes_bus) = (Some((number, false)), true);
             }
-            Piece::BatchEnd(made_ns) if self.stream.is_active() => self.timeline.record(made_ns, self.stream.end()),
-            Piece::Exported(..) | Piece::BatchEnd(_) => {}
+            Piece::Exported(..) => {}
         }
     }
 
@@ -264,7 +329,7 @@ impl CommitLog {
         let (position, offset) = (self.sequenced, self.stream.end());
         let append = self.disk.flush((!self.is_copy).then_some(offset));
         match self.uncommitted.back_mut() {
-            Some(last) if last.position == position => {}
+            _ if std::mem::replace(&mut self.marked, position) == position => {}
             Some(last) if (last.offset, last.append) == (offset, append) => last.position = position,
             _ => self.uncommitted.push_back(Mark { position, offset, append }),
         }
@@ -277,8 +342,21 @@ impl CommitLog {
 impl CommitLog {
     /// Returns the jobs and the sinks that no other thread has claimed.
     pub fn take_work(&mut self) -> Work {
+        let mut work = Work::default();
+        self.add_work(&mut work);
+        work
+    }
+
+    /// Like [`take_work`](Self::take_work), but adds to `work`.
+    #[inline]
+    pub fn add_work(&mut self, work: &mut Work) {
         let replicas = self.followers.take_due(self.stream.end(), self.acks.is_due() && self.cut.is_none());
-        Work { sinks: replicas.chain(self.disk.take_due()).collect(), jobs: std::mem::take(&mut self.unclaimed) }
+        replicas.chain(self.disk.take_due()).for_each(|sink| work.sinks.push(sink));
+        for (from, to) in [(&mut self.unclaimed, &mut work.jobs), (&mut self.retired, &mut work.retired)] {
+            while let Some(job) = from.pop() {
+                to.push(job);
+            }
+        }
     }
 
     /// Returns what has changed for other threads since the last call.
@@ -396,8 +474,8 @@ impl CommitLog {
             self.followers.is_empty() || self.stream.has(self.followers.needed()),
             "a replica is outside the backlog"
         );
-        let queued: u64 = self.jobs.iter().map(|(job, _)| job.assembly.batches()).sum();
-        assert!(!self.sequencer.is_empty() || self.sequenced + queued == self.position(), "a batch was lost");
+        let queued: u64 = self.jobs.iter().map(|(job, _)| job.assembly.positions).sum();
+        assert_eq!(self.sequenced + queued, self.sequencer.released(), "a batch was lost");
         assert!(self.cut.is_none() || !self.jobs.is_empty(), "later batches could bypass a cut");
     }
 }
@@ -442,14 +520,12 @@ impl CommitLog {
         follower.is_idle = count == 0;
     }
 
-    /// Records that all pulled data was written to a replica's socket. Returns whether more is pending.
-    pub fn mark_sent(&mut self, link: LinkId) -> bool {
-        let Some(follower) = self.followers.get_mut(link) else { return false };
+    /// Records that all pulled data was written to a replica's socket. If more is pending, its sink is driven again.
+    pub fn mark_sent(&mut self, link: LinkId) {
+        let Some(follower) = self.followers.get_mut(link) else { return };
         follower.caught_up(self.stream.end());
-        let has_more = follower.taken < self.stream.end() || self.acks.is_due();
-        follower.is_idle = !has_more;
+        follower.is_idle = true;
         self.trim();
-        has_more
     }
 
     /// Records that a replica's socket is full or broken.

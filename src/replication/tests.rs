@@ -8,12 +8,11 @@ mod refusal;
 use super::*;
 use apply_queue::QueuedFrame;
 use commit::tests::TestSink;
-use coreslot_contract::log::{Audience, LogBatch, LogPart};
+use coreslot_contract::log::{Audience, LogBatch, LogEntry, LogPart};
 use coreslot_contract::replica_info::ReplicaInfo;
 use framer::Framer;
 use rand_xoshiro::rand_core::SeedableRng;
 use router::Target;
-use sequencer::batch::Prepared;
 use std::collections::{HashMap, VecDeque};
 
 const FIRST_SNAPSHOT: u64 = 1 | coreslot_contract::replica_info::snapshot_kind::CHECKSUMMED;
@@ -55,18 +54,18 @@ fn primary(sync_delay: u64) -> Replication {
 }
 
 /// Commits a batch, as a data core would.
-fn submit(replication: &mut Replication, batch: LogBatch) {
-    replication.log().submit(Prepared::new(batch));
+fn submit(replication: &mut Replication, batch: LogBatch, made_ns: u64) {
+    replication.log().submitter().submit(LogEntry::Batch(batch), made_ns);
     replication.drain_log();
 }
 
 fn submit_cut(replication: &mut Replication, number: u64) {
-    submit(replication, LogBatch { parts: vec![LogPart::Cut(number)], ..LogBatch::default() });
+    submit(replication, LogBatch { parts: vec![LogPart::Cut(number)], ..LogBatch::default() }, 0);
 }
 
 fn submit_write(replication: &mut Replication, made_ns: u64) {
     let parts = vec![LogPart::Commands { db: Db(0), to: Audience::All, end: SET.len() }];
-    submit(replication, LogBatch { made_ns, bytes: SET.to_vec(), parts, ..LogBatch::default() });
+    submit(replication, LogBatch { bytes: SET.to_vec(), parts, ..LogBatch::default() }, made_ns);
 }
 
 /// Returns a replica's unsent stream data and marks it as sent, as the replica's writer thread would.

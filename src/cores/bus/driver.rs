@@ -327,6 +327,10 @@ impl Bus {
     fn work(&mut self) -> bool {
         self.poll_streams();
         self.port.look();
+        if self.group_commit.submitter().has_pending() {
+            // A core's writes must reach the log before its messages are handled.
+            self.group_commit.update(|_| ());
+        }
         for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
             let Some((peer, message)) = self.port.take() else { break };
             self.controller.message(ThreadId::at(peer), message, &mut self.outgoing);
@@ -399,6 +403,8 @@ impl Bus {
             std::thread::yield_now();
         }
         self.set_alarm();
+        // Cores may have found the log locked by the controller.
+        self.group_commit.try_commit(Effort::Send);
         if let Some(time) = self.outgoing.sleep.take() {
             std::thread::sleep(time);
         }

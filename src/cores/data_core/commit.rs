@@ -1,49 +1,74 @@
 //! A data core's part in [group commit](crate::commit).
+//!
+//! A reply may reveal any write that its core has made or heard of. Positions are committed in order, so one number covers them all.
+//! It accompanies each mesh message as its tag. Delaying the messages instead could deadlock the commit log.
 
 use super::DataCore;
 use coreslot_plane::message::{Message, Notice};
 use coreslot_replication::commit::{ConfirmRequest, Effort};
-use coreslot_replication::sequencer::batch::Prepared;
-use smallvec::SmallVec;
+
+/// After this many turns in which no thread has absorbed this core's submissions, the core waits for the log's lock. That bounds
+/// their memory while the holder is descheduled.
+const MAX_UNABSORBED_TURNS: u32 = 4096;
 
 impl DataCore {
-    /// Submits this turn's log batches to the commit log, along with any requests to be notified when an `ack-policy` is met.
-    /// Then tells the reply gate which batches are committed.
+    /// Submits this turn's writes to the commit log, along with any requests to be notified when an `ack-policy` is met.
+    #[inline]
     pub(super) fn commit(&mut self) {
-        let (core, made_ms) = (self.plane.core(), self.plane.now.mono_ns / 1_000_000);
-        let (mut batches, mut requests, mut number) = (SmallVec::<[Prepared; 1]>::new(), Vec::new(), None);
-        let is_for_log = |message: &Message| matches!(message, Message::Log(_) | Message::Notice(Notice::Confirm(..)));
-        for (_, message) in self.plane.outbox.queue().extract_if(.., |(_, message)| is_for_log(message)) {
-            match message {
-                Message::Log(batch) => {
-                    number = Some(batch.number);
-                    batches.push(Prepared::new(*batch));
-                }
-                Message::Notice(Notice::Confirm(ticket, policy)) => {
-                    requests.push(ConfirmRequest { core, ticket, policy, made_ms })
-                }
-                _ => unreachable!("only log messages were extracted"),
-            }
+        if !self.plane.replication.log.is_empty() || self.plane.replication.confirmations.is_used() {
+            self.submit();
         }
-        if number.is_some() || !requests.is_empty() {
-            // Fsync on this thread only when serving a single client, because the fsync would delay any other work.
-            let is_alone = self.inputs == 1 && self.completions.is_empty() && self.uncommitted.is_empty();
-            let position = self.group_commit.commit(if is_alone { Effort::Sync } else { Effort::Write }, |log| {
-                batches.into_iter().for_each(|batch| log.submit(batch));
-                requests.into_iter().for_each(|request| log.confirm(request));
-                log.position()
-            });
-            self.uncommitted.extend(number.map(|number| (position, number)));
-        }
-        while let Some((_, number)) = self.uncommitted.pop_front_if(|(at, _)| *at <= self.group_commit.committed()) {
-            self.reply_gate.logged(number);
+        if self.reply_gate.must_wait(self.revealed) {
+            self.reply_gate.logged(self.group_commit.committed());
         }
     }
 
-    /// Returns the log position of this core's oldest uncommitted batch, or `None` if no replies are waiting for a commit.
+    fn submit(&mut self) {
+        let (core, now_ns, submitter) = (self.plane.core(), self.plane.now.mono_ns, self.group_commit.submitter());
+        // Fsync on this thread only when serving a single client, because the fsync would delay any other work.
+        let is_alone =
+            self.inputs == 1 && self.completions.is_empty() && self.revealed <= self.group_commit.committed();
+        let mut is_due = false;
+        for entry in self.plane.replication.log.take() {
+            let receipt = submitter.submit(entry, now_ns);
+            (self.revealed, is_due) = (self.revealed.max(receipt.position), is_due || receipt.is_due);
+        }
+        self.plane.outbox.queue().retain(|(_, message)| {
+            let Message::Notice(Notice::Confirm(ticket, policy)) = *message else { return true };
+            submitter.confirm(ConfirmRequest { core, ticket, policy, made_ms: now_ns / 1_000_000 });
+            is_due = true;
+            false
+        });
+        if is_due {
+            let is_absorbed = self.group_commit.try_commit(if is_alone { Effort::Sync } else { Effort::Write });
+            self.unabsorbed_turns = if is_absorbed { 0 } else { self.unabsorbed_turns + 1 };
+            if self.unabsorbed_turns > MAX_UNABSORBED_TURNS {
+                self.group_commit.update(|_| ());
+            }
+        }
+    }
+
+    /// Records which writes the message that was just taken may reveal.
+    #[inline]
+    pub(super) fn note_revealed(&mut self, message: &Message) {
+        self.revealed = match message {
+            Message::Hop(_) => return,
+            // The core may get keys from any other.
+            Message::Reassign(_) => self.group_commit.submitter().position(),
+            _ => self.revealed.max(self.port.tag()),
+        };
+    }
+
+    /// Returns the position that new replies must wait for, or 0 if none.
+    #[inline]
+    pub(super) fn awaited(&self) -> u64 {
+        if self.plane.awaits_commits() { self.revealed } else { 0 }
+    }
+
+    /// Returns the next position at which replies can be released, if any wait for a commit.
+    #[inline]
     pub(super) fn awaited_position(&self) -> Option<u64> {
-        let &(first, _) = self.uncommitted.front()?;
-        let has_replies = self.reply_gate.oldest_ns().is_some() || !self.plane.output.replies.segments.is_empty();
-        (has_replies && self.plane.awaited_batch() > 0).then_some(first)
+        let has_replies = !self.plane.output.replies.segments.is_empty();
+        self.plane.awaits_commits().then(|| self.reply_gate.next_position(has_replies.then_some(self.revealed)))?
     }
 }

@@ -14,7 +14,7 @@ use std::ops::Range;
 impl DataCore {
     /// Sends all releasable replies, then waits according to `wait`. Completions are queued for the next turn.
     pub(super) fn flush(&mut self, wait: Wait) -> io::Result<()> {
-        let awaited = self.plane.awaited_batch();
+        let awaited = self.awaited();
         // A reply must not overtake its command's mesh messages, or the client could next read stale state on another core.
         let mesh_is_full = !self.backlog.is_empty();
         if mesh_is_full || self.reply_gate.must_wait(awaited) {
@@ -28,7 +28,7 @@ impl DataCore {
         self.send(wait)
     }
 
-    /// Withholds the replies so far until this core's log batch with the number `awaited` is committed.
+    /// Withholds the replies so far until position `awaited` is committed.
     fn withhold(&mut self, awaited: u64) {
         let mut out = std::mem::take(&mut self.plane.output.replies);
         out.close();

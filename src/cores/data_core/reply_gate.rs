@@ -3,7 +3,7 @@
 //! issues a *log barrier* ([`log_barrier`](crate::log_barrier)), which the bus core completes once they are written.
 //!
 //! Messages to other data cores wait only for the server log lines, not for the writes. Instead, each receiving core is
-//! notified of the log batches that its own replies must wait for. Batches and barriers complete in the order of their sequence
+//! told the position that its own replies must wait for. Batches and barriers complete in the order of their sequence
 //! numbers, so output is released in FIFO order.
 
 use coreslot_base::ids::ClientRef;
@@ -19,7 +19,7 @@ const DELAY_SMOOTHING: u64 = 8;
 /// One core's withheld replies and messages.
 #[derive(Default)]
 pub(crate) struct ReplyGate {
-    /// The number of the last committed log batch.
+    /// The committed position of the log.
     logged: u64,
     /// The number of the last log barrier issued.
     issued: u64,
@@ -33,17 +33,17 @@ pub(crate) struct ReplyGate {
     delay_ns: u64,
 }
 
-/// The numbers of the log batch and the log barrier that replies wait for.
+/// The log position and the log barrier that replies wait for.
 #[derive(Clone, Copy)]
 struct Awaited {
-    batch: u64,
+    position: u64,
     barrier: u64,
     /// Monotonic time at which the wait started.
     since_ns: u64,
 }
 
 impl ReplyGate {
-    /// Records that batches up to `number` are committed.
+    /// Records that positions up to `number` are committed.
     pub(crate) fn logged(&mut self, number: u64) {
         self.logged = self.logged.max(number);
     }
@@ -59,14 +59,14 @@ impl ReplyGate {
         self.written = self.written.max(number);
     }
 
-    /// Returns whether batch `awaited` or a log barrier is outstanding.
+    /// Returns whether position `awaited` or a log barrier is outstanding.
     pub(crate) fn must_wait(&self, awaited: u64) -> bool {
         awaited > self.logged || self.issued > self.written
     }
 
-    /// Returns whether replies must still wait for `target`. If `check_batch` is false, only its log barrier is checked.
-    fn waits(&self, target: Awaited, check_batch: bool) -> bool {
-        target.batch > self.logged && check_batch || target.barrier > self.written
+    /// Returns whether replies must still wait for `target`. If `check_position` is false, only its log barrier is checked.
+    fn waits(&self, target: Awaited, check_position: bool) -> bool {
+        target.position > self.logged && check_position || target.barrier > self.written
     }
 
     /// Returns whether this client has withheld replies.
@@ -82,6 +82,11 @@ impl ReplyGate {
     /// Returns the monotonic time since which the oldest reply has been withheld.
     pub(crate) fn oldest_ns(&self) -> Option<u64> {
         self.replies.front().map(|(target, _)| target.since_ns)
+    }
+
+    /// Returns the lowest uncommitted position that replies wait for. `newest` is that of the replies which are not withheld yet.
+    pub(crate) fn next_position(&self, newest: Option<u64>) -> Option<u64> {
+        self.replies.iter().map(|(target, _)| target.position).chain(newest).find(|position| *position > self.logged)
     }
 
     /// Returns whether any messages are withheld.
@@ -101,15 +106,15 @@ impl ReplyGate {
         Duration::from_nanos(self.delay_ns)
     }
 
-    /// Withholds replies until batch `awaited` is committed.
+    /// Withholds replies until position `awaited` is committed.
     pub(crate) fn replies(&mut self, awaited: u64, out: Out, now_ns: u64) {
         if !out.segments.is_empty() {
             self.bytes += out.size();
-            self.replies.push_back((Awaited { batch: awaited, barrier: self.issued, since_ns: now_ns }, out));
+            self.replies.push_back((Awaited { position: awaited, barrier: self.issued, since_ns: now_ns }, out));
         }
     }
 
-    /// Takes the oldest withheld replies, if they can be released. `awaited` is the batch that new replies must wait for. If it
+    /// Takes the oldest withheld replies, if they can be released. `awaited` is the position that new replies must wait for. If it
     /// is 0, replies no longer depend on commits, so only their log barrier is checked.
     pub(crate) fn next_ready(&mut self, awaited: u64, now_ns: u64) -> Option<Out> {
         let (target, _) = self.replies.front()?;

@@ -52,7 +52,7 @@ impl DataCore {
             let has_succeeded = self.spin(now + spin_ns, awaited);
             self.policy.record_spin(has_succeeded);
         }
-        let will_be_woken = |position| self.group_commit.wake_at(position, &self.waker);
+        let will_be_woken = |position| self.group_commit.wake_at(position, self.plane.core());
         let sleeps = !matches!(wait, Wait::Poll) && awaited.is_none_or(will_be_woken) && self.port.prepare_park();
         if sleeps { wait } else { Wait::Poll }
     }
@@ -71,7 +71,7 @@ impl DataCore {
 
     fn outstanding(&self) -> Outstanding {
         let confirmations = &self.plane.replication.confirmations;
-        let is_gated = self.reply_gate.must_wait(self.plane.awaited_batch());
+        let is_gated = self.reply_gate.must_wait(self.awaited());
         Outstanding {
             short_hop: self.plane.outbox.awaits_short_hop(),
             query_or_lock: self.plane.cross_core.awaits_more_than_hops(),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use coreslot_base::lock::{lock, wait_until};
 use coreslot_base::simulation::Threshold;
 use coreslot_replication::LinkId;
-use coreslot_replication::commit::{Effort, Sink};
+use coreslot_replication::commit::{CommitLog, Effort, Sink};
 use coreslot_replication::stream::MAX_CHUNKS;
 use std::collections::VecDeque;
 use std::io;
@@ -181,33 +181,41 @@ impl Writer {
         let is_from_log = batch.queued == 0 && !batch.wire.is_empty();
         let sealed = if is_new && !batch.wire.is_empty() { self.transport.seal(&mut batch.wire) } else { Ok(()) };
         let result = pulled.and(sealed).and_then(|()| self.write(&mut batch.wire, may_wait));
-        let has_log = result.is_ok() && is_from_log && self.commit.update(|log| log.mark_sent(self.link));
+        if result.is_ok() && is_from_log {
+            self.report(CommitLog::mark_sent);
+        }
         if let Err(error) = &result
             && error.kind() != io::ErrorKind::WouldBlock
         {
             log::debug!("Writing to a replication connection failed: {error}");
-            self.commit.update(|log| log.mark_blocked(self.link));
+            self.report(CommitLog::mark_blocked);
             self.close();
         }
         let mut state = lock(&self.state);
         state.sent += if result.is_ok() { batch.queued } else { 0 };
-        (state.has_log, state.batch) = (state.has_log || has_log || needs_thread, batch);
+        (state.has_log, state.batch) = (state.has_log || needs_thread, batch);
         state
     }
 
-    /// Takes the next part of the stream. Fails with `WouldBlock` if it must be read from disk and `may_wait` is false.
+    fn report(&self, change: fn(&mut CommitLog, LinkId)) {
+        let link = self.link;
+        self.commit.report(move |log| change(log, link));
+    }
+
+    /// Takes the next part of the stream. Unless `may_wait` is set, fails with `WouldBlock` if the log is locked or the part must be
+    /// read from disk.
     fn pull(&self, max_bytes: usize, may_wait: bool, wire: &mut VecDeque<Bytes>) -> io::Result<()> {
-        let spooled = self.commit.update(|log| {
+        let pull = |log: &mut CommitLog| {
             let spooled = log.pull_spooled(self.link, if may_wait { max_bytes } else { 0 });
             if spooled.is_none() {
                 log.pull(self.link, max_bytes, wire);
             }
             spooled
-        });
-        match spooled {
-            Some(offsets) if may_wait => self.spool.read(offsets, wire),
-            Some(_) => Err(io::ErrorKind::WouldBlock.into()),
-            None => Ok(()),
+        };
+        match if may_wait { Some(self.commit.update(pull)) } else { self.commit.try_update(pull) } {
+            Some(Some(offsets)) if may_wait => self.spool.read(offsets, wire),
+            Some(None) => Ok(()),
+            _ => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
 
@@ -215,7 +223,7 @@ impl Writer {
         loop {
             match self.transport.send(wire) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.commit.update(|log| log.mark_blocked(self.link));
+                    self.report(CommitLog::mark_blocked);
                     if !may_wait {
                         return Err(error);
                     }

@@ -81,7 +81,7 @@ impl Plane {
             | Message::Relocate(_)
             | Message::Listen(_)
             | Message::Resolve(..) => {}
-            Message::Log(_) | Message::Applied(_) | Message::Snapshot(_) | Message::Depart(_) => {}
+            Message::Applied(_) | Message::Snapshot(_) | Message::Depart(_) => {}
         }
         self.serve_ready(bump);
     }
@@ -98,7 +98,6 @@ impl Plane {
             }
             Notice::WokenInRound(answer) => self.woken_in_round(answer.0, answer.1),
             Notice::RoundEnded(round) => self.round_ended(round),
-            Notice::Unconfirmed(seen) => self.replication.log.learn(&seen),
 
             Notice::Lines(lines) => self.push.monitors.receive(&lines),
             Notice::MonitorsGone(core) => self.monitored_by(core, false),
@@ -201,7 +200,6 @@ impl Plane {
         let position = (self.options.core, self.options.cores);
         self.push.monitors.flush(position, &mut self.outbox, &mut self.clients, &mut self.output.replies);
         self.outbox.flush_batches();
-        self.flush_log();
         self.push.publisher.flush(&mut self.outbox);
         self.push.inbox.end_turn();
         let has_locks = self.cross_core.requests.has_unsent() && self.send_lock_requests();

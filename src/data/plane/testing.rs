@@ -19,7 +19,7 @@ use coreslot_base::ids::{ClientRef, ClientSlot, CoreId, QueryId};
 use coreslot_base::limits::{self, SLOTS};
 use coreslot_command::spec::Spec;
 use coreslot_command::testing::START;
-use coreslot_contract::log::LogBatch;
+use coreslot_contract::log::LogEntry;
 use coreslot_contract::settings::Settings;
 use coreslot_contract::topology::{NO_NODE, NodeFlags, NodeId, NodeView, Topology};
 use coreslot_mesh::{Endpoint, Mesh};
@@ -64,7 +64,7 @@ pub struct Node {
     /// Client input that has not been read yet, and whether the client disconnects after it.
     unread: Vec<(Connection, Vec<u8>, bool)>,
     /// Log batches that the test has not consumed yet.
-    pub logs: VecDeque<Box<LogBatch>>,
+    pub logs: VecDeque<LogEntry>,
     /// The snapshot parts that the data cores have sent to the bus core.
     pub parts: Vec<SnapshotPart>,
     /// The output of each connection.
@@ -392,12 +392,12 @@ impl Node {
         if plane.end_turn() {
             self.endpoints[core].order_next_flush();
         }
+        self.logs.extend(plane.replication.log.take());
         let (mut to_cores, mut answers, mut steps) = (Vec::new(), Vec::new(), Vec::new());
         for (to, message) in std::mem::take(plane.outbox.queue()) {
             match (to.0 as usize) < cores {
                 true => to_cores.push((to, message)),
                 false => match message {
-                    Message::Log(batch) => self.logs.push_back(batch),
                     Message::Reassign(step) => steps.push(step),
                     Message::Snapshot(part) => self.parts.push(part),
                     Message::Ask(number, Query::Command(_)) if self.unanswered.is_some() => {

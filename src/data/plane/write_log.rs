@@ -1,11 +1,11 @@
 //! A data core's write log: the changes made by its commands, for replicas and the AOF.
 //!
 //! A disabled log costs one check of [`Log::is_on`]. As in Redis, a transaction or a command with several effects is logged as
-//! one atomic *unit*, wrapped in MULTI and EXEC. The commands of one turn form a batch. A batch's number is known before the
-//! batch is sent, so a core that locks this shard can order its own writes after that batch ([`Log::reached`]).
+//! one atomic *unit*, wrapped in MULTI and EXEC. The commands of one turn form a batch, except that each share of a round gets its
+//! own.
 
 use coreslot_base::ids::{CoreId, Db};
-use coreslot_contract::log::{Audience, LogBatch, LogEnd, LogMark, LogPart, Place, Share, extend_parts};
+use coreslot_contract::log::{Audience, LogBatch, LogEnd, LogEntry, LogPart, Place, Share, extend_parts};
 use coreslot_resp::{Proto, Reply};
 use std::sync::Arc;
 
@@ -58,6 +58,12 @@ impl Text {
     }
 }
 
+/// A share that has begun and not ended.
+struct OpenShare {
+    share: Share,
+    stamp: u64,
+}
+
 /// A core's unsent commands, and its open unit.
 pub struct Log {
     pub(crate) core: CoreId,
@@ -67,16 +73,18 @@ pub struct Log {
     /// The destinations of the commands being logged. `None` discards them.
     audience: Option<Audience>,
     pub(crate) text: Text,
-    /// The batches of other cores that must precede the pending batch.
-    pub(crate) after: Vec<LogMark>,
-    /// The number of batches sent so far.
-    pub(crate) sent: u64,
+    /// What precedes `text`, and has not been taken yet.
+    entries: Vec<LogEntry>,
+    /// The running share, as long as `text` holds exactly its commands, each at its place in the round.
+    fresh: Option<OpenShare>,
+    /// The other shares that have begun.
+    open: Vec<OpenShare>,
     /// The unit that is being written.
     pub(crate) unit: Option<Unit>,
     /// The pub/sub messages of completed units, which are ready for delivery.
     pub(crate) messages: Vec<Publication>,
-    /// For each core, the last batch whose changes may be visible in this core's replies.
-    seen: Vec<u64>,
+    /// Whether there are several cores, so that commands need a [`Place`].
+    is_ordered: bool,
     /// The *stamp* up to which this core has handled its messages and client input. Stamps are sequence numbers that the mesh
     /// assigns to order work across all cores.
     now: u64,
@@ -99,11 +107,12 @@ impl Log {
             of_replica: false,
             audience: Some(Audience::All),
             text: Text::default(),
-            after: Vec::new(),
-            sent: 0,
+            entries: Vec::new(),
+            open: Vec::new(),
+            fresh: None,
             unit: None,
             messages: Vec::new(),
-            seen: vec![0; cores],
+            is_ordered: cores > 1,
             now: 0,
             assigned: None,
             last: Place::default(),
@@ -114,7 +123,7 @@ impl Log {
 
     /// Sets the number of data cores.
     pub fn set_cores(&mut self, cores: usize) {
-        self.seen.resize(cores, 0);
+        self.is_ordered = cores > 1;
     }
 
     /// Queues a pub/sub message for delivery. If a unit is open, the message is held until the unit is complete.
@@ -134,9 +143,9 @@ impl Log {
         self.on = on;
     }
 
-    /// Sets whether the node is a replica. Any pending batch must be taken before the role changes.
+    /// Sets whether the node is a replica. Any pending batch must be ended before the role changes.
     pub fn set_of_replica(&mut self, of_replica: bool) {
-        debug_assert!(of_replica == self.of_replica || self.is_empty());
+        debug_assert!(of_replica == self.of_replica || self.text.parts.is_empty());
         self.of_replica = of_replica;
     }
 
@@ -202,25 +211,61 @@ impl Log {
     /// below `last`, the command is instead placed after the round that `last` belongs to.
     #[inline]
     fn record_place(&mut self) {
-        if self.seen.len() == 1 {
+        if !self.is_ordered {
             return;
         }
         let wanted = self.assigned.unwrap_or(Place::behind(self.now));
         let is_late = wanted < self.last && wanted != Place::behind(wanted.stamp);
         self.last = if is_late { Place::behind(self.last.stamp) } else { wanted.max(self.last) };
+        let is_tangled = |open: &OpenShare| self.last.stamp != open.stamp || self.last == Place::behind(open.stamp);
+        if self.fresh.as_ref().is_some_and(is_tangled) || !self.open.is_empty() {
+            self.record_tangles();
+        }
         if self.recorded.replace(self.last) != Some(self.last) {
             self.text.parts.push(LogPart::At(self.last));
         }
     }
 
+    /// Records that the next command is outside the rounds of the open shares, if it is.
+    #[cold]
+    fn record_tangles(&mut self) {
+        self.announce_fresh();
+        let is_tangled = |open: &&OpenShare| self.last.stamp != open.stamp || self.last == Place::behind(open.stamp);
+        for OpenShare { share, stamp } in self.open.iter().filter(is_tangled) {
+            share.round.widen(*stamp, self.last.stamp.max(*stamp));
+        }
+    }
+
+    /// Stops treating the running share as one entry.
+    #[inline]
+    fn announce_fresh(&mut self) {
+        if let Some(open) = self.fresh.take() {
+            self.entries.push(LogEntry::Begin(open.share.clone(), open.stamp));
+            self.open.push(open);
+        }
+    }
+
     /// Logs that this core starts executing `share`, its part of a cross-core round. `stamp` is the round's mesh stamp.
     pub fn begin_share(&mut self, share: Share, stamp: u64) {
-        self.text.parts.push(LogPart::Begin(share, stamp));
+        self.end_batch();
+        self.fresh = Some(OpenShare { share, stamp });
+        if self.last.stamp >= stamp {
+            // Its places may equal earlier ones, and only batches keep their order then.
+            self.announce_fresh();
+        }
     }
 
     /// Logs the end of a share, even if logging has since been disabled, because the sequencer waits for this marker.
     pub fn end_share(&mut self, share: Share) {
-        self.text.parts.push(LogPart::End(share));
+        let is_same =
+            |open: &mut OpenShare| Arc::ptr_eq(&open.share.round, &share.round) && open.share.index == share.index;
+        if let Some(open) = self.fresh.take_if(is_same) {
+            let batch = self.take_text();
+            return self.entries.push(LogEntry::Whole(share, open.stamp, batch));
+        }
+        self.end_batch();
+        self.open.retain_mut(|open| !is_same(open));
+        self.entries.push(LogEntry::End(share));
     }
 
     /// Logs the cut (the point in time) of snapshot `number`.
@@ -275,66 +320,50 @@ impl Log {
         }
     }
 
-    /// Returns a mark that identifies this core's latest batch, which is the pending one unless that is empty. The mark's batch
-    /// number is 0 if logging is disabled.
-    pub fn mark(&self) -> LogMark {
-        let number = if self.on { self.sent + u64::from(!self.is_empty()) } else { 0 };
-        LogMark { core: self.core, number }
-    }
-
     /// Returns the current end of the log. It is sent along with a store that moves to another core, so that the receiving core
     /// can order its writes after this point.
     pub fn reached(&self) -> LogEnd {
-        LogEnd { mark: self.mark(), stamp: self.last.stamp }
+        LogEnd { stamp: self.last.stamp }
     }
 
     /// Orders this core's subsequent commands after `end`, which is a position in another core's log.
     pub fn follow(&mut self, end: LogEnd) {
         self.last = self.last.max(Place::behind(end.stamp));
-        if self.on && end.mark.number > 0 {
-            self.after.push(end.mark);
+    }
+
+    /// Ends the pending batch.
+    #[inline]
+    pub(crate) fn end_batch(&mut self) {
+        self.announce_fresh();
+        if let Some(batch) = self.take_text() {
+            self.entries.push(LogEntry::Batch(batch));
         }
     }
 
-    /// Returns, for each core, the last batch whose changes may be visible in this core's replies.
-    pub fn seen(&self) -> &[u64] {
-        &self.seen
+    /// Returns whether [`take`](Log::take) would return nothing.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.text.parts.is_empty() && self.entries.is_empty() && self.fresh.is_none()
     }
 
-    /// Merges another core's [`seen`](Log::seen) list into this core's. Each newly seen batch becomes a dependency of this core's
-    /// next batch, so replies that wait for the next batch also wait for those dependencies.
-    pub fn learn(&mut self, seen: &[u64]) {
-        for (core, (known, number)) in self.seen.iter_mut().zip(seen).enumerate() {
-            if self.on && *number > *known {
-                *known = *number;
-                self.after.push(LogMark { core: CoreId(core as u8), number: *number });
-            }
-        }
+    /// Takes what has been logged since the last call.
+    pub fn take(&mut self) -> impl Iterator<Item = LogEntry> {
+        self.end_batch();
+        self.entries.drain(..)
     }
 
-    /// Returns whether there is nothing to send. A batch without commands must still be sent if it depends on other cores'
-    /// batches, so that anything ordered after this core's latest batch is also ordered after those batches.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.text.parts.is_empty() && self.after.is_empty()
-    }
-
-    /// Takes this turn's batch, if any. `made_ns` is the current monotonic time.
-    pub fn take(&mut self, made_ns: u64) -> Option<Box<LogBatch>> {
-        if self.is_empty() {
+    #[inline]
+    fn take_text(&mut self) -> Option<LogBatch> {
+        if self.text.parts.is_empty() {
             return None;
         }
-        self.sent += 1;
         self.recorded = None;
-        if !self.text.parts.is_empty() {
-            self.seen[self.core.index()] = self.sent;
-        }
         // Preallocate the next batch, which is likely to be about as large as the recent ones.
         self.reserved = (self.text.bytes.len() * 5 / 4).max(self.reserved * 3 / 4).min(RESERVED_BYTES);
         let bytes = Vec::with_capacity(self.reserved);
         let parts = Vec::with_capacity((self.text.parts.len() * 5 / 4).min(RESERVED_BYTES / size_of::<LogPart>()));
         let Text { bytes, parts } = std::mem::replace(&mut self.text, Text { bytes, parts });
-        let (core, number, after) = (self.core, self.sent, std::mem::take(&mut self.after));
-        Some(Box::new(LogBatch { core, number, of_replica: self.of_replica, made_ns, after, bytes, parts }))
+        Some(LogBatch { core: self.core, of_replica: self.of_replica, bytes, parts })
     }
 }
 
@@ -361,12 +390,13 @@ mod tests {
         log.command(Db(2), &[b"E"]);
         let unit = log.suspend();
         log.end(unit);
-        let batch = log.take(0).unwrap();
-        assert_eq!(text(&batch), "*1 $1 A *1 $1 D *1 $5 MULTI *1 $1 B *1 $1 C *1 $4 EXEC *1 $1 E ");
+        let entry = log.take().next().unwrap();
+        let batch = entry.batch().unwrap();
+        assert_eq!(text(batch), "*1 $1 A *1 $1 D *1 $5 MULTI *1 $1 B *1 $1 C *1 $4 EXEC *1 $1 E ");
         let dbs: Vec<Db> =
             batch.parts.iter().map(|part| if let LogPart::Commands { db, .. } = part { *db } else { Db(9) }).collect();
         assert_eq!(dbs, [Db(0), Db(1), Db(2)]);
-        assert!(log.take(0).is_none());
+        assert!(log.is_empty());
     }
 
     #[test]
@@ -378,21 +408,24 @@ mod tests {
             log.command(Db(0), &[name]);
         }
         let to = |part: &LogPart| if let LogPart::Commands { to, .. } = part { Some(*to) } else { None };
-        let parts: Vec<_> = log.take(1).unwrap().parts.iter().filter_map(to).collect();
+        let parts: Vec<_> = log.take().next().unwrap().batch().unwrap().parts.iter().filter_map(to).collect();
         assert_eq!(parts, [Audience::All, Audience::Disk, Audience::All]);
     }
 
     #[test]
-    fn mark_covers_the_pending_batch() {
-        let mut log = Log::new(CoreId(3), 4);
-        log.set_on(true);
-        assert_eq!(log.mark().number, 0);
-        log.command(Db(0), &[b"A"]);
-        assert_eq!(log.mark(), LogMark { core: CoreId(3), number: 1 });
-        assert_eq!(log.take(0).unwrap().number, 1);
-        assert_eq!(log.mark().number, 1);
-        log.follow(LogEnd { mark: LogMark { core: CoreId(1), number: 5 }, stamp: 0 });
-        assert_eq!(log.mark().number, 2, "the mark covers the dependency on the other core");
-        assert_eq!(log.take(0).unwrap().after, [LogMark { core: CoreId(1), number: 5 }]);
+    fn a_share_is_one_entry_unless_it_runs_late() {
+        let mut log = Log::new(CoreId(0), 2);
+        let mut run = |stamp| {
+            let share = Share::of_new_round(2).next().unwrap();
+            log.begin_share(share.clone(), stamp);
+            log.set_place(Some(Place { stamp, order: 1 }));
+            log.command(Db(0), &[b"A"]);
+            log.end_share(share.clone());
+            (Vec::from_iter(log.take()), share.round.spread())
+        };
+        let [(punctual, spread), (late, late_spread)] = [9, 7].map(&mut run);
+        assert!(matches!(punctual[..], [LogEntry::Whole(_, 9, Some(_))]));
+        assert!(matches!(late[..], [LogEntry::Begin(_, 7), LogEntry::Batch(_), LogEntry::End(_)]));
+        assert_eq!((spread, late_spread), (None, Some((7, 9))));
     }
 }

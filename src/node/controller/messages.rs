@@ -40,7 +40,6 @@ impl Controller {
             | Message::CatchUp(..)
             | Message::RestartLock(..)
             | Message::Unlock(..)
-            | Message::Log(..)
             | Message::Route(..)
             | Message::Apply(..)
             | Message::GlobalOp(..)
@@ -103,7 +102,6 @@ impl Controller {
             | Notice::CaughtUpAt(..)
             | Notice::Confirm(..)
             | Notice::Confirmed(..)
-            | Notice::Unconfirmed(..)
             | Notice::Written(..)
             | Notice::HoldWrites(..)
             | Notice::Stop

@@ -378,9 +378,9 @@ impl Controller {
         let from_valkey = number & FROM_DISK == 0 && self.replication.is_stream_from_valkey();
         let (wants_ack, mut messages) = (window.wants_ack, spread(number, window, from_valkey));
         if self.replication.logs_stream()
-            && let Some(share) = make_round(number, &mut messages)
+            && let Some(round) = make_round(&mut messages)
         {
-            self.replication.log().expect(share, clock::monotonic_ns());
+            self.replication.log().expect(round, clock::monotonic_ns());
         }
         self.windows.send(number, messages, wants_ack, outgoing);
     }

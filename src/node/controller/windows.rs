@@ -2,7 +2,7 @@
 //! flight.
 
 use coreslot_base::ids::{CoreId, QueryId};
-use coreslot_contract::log::Share;
+use coreslot_contract::log::{Round, Share};
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_plane::message::replication::ApplyBatch;
 use coreslot_plane::message::{GlobalOp, Message, ThreadId};
@@ -122,11 +122,12 @@ pub(crate) fn spread(number: u64, window: Window, from_valkey: bool) -> Vec<(Thr
 
 /// Tags the messages as one commit log round, which preserves the order of their commands across cores. Returns `None` for a
 /// window that locks all shards.
-pub(crate) fn make_round(number: u64, messages: &mut [(ThreadId, Message)]) -> Option<Share> {
-    let share = Share { sender: ThreadId::BUS.0, round: number, of: messages.len() as u32 };
-    for (_, message) in messages {
+pub(crate) fn make_round(messages: &mut [(ThreadId, Message)]) -> Option<Round> {
+    let mut round = None;
+    for (share, (_, message)) in Share::of_new_round(messages.len()).zip(messages) {
         let Message::Apply(batch) = message else { return None };
+        round.get_or_insert_with(|| share.round.clone());
         batch.share = Some(share);
     }
-    (share.of > 0).then_some(share)
+    round
 }

@@ -4,7 +4,7 @@ use super::*;
 use coreslot_base::ids::CoreId;
 use coreslot_base::lock::lock;
 use coreslot_contract::ack_policy::AckPolicy;
-use coreslot_contract::log::{LogBatch, LogPart, Place};
+use coreslot_contract::log::{LogBatch, LogEntry, LogPart, Place, Share};
 use disk::DiskSink;
 
 const LINK: LinkId = LinkId(1);
@@ -29,7 +29,7 @@ fn stream_text(bytes: &[u8]) -> String {
     Vec::from_iter(text.lines().filter(|line| !line.starts_with(['*', '$']))).join(" ").replace("SELECT 0 ", "")
 }
 
-fn log_with_sinks() -> (CommitLog, Arc<TestSink>) {
+pub(crate) fn log_with_sinks() -> (CommitLog, Arc<TestSink>) {
     let (mut log, sink) = (CommitLog::default(), Arc::new(TestSink::default()));
     log.set_backlog(1 << 20, None);
     log.activate();
@@ -41,10 +41,8 @@ fn log_with_sinks() -> (CommitLog, Arc<TestSink>) {
 
 /// Returns a batch of commands without arguments. If `round` is set, the batch contains that entire round. The name `cut` inserts
 /// a snapshot cut instead of a command.
-fn batch(names: &[&str], round: Option<u64>) -> Prepared {
-    let mut batch = LogBatch { core: CoreId(0), number: 1, ..LogBatch::default() };
-    let share = round.map(|round| Share { sender: 0, round, of: 1 });
-    batch.parts.extend(share.map(|share| LogPart::Begin(share, share.round)));
+fn batch(names: &[&str], round: Option<u64>) -> LogEntry {
+    let mut batch = LogBatch::default();
     for (order, name) in (1..).zip(names) {
         batch.parts.extend(round.map(|stamp| LogPart::At(Place { stamp, order })));
         if *name == "cut" {
@@ -54,8 +52,25 @@ fn batch(names: &[&str], round: Option<u64>) -> Prepared {
         batch.bytes.extend(format!("*1\r\n${}\r\n{name}\r\n", name.len()).bytes());
         batch.parts.push(LogPart::Commands { db: Db(0), to: Audience::All, end: batch.bytes.len() });
     }
-    batch.parts.extend(share.map(LogPart::End));
-    Prepared::new(batch)
+    match round {
+        Some(stamp) => LogEntry::Whole(Share::of_new_round(1).next().unwrap(), stamp, Some(batch)),
+        None => LogEntry::Batch(batch),
+    }
+}
+
+impl CommitLog {
+    pub(crate) fn submit(&mut self, entry: LogEntry) -> u64 {
+        let position = self.submitter.submit(entry, 0).position;
+        self.absorb();
+        position
+    }
+
+    /// Runs the jobs, and returns the new part of the stream.
+    pub(crate) fn output(&mut self) -> String {
+        run_jobs(self);
+        self.check_invariants();
+        send(self)
+    }
 }
 
 fn run_jobs(log: &mut CommitLog) {
@@ -186,12 +201,11 @@ fn aof_records_offsets_until_closed() {
 fn large_commands_are_shared_instead_of_copied() {
     for round in [None, Some(1)] {
         let ((mut log, _), large) = (log_with_sinks(), batch(&[&"x".repeat(5000)], round));
-        let mut address = None;
-        large.for_each_piece(|piece| {
-            if let Piece::Commands { bytes, .. } = piece {
-                address = Some(bytes.as_ptr());
-            }
-        });
+        let (LogEntry::Batch(LogBatch { bytes, .. }) | LogEntry::Whole(.., Some(LogBatch { bytes, .. }))) = &large
+        else {
+            panic!()
+        };
+        let address = Some(bytes.as_ptr());
         log.submit(large);
         run_jobs(&mut log);
         let mut out = VecDeque::new();

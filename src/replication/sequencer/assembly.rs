@@ -1,12 +1,12 @@
 //! Interleaves the commands that the sequencer has released. This is the per-command work of a commit, and needs no lock.
 
 use super::Piece;
-use super::batch::{Content, Run};
+use super::batch::Prepared;
 use crate::stream::LARGE_BUFFER;
 use bytes::{Bytes, BytesMut};
 use coreslot_base::ids::Db;
 use coreslot_base::simulation::Threshold;
-use coreslot_contract::log::{Audience, LogPart};
+use coreslot_contract::log::{Audience, Content, LogPart, Round};
 use coreslot_resp::parse::{self, Args, Limits, ParseState, Parsed};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -19,62 +19,96 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 /// FLUSHALL does.
 pub type ExportFilter = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
-/// All released commands with one stamp (sequence number). Each *run* holds consecutive commands of one batch.
-pub(super) struct Group {
-    pub runs: Vec<(Arc<Content>, Run)>,
-    /// Whether the runs are wrapped in a transaction, so that truncating the log cannot split a round in which a command executed
+/// Commands with one stamp (sequence number).
+pub(super) enum Source {
+    /// The run with this index.
+    Run(Arc<Prepared>, u32),
+    /// The shares that were deposited whole.
+    Round(Round),
+}
+
+pub(super) struct Released {
+    pub stamp: u64,
+    pub source: Source,
+    /// Whether the commands are wrapped in a transaction, so that truncating the log cannot split a round in which a command executed
     /// out of order.
     pub in_transaction: bool,
 }
 
+/// A part of a batch, with its index in its round and its offset in the batch.
+struct Located<'a> {
+    order: u64,
+    content: &'a Content,
+    start: usize,
+    part: &'a LogPart,
+}
+
+impl Located<'_> {
+    fn copied_bytes(&self) -> usize {
+        let size = if let LogPart::Commands { end, .. } = self.part { end - self.start } else { 0 };
+        if self.content.shares_buffer && size >= Threshold::SharedFrom.get() { 0 } else { size }
+    }
+}
+
+impl Source {
+    fn locate<'a>(&'a self, out: &mut Vec<Located<'a>>) {
+        let mut add = |content: &'a Content, parts: &'a [LogPart], mut order: u64, mut start: usize| {
+            for part in parts {
+                match *part {
+                    LogPart::At(place) => order = place.order,
+                    LogPart::Commands { end, .. } => {
+                        out.push(Located { order, content, start: std::mem::replace(&mut start, end), part })
+                    }
+                    LogPart::Cut(_) => out.push(Located { order, content, start, part }),
+                }
+            }
+        };
+        match self {
+            Source::Run(batch, index) => {
+                let run = &batch.runs[*index as usize];
+                add(&batch.content, &batch.content.parts[run.parts.clone()], run.place.order, run.start);
+            }
+            Source::Round(round) => round.deposits().for_each(|content| add(content, &content.parts, 0, 0)),
+        }
+    }
+}
+
 /// Released commands that are not interleaved yet.
 #[derive(Default)]
-pub struct Assembly {
-    pub(super) groups: Vec<Group>,
-    /// The batches that are fully released once this assembly is in the log.
-    pub(super) completed: Vec<Arc<Content>>,
+pub(crate) struct Assembly {
+    pub(super) released: Vec<Released>,
+    /// The number of positions that are sequenced once this assembly is in the log.
+    pub positions: u64,
+    /// The earliest time at which one of those was submitted, in monotonic nanoseconds.
+    pub made_ns: u64,
 }
 
 impl Assembly {
-    /// Returns the number of batches that are fully released once this assembly is in the log.
-    pub fn batches(&self) -> u64 {
-        self.completed.len() as u64
+    pub fn has_commands(&self) -> bool {
+        !self.released.is_empty()
     }
 
     /// Returns the commands in their final order.
     pub fn run(&self, filter: Option<&ExportFilter>) -> VecDeque<Piece> {
-        let runs = self.groups.iter().flat_map(|group| &group.runs);
-        let copied =
-            runs.clone().map(|(content, run)| if content.shares_buffer { run.small_bytes } else { run.size }).sum();
-        let largest_buffer = runs.map(|(content, _)| content.bytes.len()).fold(copied, usize::max);
+        let (mut parts, mut groups) = (Vec::with_capacity(16 * self.released.len()), Vec::new());
+        for group in self.released.chunk_by(|one, next| one.stamp == next.stamp) {
+            let start = parts.len();
+            group.iter().for_each(|released| released.source.locate(&mut parts));
+            parts[start..].sort_by_key(|part| part.order);
+            groups.push((start..parts.len(), group[0].in_transaction));
+        }
+        let copied = parts.iter().map(Located::copied_bytes).sum();
         let (open, pieces) = (BytesMut::with_capacity(copied), VecDeque::new());
         let mut out = Output { pieces, filter, open, key: (Db(0), Audience::All, false), transaction: None };
-        let mut parts = Vec::new();
-        for Group { runs, in_transaction } in &self.groups {
+        for (range, in_transaction) in groups {
             if !in_transaction {
                 out.end_transaction();
             }
-            parts.reserve(runs.iter().map(|(_, run)| run.parts.len().div_ceil(2)).sum());
-            for (content, run) in runs {
-                let (mut order, mut start) = (run.place.order, run.start);
-                for part in &content.parts[run.parts.clone()] {
-                    match *part {
-                        LogPart::At(place) => order = place.order,
-                        LogPart::Commands { end, .. } => {
-                            parts.push((order, &**content, std::mem::replace(&mut start, end), part));
-                        }
-                        _ => parts.push((order, &**content, start, part)),
-                    }
-                }
-            }
-            parts.sort_by_key(|(order, ..)| *order);
-            parts.drain(..).for_each(|(_, content, start, part)| out.add(content, start, *part, *in_transaction));
+            parts[range].iter().for_each(|it| out.add(it.content, it.start, *it.part, in_transaction));
         }
         out.end_transaction();
         out.close();
-        out.detach_small_pieces(largest_buffer);
-        let primary_batches = self.completed.iter().filter(|content| !content.of_replica);
-        out.pieces.extend(primary_batches.map(|content| Piece::BatchEnd(content.made_ns)));
+        out.detach_small_pieces(parts.iter().map(|part| part.content.bytes.len()).fold(copied, usize::max));
         out.pieces
     }
 }
@@ -108,7 +142,7 @@ impl Output<'_> {
                 self.close();
                 self.pieces.push_back(Piece::Cut(number));
             }
-            LogPart::At(_) | LogPart::Begin(..) | LogPart::End(_) => unreachable!("a run contains no ordering markers"),
+            LogPart::At(_) => unreachable!("the caller has used the places"),
         }
     }
 

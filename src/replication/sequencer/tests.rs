@@ -1,69 +1,71 @@
 //! Tests the sequencer with synthetic batches. For whole nodes, see `node/controller/replication/order_tests.rs`.
 
 use super::*;
-use coreslot_base::ids::CoreId;
-use coreslot_contract::log::{LogBatch, LogPart};
+use crate::commit::CommitLog;
+use crate::commit::tests::log_with_sinks;
+use coreslot_contract::log::{LogBatch, LogEntry, LogPart, Place, Share};
 
-const SHARE: Share = Share { sender: 0, round: 1, of: 2 };
 const BEHIND: u64 = u64::MAX;
 
-/// Pushes a batch of `(name, stamp, order)` commands, optionally as a share of the round with stamp 7. Returns the output.
-fn push(sequencer: &mut Sequencer, core: u8, is_share: bool, commands: &[(&str, u64, u64)]) -> String {
-    let mut batch = LogBatch { core: CoreId(core), number: 1, made_ns: core.into(), ..LogBatch::default() };
-    batch.parts.extend(is_share.then_some(LogPart::Begin(SHARE, 7)));
+/// Returns a batch of `(name, stamp, order)` commands.
+fn batch(commands: &[(&str, u64, u64)]) -> LogBatch {
+    let mut batch = LogBatch::default();
     for (name, stamp, order) in commands.iter().copied() {
         batch.bytes.extend(format!("*1\r\n${}\r\n{name}\r\n", name.len()).bytes());
         let commands = LogPart::Commands { db: Db(0), to: Audience::All, end: batch.bytes.len() };
         batch.parts.extend([LogPart::At(Place { stamp, order }), commands]);
     }
-    batch.parts.extend(is_share.then_some(LogPart::End(SHARE)));
-    sequencer.push(Prepared::new(batch));
-    popped(sequencer)
+    batch
 }
 
-/// Returns the released commands, with `#core` marking the end of a core's batch.
-fn popped(sequencer: &mut Sequencer) -> String {
-    let mut tokens = Vec::new();
-    for piece in sequencer.pop().into_iter().flat_map(|assembly| assembly.run(None)) {
-        match piece {
-            Piece::Commands { bytes, .. } => {
-                let text = String::from_utf8(bytes.into()).unwrap();
-                tokens.extend(text.lines().filter(|line| !line.starts_with(['*', '$'])).map(str::to_owned));
-            }
-            Piece::BatchEnd(core) => tokens.push(format!("#{core}")),
-            other => panic!("{other:?}"),
-        }
-    }
-    tokens.join(" ")
+/// Returns a log that has `b` from a round with stamp 7, and the missing share.
+fn half_a_round() -> (CommitLog, Share) {
+    let (mut log, mut shares) = (log_with_sinks().0, Share::of_new_round(2));
+    assert_eq!(log.submit(LogEntry::Whole(shares.next().unwrap(), 7, Some(batch(&[("b", 7, 2)])))), 1);
+    (log, shares.next().unwrap())
 }
 
 #[test]
-fn round_is_sorted_and_batches_complete_in_arrival_order() {
-    let sequencer = &mut Sequencer::default();
-    assert_eq!(push(sequencer, 0, true, &[("a", 7, 1), ("c", 7, 3)]), "");
-    assert_eq!(push(sequencer, 2, false, &[("early", 6, BEHIND), ("late", 8, BEHIND)]), "early");
-    assert_eq!(push(sequencer, 1, true, &[("b", 7, 2)]), "a b c late #0 #2 #1");
-    assert_eq!((sequencer.taken(), sequencer.released, sequencer.bytes), (3, 3, 0));
+fn round_is_sorted_and_takes_one_position() {
+    let (mut log, share) = half_a_round();
+    log.submit(LogEntry::Batch(batch(&[("early", 6, BEHIND), ("late", 8, BEHIND)])));
+    assert_eq!((log.output().as_str(), log.sequenced()), ("early", 0));
+    assert_eq!(log.submit(LogEntry::Whole(share, 7, Some(batch(&[("a", 7, 1), ("c", 7, 3)])))), 1);
+    assert_eq!((log.output().as_str(), log.sequenced(), log.position()), ("a b c late", 2, 2));
 }
 
 #[test]
 fn tangled_round_becomes_one_transaction() {
-    let sequencer = &mut Sequencer::default();
-    push(sequencer, 0, true, &[("b", 7, 2)]);
-    push(sequencer, 2, false, &[("MULTI", 8, BEHIND), ("x", 8, BEHIND), ("EXEC", 8, BEHIND), ("y", 9, BEHIND)]);
-    assert_eq!(push(sequencer, 1, true, &[("a", 8, BEHIND)]), "MULTI b x a EXEC y #0 #2 #1");
+    let (mut log, share) = half_a_round();
+    log.submit(LogEntry::Batch(batch(&[
+        ("MULTI", 8, BEHIND),
+        ("x", 8, BEHIND),
+        ("EXEC", 8, BEHIND),
+        ("y", 9, BEHIND),
+    ])));
+    log.submit(LogEntry::Whole(share, 8, Some(batch(&[("a", 8, BEHIND)]))));
+    assert_eq!(log.output(), "MULTI b x a EXEC y");
 }
 
 #[test]
-fn share_timeout_excludes_process_suspension() {
-    let sequencer = &mut Sequencer::default();
-    push(sequencer, 0, true, &[("b", 7, 2)]);
-    sequencer.tick(60_000);
-    assert_eq!(popped(sequencer), "");
-    (60_000..60_200 + limits::SEQUENCER_WAIT_MS).step_by(100).for_each(|now| sequencer.tick(now));
-    assert_eq!(popped(sequencer), "b #0");
-    assert_eq!(push(sequencer, 1, true, &[("a", 7, 1)]), "a #1");
-    assert!(sequencer.rounds.is_empty());
+fn share_timeout_excludes_process_suspension_and_keeps_the_order_of_each_core() {
+    let (mut log, share) = half_a_round();
+    log.submit(LogEntry::Batch(batch(&[("after-b", 8, BEHIND)])));
+    log.tick(60_000);
+    assert_eq!(log.output(), "");
+    (60_000..60_200 + limits::SEQUENCER_WAIT_MS).step_by(100).for_each(|now| log.tick(now));
+    assert_eq!((log.output().as_str(), log.sequenced()), ("b after-b", 2));
+    assert_eq!(log.submit(LogEntry::Whole(share, 7, Some(batch(&[("a", 7, 1)])))), 3);
+    assert_eq!((log.output().as_str(), log.sequenced()), ("a", 3));
+}
+
+#[test]
+fn a_position_waits_for_lower_ones_that_arrive_later() {
+    let mut sequencer = Sequencer::default();
+    sequencer.arrive(Ticket { position: 2, made_ns: 5 }, 0);
+    assert_eq!(sequencer.release().positions, 0);
+    sequencer.arrive(Ticket { position: 1, made_ns: 6 }, 0);
+    assert!(matches!(sequencer.release(), Assembly { positions: 2, made_ns: 5, .. }));
 }
 
 #[test]
@@ -71,11 +73,14 @@ fn small_piece_does_not_retain_large_buffer() {
     for (size, to) in [(200_000, Audience::Disk), (20 << 20, Audience::All)] {
         let parts = [(0, to, size), (1, Audience::All, size + 3000)];
         let parts = parts.map(|(db, to, end)| LogPart::Commands { db: Db(db), to, end }).into();
-        let batch = Prepared::new(LogBatch { bytes: vec![0; size + 3000], parts, ..LogBatch::default() });
-        assert!(!batch.is_plain());
+        let batch = Prepared::new(batch::content_of(
+            LogBatch { bytes: vec![0; size + 3000], parts, ..LogBatch::default() },
+            true,
+        ));
+        assert!(!batch.is_plain);
         let mut sequencer = Sequencer::default();
-        sequencer.push(batch);
-        let mut pieces = sequencer.pop().unwrap().run(None);
+        sequencer.push(Ticket { position: 1, made_ns: 0 }, &Arc::new(batch));
+        let mut pieces = sequencer.release().run(None);
         let Some(Piece::Commands { bytes, .. }) = pieces.pop_front() else { panic!("{pieces:?}") };
         assert!(bytes.len() == size && bytes.is_unique());
     }

@@ -209,10 +209,10 @@ impl Plane {
             // The sender did not know yet that loading had begun. Reject the batch, because the data may already be flushed.
             return self.refuse_batch(from, batch, &Error::Loading, bump);
         }
-        if let (Some(share), Some(stamp)) = (batch.share, batch.stamp)
+        if let (Some(share), Some(stamp)) = (&batch.share, batch.stamp)
             && !std::mem::replace(&mut batch.has_begun, true)
         {
-            self.replication.log.begin_share(share, stamp);
+            self.replication.log.begin_share(share.clone(), stamp);
         }
         if let [entry] = batch.commands.as_slice()
             && matches!(self.registry.by_id(entry.command).run, Run::Script)
@@ -320,7 +320,7 @@ impl Plane {
         if let Some(round) = batch.round {
             batch.listeners = self.push.publisher.take_listeners(round);
         }
-        if let Some(share) = batch.share.filter(|_| is_done) {
+        if let Some(share) = batch.share.take_if(|_| is_done) {
             self.replication.log.end_share(share);
         }
         self.outbox.send(from, Message::HopDone(batch));
@@ -433,7 +433,7 @@ impl Plane {
     fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
         let mut allowed = Box::<HopBatch>::default();
         (allowed.is_remainder, allowed.acl_version, allowed.pass) = (true, self.access.version(), batch.pass.clone());
-        (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share, batch.stamp);
+        (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share.clone(), batch.stamp);
         (allowed.has_begun, allowed.may_wake) = (batch.has_begun, batch.may_wake);
         let args = batch.args(bump);
         let mut first = 0;

@@ -180,11 +180,8 @@ impl Plane {
         }
     }
 
-    /// Answers another thread. For the bus core, flushes the write log first, so that earlier writes precede the answer.
+    /// Answers another thread. Earlier writes reach the commit log first.
     pub(crate) fn send_answer(&mut self, to: ThreadId, number: QueryId, answer: Answer) {
-        if to == ThreadId::BUS {
-            self.flush_log();
-        }
         self.outbox.send(to, Message::Answer(number, answer));
     }
 }

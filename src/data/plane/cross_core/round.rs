@@ -16,7 +16,7 @@
 //! this schedule as in the real execution. A client that reacts to part of a round observes all of it, because delivery is causal
 //! ([`mesh`](coreslot_mesh)) and locked shards catch up (`locking/catch_up.rs`). The log records the same order
 //! (`replication/sequencer.rs`), and subscribers see it (`push/order.rs`). A round without writes bypasses the log, so that reads
-//! do not take the log's node-wide lock.
+//! do not pass through its node-wide queue.
 //!
 //! A multi-core waiter is a command blocked on keys of several cores. A write that may wake one affects all of those cores. The
 //! write therefore waits for its client's commands on other cores, and the client's later commands wait for the write. As a
@@ -97,10 +97,11 @@ impl Round {
             let batches = new_batches(outbox).count();
             debug_assert!(batches > 1, "a round spans cores and is sent in one flush");
             self.in_flight.push((round, batches, Listeners::default()));
+            let mut shares = is_logged.then(|| Share::of_new_round(batches));
             for batch in new_batches(outbox) {
                 debug_assert!(batch.round.is_none(), "a batch belongs to one round");
                 batch.round = Some(RoundId { sender: sender.0, turn: round });
-                batch.share = is_logged.then_some(Share { sender: sender.0.into(), round, of: batches as u32 });
+                batch.share = shares.as_mut().and_then(Iterator::next);
             }
         }
         is_needed
@@ -151,12 +152,12 @@ mod tests {
             outbox.queue().push((CoreId(core).into(), Message::Hop(batch)));
         }
         assert!(Round { is_needed: true, ..Round::default() }.end(&mut outbox, CoreId(0), true));
-        new_batches(&mut outbox).map(|batch| batch.share.map(|share| share.of)).collect()
+        new_batches(&mut outbox).map(|batch| batch.share.as_ref().map(|share| share.index as u32)).collect()
     }
 
     #[test]
     fn log_waits_for_the_reads_of_a_round_that_writes() {
-        assert_eq!(expected_shares([flag::READONLY, flag::WRITE]), [Some(2); 2]);
+        assert_eq!(expected_shares([flag::READONLY, flag::WRITE]), [Some(0), Some(1)]);
         assert_eq!(expected_shares([flag::READONLY; 2]), [None; 2]);
     }
 }

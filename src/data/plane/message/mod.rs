@@ -19,7 +19,7 @@ use crate::message::script::{BusyStatus, Change, LateLock};
 use coreslot_base::ids::{BorrowId, ClientId, ClientRef, CoreId, Db, QueryId};
 use coreslot_command::acl::Denied;
 use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
-use coreslot_contract::log::{LogBatch, LogEnd};
+use coreslot_contract::log::LogEnd;
 use coreslot_contract::publications::Publications;
 use coreslot_mesh::{Cut, Link};
 use coreslot_resp::Error;
@@ -101,8 +101,6 @@ pub enum Message {
     Snapshot(SnapshotPart),
     /// Hands a replica's connection to the bus core.
     Depart(Box<ReplicaHandoff>),
-    /// The sender's log batch for this turn. The sender's driver submits it to the commit log.
-    Log(Box<LogBatch>),
     /// A task that routes part of a replicated command stream. Acknowledged with [`Notice::Routed`].
     Route(Box<dyn FnOnce() + Send>),
     /// Replicated commands for the receiver to execute.
@@ -138,7 +136,7 @@ impl Message {
     /// carry no commands, so they never make a `CatchUp` necessary.
     pub fn is_passive(&self) -> bool {
         use Message::{CatchUp, Granted, Lock, Unlock};
-        matches!(self, Lock(_) | Granted(..) | CatchUp(_) | Unlock(..) | Message::Notice(Notice::Unconfirmed(_)))
+        matches!(self, Lock(_) | Granted(..) | CatchUp(_) | Unlock(..))
     }
 }
 
@@ -319,9 +317,6 @@ pub enum Notice {
     Confirm(u64, AckPolicy),
     /// The result of `Confirm`.
     Confirmed(u64, Result<(), Shortfall>),
-    /// Announces that the sender's next messages may expose writes that are not committed yet. Carries, for each core, the number
-    /// of the last log batch that may be exposed. The receiver must withhold its replies until those batches are committed.
-    Unconfirmed(Arc<[u64]>),
     /// Asks the bus core to send `Written` with this number once it has written the sender's pending server log lines.
     LogBarrier(u64),
     /// Answers `LogBarrier`: the server log lines that preceded the barrier with this number have been written.

@@ -32,8 +32,6 @@ pub struct ShardState {
     pub store: Box<Store>,
     /// Keys given a TTL by clients of a writable replica.
     pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
-    /// The number of the core's last log batch that contains changes.
-    pub(crate) logged: u64,
     /// The initial state for a new core, if requested.
     pub initial_state: Option<InitialState>,
 }
@@ -43,8 +41,6 @@ pub struct Changed {
     pub(crate) owners: OwnerMap,
     /// The commands that are blocked on keys in the moved slots.
     pub(crate) waiters: Vec<Arc<Waiter>>,
-    /// [`ShardState::logged`] of each core.
-    pub(crate) logged: Vec<u64>,
 }
 
 /// The node-wide state with which a core starts.

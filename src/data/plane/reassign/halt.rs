@@ -160,8 +160,7 @@ impl Halted {
             from.store.give_watches(&mut to.store, is_on_destination);
             to.local_ttls.extend(from.local_ttls.extract_if(|(_, key)| is_on_destination(Slot::of_key(key))));
         }
-        let logged = self.shards.iter().map(|shards| shards.logged).collect();
-        let changed = Changed { waiters: self.move_waiters(), owners: self.owners.clone(), logged };
+        let changed = Changed { waiters: self.move_waiters(), owners: self.owners.clone() };
         resume(self.shards.into_iter().map(Some), Some(Arc::new(changed)), out);
         self.owners
     }

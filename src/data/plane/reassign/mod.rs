@@ -104,12 +104,10 @@ impl Plane {
         }
         self.propagate_removed();
         self.flush_invalidations();
-        self.flush_log();
         self.lock_own_shard(Holder::Halt);
         let store = self.stores.take(self.core())?;
         let local_ttls = std::mem::take(&mut self.replication.local_ttls);
-        let logged = self.replication.log.seen()[self.core().index()];
-        Some(Box::new(ShardState { store, local_ttls, logged, initial_state: adds_core.then(|| self.initial_state()) }))
+        Some(Box::new(ShardState { store, local_ttls, initial_state: adds_core.then(|| self.initial_state()) }))
     }
 
     fn end_halt(&mut self, shards: Option<Box<ShardState>>, changed: Option<&Changed>, bump: &Bump) {
@@ -125,7 +123,7 @@ impl Plane {
         self.after_unlock(bump);
     }
 
-    fn adopt_owners(&mut self, Changed { owners, waiters, logged }: &Changed) {
+    fn adopt_owners(&mut self, Changed { owners, waiters }: &Changed) {
         let (me, cores) = (self.core(), owners.cores().count());
         (self.options.cores, self.options.owners, self.memory.usage.cores) = (cores, owners.clone(), cores);
         self.routes.set_owners(owners.clone());
@@ -134,7 +132,6 @@ impl Plane {
         self.cross_core.has_new_owners = true;
         self.push.invalidations.set_cores(cores);
         self.replication.log.set_cores(cores);
-        self.replication.log.learn(logged);
         waiters.iter().filter(|waiter| waiter.id.home == me).for_each(|waiter| self.follow_waiter(waiter));
     }
 }

@@ -54,7 +54,7 @@ impl Plane {
             let notice = Notice::CannotApply(batch.window, Box::default(), Box::new(Error::OutOfMemory));
             self.outbox.notify(ThreadId::BUS, notice);
         }
-        batch.share.into_iter().for_each(|share| self.replication.log.begin_share(share, self.cross_core.stamp));
+        batch.share.iter().for_each(|share| self.replication.log.begin_share(share.clone(), self.cross_core.stamp));
         if is_import && self.role.state().replica {
             // The node was demoted during the import. Only its primary may change its data now.
             self.outbox
@@ -62,7 +62,7 @@ impl Plane {
         } else {
             self.apply_here(&batch);
         }
-        batch.share.into_iter().for_each(|share| self.replication.log.end_share(share));
+        batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
         self.replication.importing = false;
         self.outbox.send(from, Message::Applied(batch));
     }

@@ -28,7 +28,8 @@ use std::collections::HashSet;
 /// One core's replication and persistence state.
 pub struct Replication {
     /// This core's write log.
-    pub(crate) log: Log,
+    #[doc(hidden)]
+    pub log: Log,
     /// Replies that wait for an fsync, for replica acknowledgements or for the lease of `read-policy lease` (a majority's promise
     /// not to elect another primary).
     #[doc(hidden)]

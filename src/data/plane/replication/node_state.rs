@@ -17,7 +17,7 @@ impl Plane {
     pub(crate) fn set_node_state(&mut self, node_state: Arc<NodeState>) {
         if self.role.state().log != node_state.log || self.role.state().replica != node_state.replica {
             // End the current log batch, so that no batch mixes commands logged under the old state and the new one.
-            self.flush_log();
+            self.replication.log.end_batch();
         }
         if !node_state.log && !node_state.replica && !node_state.disk.loading {
             audit::report(|| Event::Untracked);

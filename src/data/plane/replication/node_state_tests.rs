@@ -52,8 +52,12 @@ fn promotion_delays_writes_until_all_cores_log() {
     set_state(&mut node, 1, primary);
     assert_eq!(node.take_replies(clients[0]), b"+OK\r\n+OK\r\n");
     assert_eq!(node.take_replies(clients[1]), b"+OK\r\n");
-    let has_logged =
-        |core| node.logs.iter().any(|batch| batch.core.0 == core && !batch.of_replica && !batch.bytes.is_empty());
+    let has_logged = |core| {
+        node.logs
+            .iter()
+            .filter_map(|entry| entry.batch())
+            .any(|batch| batch.core.0 == core && !batch.of_replica && !batch.bytes.is_empty())
+    };
     assert!(has_logged(0) && has_logged(1));
     node.assert_idle();
 }
@@ -73,7 +77,8 @@ fn write_to_paused_store_logs_expired_keys() {
             node.pass(10);
             node.logs.clear();
             assert!(!node.call(writer, write).starts_with('-'), "{write}");
-            let log: Vec<u8> = node.logs.iter().flat_map(|batch| batch.bytes.clone()).collect();
+            let log: Vec<u8> =
+                node.logs.iter().filter_map(|entry| entry.batch()).flat_map(|batch| batch.bytes.clone()).collect();
             assert_eq!(
                 log,
                 ["MULTI", "DEL a", logged, "EXEC"].map(encode).concat(),

@@ -1,11 +1,10 @@
 //! Logs the changes made by commands in the core's [write log](crate::write_log), and commits one batch per turn.
 //!
-//! A turn's replies wait until its batch has reached the replicas' sockets and the AOF ([`Plane::awaited_batch`]). Otherwise a
+//! A turn's replies wait until its batch has reached the replicas' sockets and the AOF ([`Plane::awaits_commits`]). Otherwise a
 //! primary that is killed under load would lose a few acknowledged writes.
 
 use crate::Plane;
 use crate::holds::{self, Reason};
-use crate::message::{Message, Notice, ThreadId};
 use crate::write_log::{Log, Unit};
 use coreslot_base::ids::Db;
 use coreslot_base::notify::Class;
@@ -16,8 +15,6 @@ use coreslot_contract::log::Audience;
 use coreslot_contract::settings::Settings;
 use coreslot_storage::origin::Origin;
 use coreslot_storage::store::Removed;
-use std::collections::BTreeSet;
-use std::sync::Arc;
 
 impl Plane {
     /// Propagates a command's effects, and any expirations and evictions that occurred while it ran. `origin` is the command's
@@ -115,23 +112,10 @@ impl Plane {
         if is_on { self.hold(reason, scope) } else { self.lift(reason) }
     }
 
-    /// Returns the number of the log batch that current replies must wait for, or 0 if none.
-    pub fn awaited_batch(&self) -> u64 {
-        if self.role.replies_wait() { self.replication.log.mark().number } else { 0 }
-    }
-
-    /// Tells each data core that is about to receive messages from this core which log batches this core's replies wait for. The
-    /// messages may reveal the writes in those batches, so the recipient's replies must wait for them too. Delaying the messages
-    /// instead could deadlock the merging of batches in the commit log.
-    pub fn pass_on_awaited(&mut self) {
-        let (me, bus) = (self.core().into(), ThreadId::BUS);
-        let exposing = self.outbox.queue().iter().filter(|(_, message)| !matches!(message, Message::Hop(_)));
-        let peers: BTreeSet<ThreadId> = exposing.map(|(to, _)| *to).filter(|to| ![me, bus].contains(to)).collect();
-        if !peers.is_empty() {
-            let seen: Arc<[u64]> = self.replication.log.seen().into();
-            let notices = peers.into_iter().map(|peer| (peer, Message::Notice(Notice::Unconfirmed(seen.clone()))));
-            self.outbox.queue().splice(..0, notices);
-        }
+    /// Returns whether replies must wait until the writes that they may reveal are committed.
+    #[inline]
+    pub fn awaits_commits(&self) -> bool {
+        self.replication.log.on && self.role.replies_wait()
     }
 
     /// Logs a transaction or script of `origin`, and publishes the messages that were deferred until it was logged.
@@ -140,13 +124,6 @@ impl Plane {
         if !self.replication.log.messages.is_empty() {
             let messages = std::mem::take(&mut self.replication.log.messages);
             self.publish_deferred(messages, origin);
-        }
-    }
-
-    /// Flushes the log batch.
-    pub fn flush_log(&mut self) {
-        if let Some(batch) = self.replication.log.take(self.now.mono_ns) {
-            self.outbox.queue().push((ThreadId::BUS, Message::Log(batch)));
         }
     }
 }
@@ -218,12 +195,13 @@ fn removal_events(settings: &Settings, removed: Vec<Removed>) -> Vec<Event> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::message::query::Query;
+    use crate::message::{Message, ThreadId};
     use crate::testing::Node;
     use coreslot_base::ids::QueryId;
     use coreslot_contract::node_state::NodeState;
     use coreslot_contract::settings::Settings;
+    use std::sync::Arc;
 
     #[test]
     fn aof_backpressure_delays_only_new_writes() {
@@ -248,16 +226,15 @@ mod tests {
     fn replies_wait_for_the_batch_of_their_turn_while_replicas_follow() {
         let mut node = Node::new(1, 1, Settings::default());
         let client = node.connect(0);
-        let node_states = [(false, 0), (true, 2), (false, 0), (true, 4)];
-        for (number, (followed, awaited)) in node_states.into_iter().enumerate() {
+        for (number, followed) in [false, true, false, true].into_iter().enumerate() {
             let node_state = NodeState { log: true, followed, ..NodeState::default() };
             node.send_from_bus(ThreadId(0), Message::Ask(QueryId(0), Query::SetState(Arc::new(node_state))));
             node.settle();
             node.call(client, "SET key value");
-            assert_eq!((node.logs.len(), node.planes[0].awaited_batch()), (number + 1, awaited));
+            assert_eq!((node.logs.len(), node.planes[0].awaits_commits()), (number + 1, followed));
             // A read may observe an uncommitted write, so its reply waits too.
             node.call(client, "GET key");
-            assert_eq!(node.planes[0].awaited_batch(), awaited);
+            assert_eq!(node.planes[0].awaits_commits(), followed);
         }
     }
 }

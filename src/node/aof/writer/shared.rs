@@ -142,7 +142,7 @@ impl Shared {
             self.changed.notify_one();
         }
         if let Some(number) = written {
-            self.commit.update(|log| log.disk().mark_written(number));
+            self.commit.report(move |log| log.disk().mark_written(number));
         }
     }
 }

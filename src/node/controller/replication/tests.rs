@@ -17,7 +17,6 @@ use coreslot_replication::commit::disk::DiskSink;
 use coreslot_replication::commit::{CommitLog, Effort, Sink};
 use coreslot_replication::framer::Framer;
 use coreslot_replication::router::Cursor;
-use coreslot_replication::sequencer::batch::Prepared;
 use coreslot_slot::owner::OwnerMap;
 use coreslot_storage::key::KeyHasher;
 use coreslot_storage::load::{Loader, Plan};
@@ -90,8 +89,9 @@ fn stream(node: &mut Node) -> (Vec<u8>, Option<usize>) {
 pub(super) fn sequenced(node: &mut Node, mut log: CommitLog) -> (Vec<u8>, Option<usize>) {
     let (file, mut cut) = (Arc::new(File::default()), None);
     log.disk().begin_file(Some(file.clone()));
-    while let Some(batch) = node.logs.pop_front() {
-        log.submit(Prepared::new(*batch));
+    while let Some(entry) = node.logs.pop_front() {
+        log.submitter().submit(entry, 0);
+        log.absorb();
         log.take_work().jobs.iter().for_each(|job| log.finish(job, job.run()));
         if log.take_cut().is_some() {
             cut = Some(lock(&file.0).len());
@@ -128,8 +128,8 @@ pub(super) fn execute(node: &mut Node, stream: &[u8]) -> CommitLog {
             node.settle();
         }
         let mut messages = spread(number, window, false);
-        if let Some(share) = (cores > 1).then(|| make_round(number, &mut messages)).flatten() {
-            log.expect(share, next_moment());
+        if let Some(round) = (cores > 1).then(|| make_round(&mut messages)).flatten() {
+            log.expect(round, next_moment());
         }
         node.send_messages(cores, messages);
         if together {
