@@ -219,7 +219,7 @@ pub const HALT_WORK_NS: u64 = 250_000;
 /// Nanoseconds that a halt waits for in-flight commands before it aborts. Each consecutive abort extends the wait by this amount.
 pub const HALT_PATIENCE_NS: u64 = 5_000_000;
 
-/// A slot with more keys than this is never rebalanced, however hot it is: moving it would take longer than a turn.
+/// A slot with more keys than this is rebalanced only if that size is typical, because moving it takes longer than a turn.
 pub const BALANCED_SLOT_KEYS: usize = 10_000;
 
 /// Maximum bytes of replies that a core withholds until their writes reach the AOF. Above this, it executes no new commands.

@@ -13,6 +13,7 @@
 pub mod attributes;
 mod claims;
 pub mod command;
+mod core_layout;
 mod describe;
 mod epochs;
 pub mod failover;
@@ -157,6 +158,7 @@ pub struct Cluster {
     lease: Lease,
     failover: failover::Failover,
     migration: migration::Migration,
+    core_layout: core_layout::CoreLayout,
     /// Packets of this kind are dropped on receipt, for tests.
     dropped_kind: Option<MessageKind>,
     topology_filter: Option<shortcuts::TopologyFilter>,
@@ -182,6 +184,7 @@ impl Cluster {
             lease,
             failover,
             migration,
+            core_layout: Default::default(),
             dropped_kind: None,
             topology_filter: None,
         })
@@ -411,6 +414,7 @@ impl Cluster {
         if std::mem::take(&mut self.view.pending.evaluate) && self.view.evaluate(now) {
             self.bus.report_state_to_replicas(&mut self.view);
         }
+        self.core_layout.poll(&mut self.view, now);
         if std::mem::take(&mut self.view.pending.announce) {
             self.bus.gossip_with(&mut self.view, GossipKind::Pong, |_| true);
         }

@@ -5,7 +5,7 @@ use super::describe::Describer;
 use super::epochs::Epochs;
 use super::migration::Migration;
 use super::nodes::{Node, NodeIx, NodeTable};
-use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, NodeLine, NodesConf, Problem, SHARD, STRICT};
+use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, LAYOUT, NodeLine, NodesConf, Problem, SHARD, STRICT};
 use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::{Phase, SlotMap, slots_in};
@@ -47,6 +47,9 @@ impl Cluster {
         if let Some((target, slots)) = conf.handover {
             cluster.migration.resume_handover(&mut cluster.view, target, slots, now);
         }
+        if conf.has_layout {
+            cluster.core_layout.balance(&mut cluster.view);
+        }
         Ok(cluster)
     }
 
@@ -74,6 +77,9 @@ impl View {
         }
         if self.myself().shard_id() != self.implied_shard() {
             text += &format!(" {SHARD} {}", self.myself().shard_id());
+        }
+        if self.myself().layout.is_custom() {
+            text += &format!(" {LAYOUT} 1");
         }
         if self.own.is_strict {
             text += &format!(" {STRICT} 1");

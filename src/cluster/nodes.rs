@@ -11,6 +11,7 @@ use super::options::{EndpointType, Options};
 use super::wire::{Dialect, Terms};
 use coreslot_base::hash::RandomState;
 use coreslot_contract::topology::{NO_NODE, NodeFlags, NodeId};
+use coreslot_slot::layout::Layout;
 use coreslot_slot::owner::CorePorts;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
@@ -66,6 +67,7 @@ pub struct Node {
     pub lease: NodeLease,
     pub confirmed: Confirmed,
     pub core_ports: CorePorts,
+    pub layout: Layout,
     /// A hash of its `availability-zone`, or 0 if unset.
     pub zone: u32,
     /// Its config epoch. For a replica, this is the highest one that it has advertised; see [`NodeTable::effective_epoch`].
@@ -239,6 +241,7 @@ impl Node {
             lease: NodeLease::default(),
             confirmed: Confirmed::default(),
             core_ports: CorePorts::default(),
+            layout: Layout::default(),
             zone: 0,
             replicaof: None,
             config_epoch: 0,

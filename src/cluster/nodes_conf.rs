@@ -30,6 +30,9 @@ pub const SHARD: &str = "shard";
 /// The variable that is set once a node of this cluster shard has replied to a client under `ack-policy` or `read-policy`.
 pub const STRICT: &str = "strict";
 
+/// The variable that is set while the core ports differ from their default layout, which all peers then understand.
+pub(crate) const LAYOUT: &str = "layout";
+
 /// A parsed nodes.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodesConf {
@@ -49,6 +52,8 @@ pub struct NodesConf {
     pub shard: Option<NodeId>,
     /// Whether a node of this cluster shard has replied to a client under `ack-policy` or `read-policy`.
     pub is_strict: bool,
+    /// Whether the core ports differ from their default layout.
+    pub has_layout: bool,
 }
 
 /// A parsed node line.
@@ -191,6 +196,7 @@ impl NodesConf {
                 ARRIVED => self.arrived.push(parse_peer_slots(value)?),
                 DISCLAIMED => self.disclaimed = parse_ranges(value)?,
                 SHARD => self.shard = Some(node_id(value)?),
+                LAYOUT => self.has_layout = value != &"0",
                 STRICT => self.is_strict = value != &"0",
                 _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }

@@ -55,6 +55,7 @@ impl View {
             bus_port: node.bus_port,
             flags: node.flags(),
             core_ports: node.core_ports,
+            layout: node.layout.clone(),
             zone: node.zone,
             is_foreign: node.is_foreign(),
             replicaof,

@@ -469,9 +469,9 @@ fn slot_ranges_report_core_ports() {
     let mut node = Node::with(core_ports());
     node.reply_to("CLUSTER ADDSLOTSRANGE 0 200");
     let slots = node.reply_to("CLUSTER SLOTS").replace(&node.id(), "ID");
-    assert_eq!(slots, "*2|*3|:0|:127|*4|$0||:7100|$40|ID|*0|*3|:128|:200|*4|$0||:7101|$40|ID|*0|");
+    assert_eq!(slots, "*2|*3|:0|:100|*4|$0||:7100|$40|ID|*0|*3|:101|:200|*4|$0||:7101|$40|ID|*0|");
     let shards = node.reply_to("CLUSTER SHARDS");
-    assert!(shards.starts_with("*2|*4|$5|slots|*2|:0|:127|"));
+    assert!(shards.starts_with("*2|*4|$5|slots|*2|:0|:100|"));
     assert!(shards.contains("|$4|port|:7100|") && shards.contains("|$4|port|:7101|"));
     assert!(node.text_of("CLUSTER NODES").contains(" :7000@17000 myself,master - 0 0 0 connected 0-200"));
 }

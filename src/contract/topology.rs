@@ -9,6 +9,7 @@
 
 use coreslot_base::limits::SLOTS;
 use coreslot_slot::Slot;
+use coreslot_slot::layout::Layout;
 use coreslot_slot::owner::CorePorts;
 use coreslot_slot::set::SlotSet;
 use std::fmt;
@@ -158,6 +159,8 @@ pub struct NodeView {
     pub ipv6_host: Option<Box<str>>,
     /// The ports of its data cores.
     pub core_ports: CorePorts,
+    /// Which of them serves each slot.
+    pub layout: Layout,
     /// A hash of its `availability-zone`; 0: none.
     pub zone: u32,
     /// Whether it runs Redis, Valkey or a release of coreslot without leader leases (`cluster/lease.rs`).
@@ -174,7 +177,7 @@ impl NodeView {
     pub fn redirection(&self, slot: Slot, Transport { tls, ipv6 }: Transport) -> String {
         let (host, port) = self.endpoint_for(tls).rsplit_once(':').unwrap_or_default();
         let host = self.ipv6_host.as_deref().filter(|_| ipv6).unwrap_or(host);
-        match self.core_ports.port_of(slot, tls) {
+        match self.layout.range_of(self.core_ports, slot, tls).0 {
             Some(port) => format!("{} {host}:{port}", slot.number()),
             None => format!("{} {host}:{port}", slot.number()),
         }
@@ -183,7 +186,14 @@ impl NodeView {
     /// Returns whether `redirection`, the `slot host:port` from a peer's MOVED or ASK, points to this node. The node's internal
     /// address (`ip` and `port`) also matches, because it is the only address that Redis peers know.
     pub fn is_target_of(&self, redirection: &str, slot: Slot, tls: bool) -> bool {
-        [false, true].into_iter().any(|ipv6| self.redirection(slot, Transport { tls, ipv6 }) == redirection)
+        // The peer may know an older or a newer layout.
+        let (head, port) = redirection.rsplit_once(':').unwrap_or_default();
+        let core = port.parse::<u16>().ok().and_then(|port| port.checked_sub(self.core_ports.bases[usize::from(tls)]));
+        let is_core_port =
+            self.core_ports.has_kind(tls) && core.is_some_and(|core| core < self.core_ports.cores.into());
+        let matches =
+            |own: String| own == redirection || is_core_port && own.rsplit_once(':').is_some_and(|it| it.0 == head);
+        [false, true].into_iter().any(|ipv6| matches(self.redirection(slot, Transport { tls, ipv6 })))
             || redirection == format!("{} {}:{}", slot.number(), self.ip, self.port)
     }
 
@@ -314,6 +324,7 @@ mod tests {
             plain_endpoint: None,
             ipv6_host: None,
             core_ports: Default::default(),
+            layout: Default::default(),
             zone: 0,
             is_foreign: false,
         }

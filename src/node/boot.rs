@@ -123,6 +123,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let (bus_waker, bus_wake_socket) = wake::waker()?;
     let mut http = HttpServer::open(&config, bus_waker.try_clone()?)?;
     let (cluster, topology) = control_plane(&config, owners.clone(), &mut random, &bus_waker)?;
+    let owners = cluster.as_ref().and_then(|driver| driver.cluster.core_owners(cores)).unwrap_or(owners);
     let bind_bus = |_| listeners::bind_bus(&config, cluster_options(&config, owners.clone()).own_bus_port());
     let bus_listeners = cluster.as_ref().map_or(Ok(Vec::new()), bind_bus)?;
     let users = Arc::new(config.initial_users()?);

@@ -3,6 +3,8 @@
 
 mod crc;
 
+#[doc(hidden)]
+pub mod layout;
 pub mod owner;
 pub mod set;
 

@@ -13,8 +13,8 @@ use std::sync::Arc;
 /// The number of consecutive slots assigned to one core.
 const STRIPE: usize = 4;
 
-/// The stripe size with per-core ports. It is larger because each stripe is advertised to clients as a separate range.
-const STRIPE_WITH_PORTS: usize = 128;
+/// The default stripe size with per-core ports. It is larger because each stripe is advertised to clients as a separate range.
+pub(crate) const STRIPE_WITH_PORTS: usize = 128;
 
 /// The per-core ports of a node, which all nodes advertise to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl CorePorts {
         self.bases[usize::from(tls)] != 0
     }
 
-    /// Returns the TLS or plaintext port of the core that owns `slot`, if it has one.
+    /// Returns the TLS or plaintext port of the core that owns `slot` by default, if it has one.
     pub fn port_of(self, slot: Slot, tls: bool) -> Option<u16> {
         let core = (slot.index() / STRIPE_WITH_PORTS).checked_rem(self.cores.into())?;
         self.bases[usize::from(tls)].checked_add(core as u16).filter(|_| self.has_kind(tls))
@@ -116,6 +116,10 @@ impl OwnerMap {
     /// Assigns a slot to a core. Existing clones are unaffected.
     pub fn give(&mut self, slot: Slot, core: CoreId) {
         Arc::make_mut(&mut self.owners)[slot.index()] = core.0;
+    }
+
+    pub(crate) fn give_range(&mut self, slots: Range<usize>, core: CoreId) {
+        Arc::make_mut(&mut self.owners)[slots].fill(core.0);
     }
 
     /// Returns the next slot that has a different owner, or 16384 if there is none.

@@ -103,10 +103,11 @@ struct NodeWriter<'c> {
 impl NodeWriter<'_> {
     /// Splits a slot range wherever its owner's core port changes.
     fn subranges(&self, run: &Run) -> impl Iterator<Item = Subrange> {
-        let (ports, tls) = (self.view.nodes[run.owner].core_ports, self.facts.tls);
+        let (owner, tls) = (&self.view.nodes[run.owner], self.facts.tls);
         let from = move |start: Slot| {
-            let end = Slot::new(ports.end_of_stripe(start, tls) as u16)?.min(run.end);
-            (start <= end).then(|| Subrange { start, end, port: ports.port_of(start, tls) })
+            let (port, last) = owner.layout.range_of(owner.core_ports, start, tls);
+            let end = Slot::new(last as u16)?.min(run.end);
+            (start <= end).then_some(Subrange { start, end, port })
         };
         std::iter::successors(from(run.start), move |last| from(Slot::new(last.end.number() + 1)?))
     }

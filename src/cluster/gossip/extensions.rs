@@ -28,7 +28,10 @@ impl Bus {
         let Some(link) = view.nodes[sender].link.filter(|_| dialect > previous) else { return };
         let myself = view.myself();
         let has_inherited_shard = myself.is_primary() && myself.shard_id() != myself.id;
-        let has_more = header.extras.is_none() || has_inherited_shard || myself.attributes != Attributes::default();
+        let has_more = header.extras.is_none()
+            || has_inherited_shard
+            || myself.attributes != Attributes::default()
+            || myself.layout.is_custom();
         if !myself.hostname.is_empty() || dialect > Dialect::Redis70 && has_more {
             self.send_gossip(view, &[link.id], GossipKind::Pong, Some(sender));
         }
@@ -49,7 +52,7 @@ impl Bus {
 impl View {
     /// Updates the sender's hostname, shard and attributes. Returns the bans that it reports.
     pub fn apply_extensions(&mut self, sender: NodeIx, link: LinkId, extensions: Extensions) -> Vec<(NodeId, u64)> {
-        let Extensions { hostname, shard, attributes, forgotten } = extensions;
+        let Extensions { hostname, shard, attributes, layout, forgotten } = extensions;
         let node = &mut self.nodes[sender];
         // A peer omits extensions until it has learned this node's dialect from a packet. Missing extensions thus mean that the
         // peer has none only if this packet is a reply, and the peer already knows this node, as its inbound link shows.
@@ -60,7 +63,8 @@ impl View {
             self.pending.config_changed();
         }
         if is_complete {
-            self.pending.publish |= node.attributes != attributes;
+            self.pending.publish |= node.attributes != attributes || node.layout != layout;
+            node.layout = layout;
             (node.shard, node.attributes) = (shard.map_or(ShardId::Unsupported, ShardId::Known), attributes);
         }
         forgotten

@@ -67,6 +67,7 @@ impl View {
             confirms: true,
             has_stream: self.has_stream(),
             spreads_replicas: true,
+            reads_layouts: true,
         }
     }
 
@@ -159,6 +160,7 @@ impl Bus {
             hostname: Some(myself.hostname.clone()).filter(|name| !name.is_empty()),
             shard: Some(myself.shard_id()),
             attributes: myself.attributes.clone(),
+            layout: myself.layout.clone(),
             forgotten: self.bans.announced().to_vec(),
         });
         view.packet(Body::Gossip { kind, entries, extensions })

@@ -156,6 +156,7 @@ pub fn decode(frame: &[u8]) -> Result<Packet, Malformed> {
     };
     if let Some(Extras { terms, .. }) = &mut extras {
         (terms.has_stream, terms.spreads_replicas) = (own_flags & 2 != 0, own_flags & 4 != 0);
+        terms.reads_layouts = own_flags & 8 != 0;
     }
     if bus_port == 0 {
         return Err(Malformed::Port);
@@ -372,8 +373,9 @@ pub fn encode(packet: &Packet, out: &mut Vec<u8>) {
     let MessageFlags { paused, force_ack, extensions: understood, batches } = header.message_flags;
     let bits = [(PAUSED, paused), (FORCE_ACK, force_ack), (EXTENSIONS, understood || extensions > 0)];
     let message_flags = bits.into_iter().filter(|(_, set)| *set).map(|(bit, _)| bit).sum();
-    let Terms { has_stream, spreads_replicas, .. } = header.extras.unwrap_or_default().terms;
-    let own_flags = u8::from(batches) | u8::from(has_stream) << 1 | u8::from(spreads_replicas) << 2;
+    let Terms { has_stream, spreads_replicas, reads_layouts, .. } = header.extras.unwrap_or_default().terms;
+    let own_flags =
+        u8::from(batches) | u8::from(has_stream) << 1 | u8::from(spreads_replicas) << 2 | u8::from(reads_layouts) << 3;
     out.extend_from_slice(&[header.down.into(), message_flags, 0, own_flags]);
     debug_assert_eq!(out.len() - start, HEADER);
     put_body(out, body);

@@ -4,6 +4,7 @@
 use crate::attributes::{Attributes, Label, MachineId};
 use crate::options::{MAX_HOSTNAME_LENGTH, is_hostname};
 use coreslot_contract::topology::NodeId;
+use coreslot_slot::layout::Layout;
 
 /// The size of an extension's header in bytes.
 pub(super) const EXTENSION: usize = 8;
@@ -17,8 +18,9 @@ const CLIENT_IPV6: u16 = 5;
 const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
 const ZONE: u16 = 8;
-/// An extension type specific to coreslot. Its number is far above the numbers that Redis and Valkey assign sequentially.
+/// The extension types of coreslot. Their numbers are far above the numbers that Redis and Valkey assign sequentially.
 const MACHINE: u16 = u16::from_be_bytes(*b"cs");
+const LAYOUT: u16 = MACHINE + 1;
 
 /// The extension types that a peer accepts. Redis logs a warning for each unknown one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +48,8 @@ pub struct Extensions {
     pub shard: Option<NodeId>,
     /// The sender's name, zone and machine ID, and the addresses and ports that it announces to clients.
     pub attributes: Attributes,
+    /// Which of the sender's core ports serves each slot.
+    pub layout: Layout,
     /// The nodes removed by CLUSTER FORGET, each with the number of seconds until it may be added again.
     pub forgotten: Vec<(NodeId, u64)>,
 }
@@ -58,6 +62,9 @@ impl Extensions {
 
     /// Removes the extensions that `dialect` does not support.
     pub fn restrict(&mut self, dialect: Dialect) {
+        if dialect != Dialect::Coreslot {
+            self.layout = Layout::default();
+        }
         match dialect {
             Dialect::Redis62 => *self = Extensions::default(),
             Dialect::Redis70 => *self = Extensions { hostname: self.hostname.take(), ..Extensions::default() },
@@ -92,6 +99,7 @@ impl Extensions {
             CLIENT_TLS_PORT => self.attributes.ports[1] = u16::from_be_bytes(*content.first_chunk()?),
             ZONE => self.attributes.zone = Label::new(bytes),
             MACHINE => self.attributes.machine = Some(MachineId(u64::from_be_bytes(*content.first_chunk()?))),
+            LAYOUT => self.layout = Layout::decode(content)?,
             _ => {}
         }
         Some(())
@@ -124,6 +132,7 @@ impl Extensions {
             put(kind, &port.to_be_bytes(), &[]);
         }
         machine.iter().for_each(|machine| put(MACHINE, &machine.0.to_be_bytes(), &[]));
+        self.layout.encode().iter().for_each(|layout| put(LAYOUT, layout, &[]));
         self.forgotten.iter().for_each(|(id, seconds)| put(FORGOTTEN_NODE, id.as_bytes(), &seconds.to_be_bytes()));
         self.shard.iter().for_each(|shard| put(SHARD_ID, shard.as_bytes(), &[]));
         (count, out)

@@ -119,6 +119,8 @@ pub struct Terms {
     pub has_stream: bool,
     /// Whether the node considers zones and machines in replica migration. Older releases do not.
     pub spreads_replicas: bool,
+    /// Whether the node reports the core ports of its peers by their announced layouts. Older releases do not.
+    pub reads_layouts: bool,
 }
 
 /// The flags of a packet (`mflags` in Redis).

@@ -522,6 +522,7 @@ pub fn topology() -> Topology {
         plain_endpoint: None,
         ipv6_host: None,
         core_ports: Default::default(),
+        layout: Default::default(),
         zone: 0,
         is_foreign: false,
     };

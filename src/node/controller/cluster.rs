@@ -163,6 +163,7 @@ impl Controller {
             Action::PublishTopology(topology) => {
                 self.migrations.imports.lost.flush_for(&topology, self.is_cluster_replica(), &mut self.cores, outgoing);
                 self.cores.broadcast(&Query::Adopt(None, Some(topology)), outgoing);
+                self.follow_core_layout();
             }
             Action::Connect { link, ip, port } => outgoing.push_link(LinkCommand::Connect { link, ip, port }),
             Action::Send(link, packet) => outgoing.push_link(LinkCommand::Send(link, packet)),

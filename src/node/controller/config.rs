@@ -147,7 +147,7 @@ impl Controller {
             self.aof.announce_move(&self.config);
         }
         if changes.contains(key!("data-cores")) {
-            self.resizer.resize_cores(&self.config, &self.owners);
+            self.resize_cores();
         }
         if changes.first_of(&[key!("data-cores"), key!("http-port")]).is_some() {
             open_files::adjust(&mut self.config);

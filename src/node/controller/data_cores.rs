@@ -1,4 +1,4 @@
-//! `CONFIG SET data-cores` and the balancer, which moves slots to even out the cores' load. Slots move between cores during a
+//! Moves slots for `CONFIG SET data-cores`, the layout of the core ports, and the load balancer. Slots move between cores during a
 //! *halt*, a short pause of all data cores ([`reassign`](coreslot_plane::reassign)).
 //!
 //! When `data-cores` is lowered, each surplus core gives up its slots and accepts no new clients. Its thread keeps serving its
@@ -15,8 +15,24 @@ use coreslot_cores::bus::driver::Outgoing;
 use coreslot_plane::message::ThreadId;
 use coreslot_plane::message::reassign::Step;
 use coreslot_plane::reassign::halt::Progress;
+use coreslot_slot::owner::OwnerMap;
 
 impl Controller {
+    /// Plans the slot moves for the configured number of cores.
+    pub(super) fn resize_cores(&mut self) {
+        let cores = self.resizer.wanted_cores(&self.config);
+        let goal = self.cluster().and_then(|cluster| cluster.core_owners(cores));
+        self.resizer
+            .resize_cores(goal.unwrap_or_else(|| OwnerMap::new(cores, self.config.has_core_ports())), &self.owners);
+    }
+
+    /// Plans the slot moves that give each core the slots which its port is announced for.
+    pub(super) fn follow_core_layout(&mut self) {
+        if let Some(goal) = self.cluster().and_then(|it| it.core_owners(self.resizer.wanted_cores(&self.config))) {
+            self.resizer.set_goal(goal, &self.owners);
+        }
+    }
+
     pub(super) fn halt_if_due(&mut self, outgoing: &mut Outgoing) {
         if self.resizer.try_halt(self.may_halt(), self.cores.count(), outgoing) {
             self.replication.halt();

@@ -35,6 +35,7 @@ fn node(letter: u8, port: u16) -> NodeView {
         plain_endpoint: None,
         ipv6_host: None,
         core_ports: Default::default(),
+        layout: Default::default(),
         zone: 0,
         is_foreign: false,
     }

@@ -5,7 +5,7 @@
 //! only the core of the port that they arrive on. A FUNCTION change that is repeated on another port is not applied again, and
 //! gets the same reply as the first time.
 //!
-//! Once slots have been reassigned between cores, these commands cover the whole node on every port. Keys may have moved to a new
+//! Once the core count has changed, these commands cover the whole node on every port. Keys may have moved to a new
 //! core, and clients are not notified of its port, so they could otherwise miss those keys. That would be worse than getting
 //! duplicate SCAN results.
 
@@ -19,7 +19,7 @@ impl Plane {
     pub(super) fn is_shard_for(&self, at: ClientSlot) -> bool {
         let (ends, myself) = (&self.clients[at].session.ends, self.topology.myself());
         let is_advertised = !myself.is_replica() && myself.core_ports.has_kind(ends.tls);
-        self.settings.core_port_shards && ends.is_core_port && is_advertised && !self.cross_core.has_new_owners
+        self.settings.core_port_shards && ends.is_core_port && is_advertised && !self.cross_core.was_resized
     }
 
     /// Returns the cores that the client's DBSIZE, KEYS and RANDOMKEY commands cover.

@@ -62,8 +62,8 @@ pub struct CrossCore {
     pub(crate) blocked: blocking::clients::BlockedClients,
     /// The order in which blocked commands are woken.
     pub(crate) wakeups: wakeups::Wakeups,
-    /// Whether slots have been reassigned between cores since the node started.
-    pub(crate) has_new_owners: bool,
+    /// Whether the core count has changed since the node started.
+    pub(crate) was_resized: bool,
     /// MIGRATE state.
     #[doc(hidden)]
     pub migrations: Migrations,

@@ -125,11 +125,11 @@ impl Plane {
 
     fn adopt_owners(&mut self, Changed { owners, waiters }: &Changed) {
         let (me, cores) = (self.core(), owners.cores().count());
+        self.cross_core.was_resized |= (cores, owners.active()) != (self.options.cores, self.options.owners.active());
         (self.options.cores, self.options.owners, self.memory.usage.cores) = (cores, owners.clone(), cores);
         self.routes.set_owners(owners.clone());
         self.stores.set_owners(owners.clone());
         self.outbox.set_cores(cores);
-        self.cross_core.has_new_owners = true;
         self.push.invalidations.set_cores(cores);
         self.replication.log.set_cores(cores);
         waiters.iter().filter(|waiter| waiter.id.home == me).for_each(|waiter| self.follow_waiter(waiter));

@@ -27,6 +27,12 @@ const HALT_INTERVAL_MS: u64 = 2;
 
 const RETRY_MS: u64 = 20;
 
+/// After moves that no operator has asked for, clients are served for this many times as long.
+const REST_FACTOR: u64 = 9;
+
+/// A slot is typical if this many others on its core have more than half as many keys.
+const SIMILAR_SLOTS: usize = 8;
+
 /// The pending slot moves, and the halt in progress.
 pub struct CoreResizer {
     starter: Starter,
@@ -36,6 +42,10 @@ pub struct CoreResizer {
     /// The highest core count ever requested. All those cores must start, because their ports are listening.
     most_cores: usize,
     moves: VecDeque<(Slot, CoreId)>,
+    /// The owners that `moves` lead to, unless they are the balancer's.
+    goal: Option<OwnerMap>,
+    /// How long the last halt spent on moving keys.
+    work_ns: u64,
     /// The halt in progress, and its start time in monotonic ns.
     halt: Option<(Halt, u64)>,
     /// The earliest time for the next halt, in monotonic ms.
@@ -71,6 +81,8 @@ impl CoreResizer {
             resizing: None,
             most_cores: 0,
             moves: VecDeque::new(),
+            goal: None,
+            work_ns: 0,
             halt: None,
             next_at: None,
             failures: 0,
@@ -113,8 +125,8 @@ impl CoreResizer {
         if now >= self.balanced_at + 1000 {
             self.balanced_at = now;
             let moves = self.balancer.rebalance(owners, |slot| !self.too_large.has(slot));
-            if self.resizing.is_none() {
-                self.moves = moves.into_iter().filter(|_| may_move).collect();
+            if self.resizing.is_none() && (may_move || self.goal.is_none()) {
+                (self.moves, self.goal) = (moves.into_iter().filter(|_| may_move).collect(), None);
             }
         }
     }
@@ -159,7 +171,9 @@ impl CoreResizer {
         debug_assert!(self.halt.is_some());
         let (_, began) = self.halt.take()?;
         self.longest_halt_ns = self.longest_halt_ns.max(clock::monotonic_ns() - began);
-        self.next_at = Some(now().mono_ms + HALT_INTERVAL_MS + RETRY_MS * self.failures);
+        let rest_ms =
+            if self.resizing.is_some() { 0 } else { REST_FACTOR * std::mem::take(&mut self.work_ns) / 1_000_000 };
+        self.next_at = Some(now().mono_ms + HALT_INTERVAL_MS.max(rest_ms) + RETRY_MS * self.failures);
         self.resizing.take_if(|cores| self.moves.is_empty() && *cores == owners.active())
     }
 
@@ -170,13 +184,26 @@ impl CoreResizer {
         listeners.add_cores(config, wanted)
     }
 
-    /// Plans the slot moves for the configured number of cores.
-    pub(crate) fn resize_cores(&mut self, config: &Config, owners: &OwnerMap) {
-        let wanted = config.data_cores(self.cpus);
-        self.most_cores = self.most_cores.max(wanted);
-        let goal = OwnerMap::new(wanted, config.has_core_ports());
-        let moves = Slot::all().map(|slot| (slot, goal.of(slot))).filter(|(slot, core)| owners.of(*slot) != *core);
-        (self.resizing, self.moves, self.next_at) = (Some(wanted), moves.collect(), Some(now().mono_ms));
+    pub(crate) fn wanted_cores(&self, config: &Config) -> usize {
+        config.data_cores(self.cpus)
+    }
+
+    /// Plans the slot moves that lead to `goal`, unless they are planned already.
+    pub(crate) fn set_goal(&mut self, goal: OwnerMap, owners: &OwnerMap) {
+        if self.goal.as_ref() != Some(&goal) {
+            self.moves = Slot::all()
+                .map(|slot| (slot, goal.of(slot)))
+                .filter(|(slot, core)| owners.of(*slot) != *core)
+                .collect();
+            (self.goal, self.next_at) = (Some(goal), self.next_at.or(Some(now().mono_ms)));
+        }
+    }
+
+    /// Plans a change of the core count.
+    pub(crate) fn resize_cores(&mut self, goal: OwnerMap, owners: &OwnerMap) {
+        let wanted = goal.active();
+        (self.resizing, self.most_cores, self.goal) = (Some(wanted), self.most_cores.max(wanted), None);
+        self.set_goal(goal, owners);
         log::info!("Changing to {wanted} data cores: {} slots to reassign", self.moves.len());
     }
 
@@ -201,21 +228,30 @@ impl CoreResizer {
 
     /// Moves as many slots as one halt has time for.
     pub(crate) fn move_slots(&mut self, cores: usize, halted: &mut Halted) {
-        let until = clock::monotonic_ns() + Threshold::HaltWorkNs.get() as u64;
+        let began = clock::monotonic_ns();
+        let until = began + Threshold::HaltWorkNs.get() as u64;
         halted.owners.set_cores(cores, self.resizing.unwrap_or(halted.owners.active()));
         while let Some((slot, core)) = self.moves.pop_front_if(|_| clock::monotonic_ns() < until) {
             if halted.store(core).is_nearly_full() {
                 log::warn!("Data core {} is full: slot reassignment stopped. Increase data-cores.", core.0);
                 self.moves.clear();
-            } else if self.resizing.is_none()
-                && halted.store(halted.owners.of(slot)).slot_size(slot) > limits::BALANCED_SLOT_KEYS
-            {
+            } else if self.goal.is_none() && is_too_large(halted, slot) {
                 self.too_large.insert(slot);
             } else {
                 halted.give(slot, core);
                 self.moved += 1;
             }
         }
+        self.work_ns = clock::monotonic_ns() - began;
         halted.publish_store_sizes(self.starter.shared_state());
     }
+}
+
+/// Returns whether a slot is both slow to move and far larger than the others on its core. A typical slot can always move.
+fn is_too_large(halted: &Halted, slot: Slot) -> bool {
+    let core = halted.owners.of(slot);
+    let size = halted.store(core).slot_size(slot);
+    let others = Slot::all().filter(|other| *other != slot && halted.owners.of(*other) == core);
+    let sizes = others.map(|other| halted.store(core).slot_size(other));
+    size > limits::BALANCED_SLOT_KEYS && sizes.filter(|other| 2 * other > size).nth(SIMILAR_SLOTS - 1).is_none()
 }

@@ -1,0 +1,90 @@
+//! Keeps this node's [`Layout`] even for the slots of its shard. A replica does the same, so that it is ready for a failover.
+//!
+//! A new layout is announced at once, and the keys follow later, because clients reload their routes just after a resharding. Any
+//! port serves any slot meanwhile. Older releases would keep sending clients to the default stripes, so those stay until every peer
+//! is known to understand layouts.
+
+use crate::Cluster;
+use crate::nodes::Node;
+use crate::now::Now;
+use crate::slots::slots_in;
+use crate::view::View;
+use crate::wire::SlotBits;
+use coreslot_slot::layout::Layout;
+use coreslot_slot::owner::OwnerMap;
+
+/// How often the peers are checked if no slot changes.
+const CHECK_MS: u64 = 100;
+
+#[derive(Default)]
+pub(crate) struct CoreLayout {
+    /// The slots and the core count that the layout was balanced for. `None` while it must be the default.
+    basis: Option<(Box<SlotBits>, usize)>,
+    checked_at: u64,
+}
+
+fn served(view: &View) -> &SlotBits {
+    view.slots.bits(view.myself().replicaof().unwrap_or(view.me()))
+}
+
+fn has_core_ports(view: &View) -> bool {
+    view.options().core_port_base.or(view.options().tls_core_port_base).is_some()
+}
+
+impl CoreLayout {
+    pub fn poll(&mut self, view: &mut View, now: Now) {
+        if !has_core_ports(view) || !view.pending.publish && now.mono_ms < self.checked_at + CHECK_MS {
+            return;
+        }
+        self.checked_at = now.mono_ms;
+        let agrees = |node: &Node| match node.lease.terms {
+            _ if node.is_myself() || node.is_in_handshake() || node.is_foreign() => true,
+            Some(terms) => terms.reads_layouts,
+            None => self.basis.is_some() || node.has_failed(),
+        };
+        if view.nodes.iter().all(|(_, node)| agrees(node)) {
+            self.balance(view);
+        } else if self.basis.take().is_some() {
+            announce(view, Layout::default());
+        }
+    }
+
+    /// Adapts the layout to the current slots and cores. The peers must understand layouts.
+    pub fn balance(&mut self, view: &mut View) {
+        let (slots, cores) = (served(view), view.options().cores.active());
+        if has_core_ports(view) && self.basis.as_ref().is_none_or(|(known, count)| (&**known, *count) != (slots, cores))
+        {
+            let layout = self.start_for(view, cores).balanced(&slots_in(slots).collect(), cores);
+            self.basis = Some((Box::new(*slots), cores));
+            announce(view, layout);
+        }
+    }
+
+    /// Returns the current layout if it is for this many cores, and otherwise the default.
+    fn start_for(&self, view: &View, cores: usize) -> Layout {
+        let is_current = self.basis.as_ref().is_some_and(|(_, count)| *count == cores);
+        if is_current { view.myself().layout.clone() } else { Layout::default() }
+    }
+}
+
+fn announce(view: &mut View, layout: Layout) {
+    if view.myself().layout != layout {
+        view.pending.write_later |= view.myself().layout.is_custom() != layout.is_custom();
+        (view.myself_mut().layout, view.pending.publish, view.pending.announce) = (layout, true, true);
+    }
+}
+
+impl Cluster {
+    /// Returns the core that should own each slot on this many cores, if the node has core ports.
+    #[doc(hidden)]
+    pub fn core_owners(&self, cores: usize) -> Option<OwnerMap> {
+        let view = Some(&self.view).filter(|view| has_core_ports(view))?;
+        let layout = self.core_layout.start_for(view, cores);
+        Some(match self.core_layout.basis {
+            Some((_, count)) if count != cores => {
+                layout.balanced(&slots_in(served(view)).collect(), cores).owners(cores)
+            }
+            _ => layout.owners(cores),
+        })
+    }
+}
