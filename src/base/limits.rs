@@ -116,6 +116,9 @@ pub const KEEP_ARENA: usize = 4 * 1024 * 1024;
 /// to accept connections too.
 pub const ACCEPT_BURST: usize = 32;
 
+/// A core whose turn has lasted this many nanoseconds gets no new connections from the shared ports.
+pub const LONG_TURN_NS: u64 = 10_000_000;
+
 /// In one turn, a core processes at most this many mesh messages multiplied by the number of threads in the mesh.
 pub const MESSAGES_PER_TURN: usize = 64;
 

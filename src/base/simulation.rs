@@ -151,6 +151,8 @@ thresholds! {
     Timeline: TIMELINE >= 1,
     RelocationLead: RELOCATION_LEAD >= 1,
     BusyCore: BUSY_CORE >= 1,
+    /// The wait for a core that is asked to evict scales with this limit.
+    LongTurnNs: LONG_TURN_NS >= 1,
 }
 
 impl Threshold {
@@ -301,6 +303,8 @@ rare_paths! {
     HopRechecked,
     /// A thread found the commit log locked, and left its submissions to the holder.
     CommitCombined,
+    /// Core 1 accepted on a shared port, because core 0 was busy.
+    AcceptedByStandby,
 }
 
 impl RarePath {

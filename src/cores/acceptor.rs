@@ -61,6 +61,15 @@ impl Acceptor {
         Ok(())
     }
 
+    /// Sets whether connections on the shared ports make the descriptor readable.
+    pub(crate) fn watch_shared(&self, is_watched: bool) {
+        let flags = if is_watched { EventFlags::IN } else { EventFlags::empty() };
+        for (listener, _) in self.listeners.iter().filter(|(_, kind)| kind.is_shared) {
+            // This cannot fail for a registered descriptor.
+            _ = epoll::modify(&self.epoll, listener, EventData::new_u64(0), flags);
+        }
+    }
+
     /// Returns a descriptor that is readable while connections are pending.
     pub fn raw_fd(&self) -> RawFd {
         self.epoll.as_raw_fd()

@@ -43,6 +43,8 @@ pub struct DataCore {
     accept_paused: bool,
     /// Whether accepting failed and must be tried again.
     accept_failed: bool,
+    /// The monotonic time (ns) until which this core leaves the shared ports to core 0, or `u64::MAX`.
+    standby_until: u64,
     /// The descriptors of all data cores' rings, used to wake those cores.
     rings: Vec<RawFd>,
     bus_waker: Waker,
@@ -123,6 +125,7 @@ impl DataCore {
             acceptor: parts.acceptor,
             accept_paused: true,
             accept_failed: false,
+            standby_until: u64::MAX,
             rings: parts.rings,
             bus_waker: parts.bus_waker,
             wake_socket: parts.wake_socket,
@@ -221,6 +224,7 @@ impl DataCore {
         self.commit_and_flush_messages();
         self.idle_since = clock::monotonic_ns();
         self.logged_by = self.idle_since;
+        self.plane.options.common.busy.set(self.plane.core(), None);
         let elapsed = self.idle_since.saturating_sub(started);
         self.plane.stats.counters.took_turn(elapsed, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
         self.plane.cross_core.migrations.end_turn(elapsed / 1_000_000);
@@ -255,6 +259,7 @@ impl DataCore {
     #[inline]
     fn set_clocks(&mut self, started: u64) {
         self.plane.now.mono_ns = started;
+        self.plane.options.common.busy.set(self.plane.core(), Some(started));
         self.plane.now.unix_ms = clock::unix_us() / 1000;
         self.plane.cross_core.migrations.begin_turn(self.plane.now.unix_ms);
         if started.saturating_sub(self.idle_since) > limits::STOP_NS {

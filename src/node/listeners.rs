@@ -24,6 +24,9 @@ use std::time::{Duration, Instant};
 /// for tens of milliseconds, so a quick restart can find the address still bound.
 pub const PREDECESSOR: Duration = Duration::from_secs(1);
 
+/// The shared ports are watched by core 0, and by core 1 in case core 0 is busy.
+const ACCEPTING_CORES: usize = 2;
+
 /// The listeners of one data core.
 pub type Share = Vec<ClientListener>;
 
@@ -76,10 +79,14 @@ impl Listeners {
         let mut shares: Vec<Share> = (0..self.cores).map(|_| Vec::new()).collect();
         for listener in &self.tcp {
             let Listener { ref socket, core, kind } = *listener;
-            shares[core].push(ClientListener { listener: socket.try_clone()?.into(), kind });
+            for share in shares[core..].iter_mut().take(if kind.is_shared { ACCEPTING_CORES } else { 1 }) {
+                share.push(ClientListener { listener: socket.try_clone()?.into(), kind });
+            }
         }
         for (socket, _, kind) in &self.unix {
-            shares[0].push(ClientListener { listener: socket.try_clone()?.into(), kind: *kind });
+            for share in shares.iter_mut().take(ACCEPTING_CORES) {
+                share.push(ClientListener { listener: socket.try_clone()?.into(), kind: *kind });
+            }
         }
         Ok(shares)
     }
@@ -390,13 +397,13 @@ mod tests {
     }
 
     #[test]
-    fn unix_socket_is_on_core_0_and_removed_on_close() {
+    fn unix_socket_is_on_two_cores_and_removed_on_close() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("socket");
         let lines = format!("port 0\nunixsocket {}\nunixsocketperm 700\n", path.display());
-        let mut listeners = Listeners::open(&config(lines), 2).unwrap();
+        let mut listeners = Listeners::open(&config(lines), 3).unwrap();
         let shares: Vec<usize> = listeners.shares().unwrap().iter().map(Vec::len).collect();
-        assert_eq!(shares, [1, 0]);
+        assert_eq!(shares, [1, 1, 0]);
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o700);
         listeners.close();
         assert!(!path.exists());

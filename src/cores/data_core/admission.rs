@@ -1,11 +1,13 @@
 //! Accepts or rejects new connections, and assigns them to cores.
 //!
-//! Only core 0 polls the ports that all cores share, so that a new connection wakes only one thread. During a burst of
-//! connections, core 0 asks the other cores to accept from those ports too.
+//! Core 0 accepts on the ports that all cores share. Core 1 watches them too, and takes over while core 0 is in a long turn. During
+//! a burst of connections, the other cores are asked to help. They do not watch those ports, or each connection would wake them all.
 
 use super::{ACCEPT_TOKEN, DataCore};
 use crate::acceptor::{MAX_ACCEPTS, accept, is_reserved_descriptor};
 use crate::sockets::client_of;
+use coreslot_base::ids::CoreId;
+use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_plane::Plane;
 use coreslot_plane::message::{Ends, ListenerKind, Message, NewClient, ThreadId};
@@ -19,7 +21,12 @@ const MAX_CLIENTS_ERROR: &str = "-ERR max number of clients reached\r\n";
 
 impl DataCore {
     /// Starts accepting once loading has finished, or is slow enough that clients should get LOADING errors.
+    #[inline]
     pub(super) fn start_accepting(&mut self) {
+        if self.plane.now.mono_ns >= self.standby_until {
+            self.standby_until = u64::MAX;
+            self.acceptor.watch_shared(true);
+        }
         let disk = &self.plane.role.state().disk;
         if self.accept_paused && (!disk.loading || disk.loads_long) {
             self.accept_paused = false;
@@ -27,10 +34,25 @@ impl DataCore {
         }
     }
 
+    fn is_busy(&self, core: CoreId) -> bool {
+        let duration = self.plane.options.common.busy.duration_ns(core, self.plane.now.mono_ns);
+        core != self.plane.core() && duration > Threshold::LongTurnNs.get() as u64
+    }
+
     /// Accepts pending connections.
     pub(super) fn accept_pending(&mut self) {
         let (mut new, cores) = (Vec::new(), self.plane.options.owners.active());
+        let is_standby = self.plane.core() == CoreId(1);
+        let stands_by = is_standby && !self.is_busy(CoreId(0));
+        if stands_by {
+            self.standby_until = self.standby_until.min(self.plane.now.mono_ns + limits::LONG_TURN_NS / 2);
+            self.acceptor.watch_shared(false);
+        }
         let result = self.acceptor.for_each_listener(|listener, kind| {
+            if kind.is_shared && stands_by {
+                return Ok(());
+            }
+            RarePath::AcceptedByStandby.reached_if(kind.is_shared && is_standby);
             // Limit the number of pending `Message::Accept` requests. Each holds a reference to the listener, so the reference
             // count shows how many there are.
             let may_request_help = kind.is_shared && cores > 1 && Arc::strong_count(listener) < 4 * cores;
@@ -67,13 +89,15 @@ impl DataCore {
         );
     }
 
-    /// Assigns a new connection to a core: round-robin if it arrived on a shared port, and otherwise to this core.
+    /// Assigns a new connection to a core: in turn to those that are not busy if it arrived on a shared port, and otherwise to this core.
     fn accepted(&mut self, kind: ListenerKind, fd: OwnedFd) {
         let (new, options) = (describe(fd, kind), &self.plane.options);
         if !kind.is_shared {
             return self.adopt(new);
         }
-        let core = ThreadId((options.common.connections.take() % options.owners.active() as u64) as u16);
+        let active = options.owners.active() as u64;
+        let mut turns = (0..active).map(|_| CoreId((options.common.connections.take() % active) as u8));
+        let core = ThreadId::from(turns.find(|core| !self.is_busy(*core)).unwrap_or(self.plane.core()));
         if !options.common.admitted.try_take(self.plane.settings.maxclients) {
             self.refuse_as_full(new);
         } else if core == self.plane.core().into() {

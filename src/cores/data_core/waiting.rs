@@ -41,7 +41,7 @@ impl DataCore {
             return Wait::Poll;
         }
         let now = self.idle_since;
-        let mut timer = Duration::from_nanos(self.next_tick_ns.saturating_sub(now).max(1000));
+        let mut timer = Duration::from_nanos(self.next_tick_ns.min(self.standby_until).saturating_sub(now).max(1000));
         if let Some(deadline) = self.plane.next_deadline() {
             timer =
                 timer.min(Duration::from_micros(deadline.saturating_mul(1000).saturating_sub(clock::unix_us()).max(1)));

@@ -176,6 +176,7 @@ impl Plane {
 
     /// Runs one step of background work. Returns whether more remains.
     pub fn idle_work(&mut self) -> bool {
+        self.skip_busy_donor();
         if self.scripts.wants_time() {
             self.continue_script(&Bump::new());
             return true;

@@ -59,6 +59,7 @@ impl Plane {
                 self.push.invalidations.set_table_size(CoreId(from.0 as u8), size)
             }
             Message::Notice(Notice::Evict) => self.on_evict_request(from),
+            Message::Notice(Notice::Evicted(has_helped)) => self.on_evicted(CoreId(from.0 as u8), has_helped),
             Message::Notice(Notice::WasStopped(number)) => self.suspension_acknowledged(number, bump),
             Message::Notice(Notice::TrackPrefixes(prefixes)) => {
                 self.push.invalidations.set_prefixes(&mut self.stores, CoreId(from.0 as u8), prefixes)
@@ -117,7 +118,6 @@ impl Plane {
             Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
             Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
             Notice::Cancel(id, reply) => self.cancelled(&id, reply),
-            Notice::Evicted(has_helped) => self.on_evicted(has_helped),
             Notice::ReleaseLocks(query) => self.release_locks(query),
             Notice::ChangesRole(query) => self.change_role_within(query),
             Notice::EvictClients => self.evict_clients(),
@@ -130,9 +130,13 @@ impl Plane {
                 self.with_tracking(|tracking, clients| tracking.redirected(clients, from, to, keys))
             }
             Notice::RedirectionBroke(client) => self.with_tracking(|_, to| to.redirection_broke(client)),
-            // `Plane::message` handles `WasStopped` and the four notices in this arm. The other notices that are ignored below
+            // `Plane::message` handles `WasStopped` and the notices in this arm. The other notices that are ignored below
             // are meant for the data core's event loop or the bus core.
-            Notice::Readers(_) | Notice::TrackPrefixes(_) | Notice::Evict | Notice::BusyScript(_) => {}
+            Notice::Readers(_)
+            | Notice::TrackPrefixes(_)
+            | Notice::Evict
+            | Notice::Evicted(_)
+            | Notice::BusyScript(_) => {}
             Notice::Load(_)
             | Notice::Confirm(..)
             | Notice::LogBarrier(_)

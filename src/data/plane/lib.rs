@@ -17,6 +17,7 @@
 
 pub mod access;
 mod audit;
+mod busy_cores;
 pub mod client;
 
 pub mod commands;

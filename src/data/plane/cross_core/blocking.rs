@@ -318,7 +318,7 @@ impl Plane {
         let blocked = self.cross_core.blocked.next_timeout().filter(|_| !self.holds.has(Reason::Halt));
         let both = blocked.map(|(deadline, _)| deadline).into_iter().chain(self.cross_core.migrations.next_deadline());
         // As in Redis, a timeout fires strictly after its deadline.
-        both.min().map(|deadline| deadline.saturating_add(1))
+        both.chain(self.may_skip_donor().then_some(self.now.unix_ms)).min().map(|deadline| deadline.saturating_add(1))
     }
 
     /// Unblocks clients that have timed out.

@@ -10,6 +10,7 @@
 
 use super::allowance;
 use super::usage::NodeUsage;
+use crate::subscribers::cores_in;
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
@@ -158,6 +159,8 @@ pub struct Evictor {
     request: Option<CoreId>,
     /// The core whose answer is outstanding.
     awaited: Option<CoreId>,
+    /// A bit set of the cores that were too busy to answer. They are not asked again until they have.
+    late: u128,
     /// A bit set of the cores that failed to evict since the last tick.
     exhausted: u128,
     /// The excess memory that remains from lowering `maxmemory`, in bytes: the smallest excess seen since that setting changed.
@@ -207,20 +210,20 @@ impl Evictor {
             return true;
         }
         let Some(budget) = memory.exceeded_budget(core) else { return true };
-        let (rank, mut donor) = memory.coldest_except(core, self.exhausted).unzip();
+        let (rank, mut donor) = memory.coldest_except(core, self.exhausted | self.late).unzip();
         if memory.shrink(core, budget, rank) {
             return true;
         }
         if donor.is_none() {
             // Reload the other cores' usage, so that a write does not fail because of values cached at the start of the turn.
             memory.usage.look();
-            donor = memory.coldest_except(core, self.exhausted).map(|(_, donor)| donor);
+            donor = memory.coldest_except(core, self.exhausted | self.late).map(|(_, donor)| donor);
             if memory.exceeded_budget(core).is_none() {
                 return true;
             }
         }
         if self.awaited.is_none() {
-            (self.request, self.awaited) = (donor, donor);
+            (self.request, self.awaited) = (donor, donor.or(cores_in(self.late).next()));
         }
         false
     }
@@ -242,6 +245,17 @@ impl Evictor {
     /// Returns whether this core is waiting for another core to answer an eviction request.
     pub fn is_waiting(&self) -> bool {
         self.awaited.is_some()
+    }
+
+    /// Stops waiting for an answer if `is_busy` holds for its core, so that this core evicts its own keys. Returns whether it did.
+    pub(crate) fn skip_donor(&mut self, is_busy: impl FnOnce(CoreId) -> bool) -> bool {
+        self.awaited.take_if(|donor| is_busy(*donor)).inspect(|donor| self.late |= 1 << donor.0).is_some()
+    }
+
+    /// Records that `donor` is answering. Returns whether this core waits for that.
+    pub(crate) fn awaits(&mut self, donor: CoreId) -> bool {
+        self.late &= !(1 << donor.0);
+        self.awaited == Some(donor)
     }
 
     /// Records another core's answer. Continues evicting if writes are waiting and eviction has not caught up with them.

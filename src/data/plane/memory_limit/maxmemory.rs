@@ -7,7 +7,11 @@ use crate::Plane;
 use crate::holds::{self, Reason};
 use crate::message::{Notice, ThreadId};
 use coreslot_base::ids::CoreId;
+use coreslot_base::simulation::Threshold;
 use coreslot_command::spec::flag;
+
+/// With core ports, writes do not wait for the evictions of a core whose turn has lasted this long.
+const DONOR_TURN_NS: usize = 1_000_000;
 
 impl Plane {
     /// Schedules a `maxmemory` check for the end of this turn.
@@ -130,8 +134,32 @@ impl Plane {
         self.outbox.notify(from, Notice::Evicted(has_helped));
     }
 
+    /// Returns whether writes wait for another core to evict, although they could do without it. That matters only with core
+    /// ports: a client of the main port soon needs the other core anyway.
+    #[inline]
+    pub(crate) fn may_skip_donor(&self) -> bool {
+        self.memory.evictor.is_waiting()
+            && self.topology.myself().core_ports.cores > 0
+            && self.memory.usage.of(self.core()).coldest.is_some()
+    }
+
+    /// Lets writes continue if the core that they wait for is in a long turn.
+    #[inline]
+    pub(crate) fn skip_busy_donor(&mut self) {
+        let is_busy = |core| {
+            self.options.common.busy.duration_ns(core, self.now.mono_ns)
+                > Threshold::LongTurnNs.scale(DONOR_TURN_NS) as u64
+        };
+        if self.may_skip_donor() && self.memory.evictor.skip_donor(is_busy) {
+            self.lift(Reason::Eviction);
+        }
+    }
+
     /// Handles [`Notice::Evicted`].
-    pub(crate) fn on_evicted(&mut self, has_helped: bool) {
+    pub(crate) fn on_evicted(&mut self, donor: CoreId, has_helped: bool) {
+        if !self.memory.evictor.awaits(donor) {
+            return;
+        }
         let writes_wait = self.holds.has(Reason::Eviction) && self.may_evict();
         self.evict_soon();
         self.with_evictor(|evictor, memory| evictor.answered(memory, has_helped, writes_wait));

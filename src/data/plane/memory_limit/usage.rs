@@ -7,6 +7,7 @@ use super::allowance;
 use super::defragmenter::HeapGauge;
 use super::trackers::Connected;
 use crate::Plane;
+use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
 use crate::holds::board::HoldBoard;
 use crate::subscribers::Subscribers;
@@ -42,6 +43,9 @@ pub struct SharedState {
     pub script_permit: Permit,
     /// What each core is waiting for.
     pub holds: HoldBoard,
+    /// Which cores are in a long turn.
+    #[doc(hidden)]
+    pub busy: BusyCores,
     /// The state of the heap.
     pub heap: HeapGauge,
     pub(crate) scripts: Texts,
@@ -60,6 +64,7 @@ impl Default for SharedState {
             awaited,
             script_permit: Permit::default(),
             holds: HoldBoard::default(),
+            busy: BusyCores::default(),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             admitted: Quota::default(),
