@@ -21,6 +21,12 @@ impl Sequence {
         // Relaxed: a single atomic has one modification order, which is consistent with the order of messages.
         self.0.0.fetch_add(1, Ordering::Relaxed)
     }
+
+    /// Returns the next number without taking it.
+    #[inline]
+    pub fn peek(&self) -> u64 {
+        self.0.0.load(Ordering::Relaxed)
+    }
 }
 
 /// A permit that at most one node can hold at a time. It guards no memory.

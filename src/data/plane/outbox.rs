@@ -16,7 +16,8 @@ pub struct Outbox {
     first: Vec<(ThreadId, Message)>,
     /// For each data core, the *open* batch: the one that is still collecting commands.
     batches: Vec<Option<Box<HopBatch>>>,
-    has_batches: bool,
+    /// The cores for which a batch was opened since all were last sent.
+    opened: Vec<CoreId>,
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
     spare: Vec<Box<HopBatch>>,
     /// The number of batches sent that have not returned.
@@ -78,7 +79,7 @@ impl Outbox {
 
     /// Returns whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.first.is_empty() && !self.has_batches
+        self.messages.is_empty() && self.first.is_empty() && self.opened.is_empty()
     }
 
     /// Returns the open batch for `core`, creating it if needed. A new batch records the ACL version `acl_version`, and is counted
@@ -87,7 +88,8 @@ impl Outbox {
     pub fn batch_for<W>(&mut self, core: CoreId, acl_version: u64, gate: &Gate<W>) -> &mut HopBatch {
         self.batches[core.index()].get_or_insert_with(|| {
             let mut batch = self.spare.pop().unwrap_or_default();
-            (batch.acl_version, batch.pass, self.has_batches) = (acl_version, Some(gate.enter()), true);
+            (batch.acl_version, batch.pass) = (acl_version, Some(gate.enter()));
+            self.opened.push(core);
             batch
         })
     }
@@ -105,8 +107,8 @@ impl Outbox {
     /// Sends all open batches.
     #[inline]
     pub fn flush_batches(&mut self) {
-        if std::mem::take(&mut self.has_batches) {
-            (0..self.batches.len()).for_each(|core| self.flush_batch(CoreId(core as u8)));
+        while let Some(core) = self.opened.pop() {
+            self.flush_batch(core);
         }
     }
 
@@ -122,7 +124,7 @@ impl Outbox {
 
     /// Returns whether a batch is open or in flight.
     pub fn has_hops(&self) -> bool {
-        self.has_batches || self.in_flight > 0
+        !self.opened.is_empty() || self.in_flight > 0
     }
 
     /// Returns whether batches are in flight and the last one sent was short. Its replies may then arrive in less time than this

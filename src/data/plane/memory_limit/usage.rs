@@ -1,7 +1,8 @@
 //! Per-core memory usage, published to enforce the node-wide `maxmemory` and `maxmemory-clients`.
 //!
 //! While a limit is set, each core publishes its usage at the end of every turn, and caches the other cores' usage for one turn.
-//! The node can therefore exceed a limit by one turn's allocations.
+//! The node can therefore exceed a limit by one turn's allocations. On many cores, the cache lasts several turns, unless a core
+//! signals that its usage has changed by more than its part of 0.1% of the limit.
 
 use super::allowance;
 use super::defragmenter::HeapGauge;
@@ -13,6 +14,7 @@ use crate::holds::board::HoldBoard;
 use crate::subscribers::Subscribers;
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits::MAX_CORES;
+use coreslot_contract::settings::Settings;
 use coreslot_mesh::shared_stats::Counts;
 use coreslot_mesh::shared_stats::{Permit, Quota, Sequence, SharedStats};
 use coreslot_script::texts::Texts;
@@ -52,6 +54,8 @@ pub struct SharedState {
     pub(super) trackers: Connected,
     /// Memory usage per core.
     usage: SharedStats<FIELDS>,
+    /// Counts the large changes in `usage`.
+    changes: Sequence,
 }
 
 impl Default for SharedState {
@@ -73,6 +77,7 @@ impl Default for SharedState {
             scripts: Texts::default(),
             trackers: Connected::default(),
             usage: SharedStats::new(MAX_CORES),
+            changes: Sequence::default(),
         }
     }
 }
@@ -84,10 +89,17 @@ impl SharedState {
         // The store may have received evictable keys from another core, so set `EVICTABLE` if any core has that flag.
         metrics[0] = (0..MAX_CORES).fold(bytes, |word, other| word | self.usage.see(other)[0] & EVICTABLE);
         self.usage.show(core, metrics);
+        self.changes.take();
     }
 }
 
 const FIELDS: usize = 6;
+
+/// Up to this many cores read each other's usage in every turn that writes.
+const FEW_CORES: usize = 8;
+
+/// The part of a limit by which all cores together may change their usage without signalling it.
+const UNSIGNALLED_PART: u64 = 1024;
 
 /// A flag in a published store size, set if the store has evictable keys. The flag and the size share a word so that readers see
 /// them change together.
@@ -141,13 +153,30 @@ pub struct NodeUsage {
     peak: u64,
     /// The total usage of the other cores, cached for this turn.
     others: Option<Usage>,
+    /// The last such total, the count of `changes` then, and for how many more turns it may be used.
+    recent: (Usage, u64, usize),
+    changes: Sequence,
+    /// This core's bytes when it last signalled a change.
+    signalled: u64,
 }
 
 impl NodeUsage {
     /// Creates the view for `core`.
     pub fn new(common: &SharedState, core: CoreId, cores: usize) -> NodeUsage {
         let (board, scripts) = (common.usage.clone(), common.scripts.clone());
-        NodeUsage { board, scripts, core, cores, published: Usage::default(), size: 0, peak: 0, others: None }
+        NodeUsage {
+            board,
+            scripts,
+            core,
+            cores,
+            published: Usage::default(),
+            size: 0,
+            peak: 0,
+            others: None,
+            recent: Default::default(),
+            changes: common.changes.clone(),
+            signalled: 0,
+        }
     }
 
     /// Returns the usage published by `core`.
@@ -172,13 +201,31 @@ impl NodeUsage {
     pub fn others(&mut self) -> Usage {
         match self.others {
             Some(others) => others,
+            None if self.recent.2 > 0 && self.recent.1 == self.changes.peek() => {
+                self.recent.2 -= 1;
+                *self.others.insert(self.recent.0)
+            }
             None => self.look(),
         }
     }
 
     /// Rereads the usage that the other cores have published. Caches and returns its total.
     pub fn look(&mut self) -> Usage {
-        *self.others.insert(self.of_others().fold(Usage::default(), |sum, (_, usage)| sum + usage))
+        let changes = self.changes.peek();
+        let total = self.of_others().fold(Usage::default(), |sum, (_, usage)| sum + usage);
+        self.recent = (total, changes, self.cores.saturating_sub(FEW_CORES));
+        *self.others.insert(total)
+    }
+
+    /// Makes the other cores reread this core's usage, if it has changed much relative to the lower of the two limits.
+    fn signal_change(&mut self, settings: &Settings) {
+        let limit =
+            || [settings.maxmemory, settings.maxmemory_clients].into_iter().filter(|it| *it > 0).min().unwrap_or(0);
+        let bytes = self.published.bytes();
+        if self.cores > FEW_CORES && bytes.abs_diff(self.signalled) > limit() / UNSIGNALLED_PART / self.cores as u64 {
+            self.signalled = bytes;
+            self.changes.take();
+        }
     }
 
     pub(super) fn set_usage(&mut self, usage: Usage) {
@@ -233,13 +280,15 @@ impl Plane {
                 (store.used_bytes() as u64, rank.zip(Some(core)))
             });
             self.memory.usage.set_usage(Usage { keys, clients, largest_client, coldest });
+            self.memory.usage.signal_change(&self.settings);
         }
     }
 
-    /// Updates the node's peak memory. `clients` is this core's client memory in bytes.
+    /// Updates the node's peak memory, and lets the cached usage expire. `clients` is this core's client memory in bytes.
     pub(crate) fn update_peak_memory(&mut self, clients: u64) {
         if let Some(store) = self.stores.at(self.options.core) {
             let usage = &mut self.memory.usage;
+            usage.recent.2 = 0;
             usage.peak = usage.peak.max(usage.publish_size(store.used_bytes() as u64 + clients));
         }
     }
