@@ -151,9 +151,17 @@ impl Plane {
     /// Records the commands executed since the clock was last read, in the statistics and in the load sampler. Returns the
     /// elapsed nanoseconds.
     pub(crate) fn count(&mut self, client: Option<ClientSlot>, requests: &[Request<'_>]) -> u64 {
+        let elapsed =
+            self.stats.count_all(requests, |it| (it.command.map(Command::id), it.outcome.get()), &mut self.now);
         if self.options.cores > 1 {
             self.stats.sampler.note(|| Some(self.clients.at(client?)?.reference), requests);
+            if let [request] = requests
+                && !request.is_quick()
+                && request.outcome.get() == Outcome::Done
+            {
+                self.stats.sampler.spend(elapsed, || Some(request.key?.slot));
+            }
         }
-        self.stats.count_all(requests, |it| (it.command.map(Command::id), it.outcome.get()), &mut self.now)
+        elapsed
     }
 }

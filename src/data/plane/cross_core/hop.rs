@@ -274,6 +274,7 @@ impl Plane {
             if alone && self.effects.block.is_none() {
                 let took = (self.options.clock)().saturating_sub(began) / 1000;
                 self.now.unix_ms = self.stats.unix_time_at(began + took * 1000, self.now);
+                self.stats.sampler.spend(took * 1000, || Some(entry.slot));
                 slow.extend(self.stats.is_slow(took).then_some((ends.len(), took)));
                 let attached = self.effects.attachment.as_ref().map_or(0, |string| string.len() + 2);
                 self.stats.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0) + attached);

@@ -1,7 +1,7 @@
 //! Chooses slots to move between cores to balance the command load.
 //!
 //! Each core owns slots from all over the slot range, so an imbalance comes from a few hot slots that share a core. Data cores
-//! sample every [`PERIOD`]th command, and the bus core evaluates the samples each second.
+//! sample every [`PERIOD`]th command and the time of slower ones, and the bus core evaluates the samples each second.
 
 use crate::sampler::PERIOD;
 use coreslot_base::ids::CoreId;

@@ -161,6 +161,7 @@ impl Plane {
         self.count_script(entry.command, began, failed);
         self.log_slow_script(&mut caller, command, args, began);
         self.stats.note_cost(command, args, began, reply.len());
+        self.stats.sampler.spend(self.now.mono_ns.saturating_sub(began), || Some(entry.slot));
         self.serve_ready(bump);
         if let Caller::Batch(from, batch) = caller {
             self.return_script_batch(from, batch, &reply, bump);
@@ -414,6 +415,8 @@ impl Plane {
             let command = self.registry.by_id(job.command);
             self.log_slow_script(&mut job.caller, command, &args, job.began_ns);
             self.stats.note_cost(command, &args, job.began_ns, reply.len());
+            let slot = || command.spec.keys_in(&args).first().map(|key| Slot::of_key(key));
+            self.stats.sampler.spend(self.now.mono_ns.saturating_sub(job.began_ns), slot);
             if let Caller::Client(client) = job.caller {
                 self.stats.log_if_large(self.clients.at(client.index), (command, &args), reply.len(), self.now);
             }
