@@ -21,6 +21,8 @@ pub enum Durations {
     Any,
     /// At least until the final fault, which stops the victim.
     UntilEnd,
+    /// From the last steps of a handover until the end.
+    FromHandover,
 }
 
 /// The fields of the same names in a [`Round`](super::round::Round).
@@ -54,6 +56,9 @@ impl Events {
         if plan.has_slow_links && chance.once_in(3) {
             return Events::slow_transfer(plan, layout, start, chance);
         }
+        if plan.shards > 1 && chance.once_in(6) {
+            return Events::cut_handover(layout, start, chance);
+        }
         let usual = if plan.shards > 1 && chance.once_in(2) { Focus::Migration } else { Focus::Replication };
         if !chance.once_in(if plan.focus.is_some() { 5 } else { 3 }) {
             return Events::drill(plan.focus.unwrap_or(usual), plan, layout, start, chance);
@@ -68,7 +73,12 @@ impl Events {
         };
         let choices = if is_gentle { vec![Fault::SlowThread] } else { Fault::choices(plan, victim.is_some()) };
         let faults = if escalates {
-            let (stops, others): (Vec<Fault>, Vec<Fault>) = choices.into_iter().partition(|fault| fault.is_stop());
+            let (mut stops, mut others): (Vec<Fault>, Vec<Fault>) =
+                choices.into_iter().partition(|fault| fault.is_stop());
+            stops.extend([Fault::CleanRestart; 2]);
+            others.retain(|fault| {
+                plan.focus.is_none_or(|focus| focus.faults().contains(fault)) || *fault == Fault::Promote
+            });
             let mut faults = schedule(&others, 2, 2, start + 20 * MS, start + 200 * MS, chance);
             end = start + chance.within(200 * MS..=3 * SECOND);
             faults.push((end, chance.pick(&stops)));
@@ -116,6 +126,15 @@ impl Events {
         Events { faults, operations, victim: Some(victim), source, durations: Durations::UntilEnd, end }
     }
 
+    /// One end of an atomic migration is cut off or stops at the handover, for longer than the other end waits.
+    fn cut_handover(layout: &Layout, start: u64, chance: &mut Chance) -> Events {
+        use Fault::{BlockBus, Crash, Isolate, Pause, PowerLoss, SlowDisk};
+        let (began, [victim, source]) = (start + 100 * MS, [(); 2].map(|()| chance.pick(&layout.primaries)));
+        let faults = vec![(began, chance.pick(&[BlockBus, BlockBus, Isolate, Pause, SlowDisk, Crash, PowerLoss]))];
+        let (operations, end) = (vec![(began, Operation::MoveSlot)], began + chance.pick(&[SECOND, 4 * SECOND]));
+        Events { faults, operations, victim: Some(victim), source, durations: Durations::FromHandover, end }
+    }
+
     /// A series of short trials. In each, the operator starts an operation, perhaps under a fault, and a fault or a second operation
     /// interferes. An event at the time of an operation follows it by a few [`steps`](super::steps).
     fn drill(focus: Focus, plan: &Plan, layout: &Layout, start: u64, chance: &mut Chance) -> Events {
@@ -141,11 +160,14 @@ impl Events {
         for trial in (0..trials).rev() {
             operations.push((end, chance.pick(&kinds)));
             if has_faults && chance.once_in(2) {
-                faults.push((end - chance.within(MS..=40 * MS), chance.pick(&own_faults)));
+                let lead = if operations.len() > 1 { length / 4 } else { 80 * MS };
+                faults.push((end - chance.within(MS..=lead), chance.pick(&own_faults)));
             }
             let time = end + delay(chance);
             match chance.below(5) {
-                _ if trial == 0 && has_stop => faults.push((time, chance.pick(&stops))),
+                _ if trial == 0 && has_stop => {
+                    faults.push((time, if chance.once_in(4) { Fault::CleanRestart } else { chance.pick(&stops) }))
+                }
                 0 | 1 if has_faults => faults.push((time, chance.pick(&own_faults))),
                 0..=2 => operations.push((time, chance.pick(&any_operation))),
                 3 => operations.push((time, chance.pick(&own_operations))),
@@ -154,6 +176,7 @@ impl Events {
             }
             end += chance.within(length / 3..=length);
         }
+        faults.sort_by_key(|(time, _)| *time);
         let [primary, source] = [(); 2].map(|()| chance.pick(&layout.primaries));
         let any_node = chance.below(plan.nodes() as u64) as Node;
         let victim = Some(if focus == Focus::Replication || chance.once_in(4) { any_node } else { primary });

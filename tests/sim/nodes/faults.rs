@@ -6,8 +6,10 @@ use super::events::Durations;
 use super::fleet::{BUS_PORT, Fleet, Node, PORT, eventually};
 use super::loss::Stop;
 use super::operator::Operation;
+use super::oracle::{self, Place};
 use super::plan::Plan;
 use super::round::Round;
+use super::steps;
 use crate::chance::Chance;
 use crate::kernel::disk::{Call, Health};
 use crate::kernel::network::{Rule, SlowLink};
@@ -130,14 +132,20 @@ impl<'a> Injector<'a> {
         for (time, fault) in &self.round.faults {
             self.run_until(*time);
             let node = self.round.target(&mut self.chance);
-            if self.round.operations.iter().any(|(other, _)| other == time) {
+            if self.round.durations == Durations::FromHandover {
+                steps::await_handover(self.chance.within(1..=3));
+            } else if self.round.operations.iter().any(|(other, _)| other == time) {
                 self.round.skip_steps(&mut self.chance);
             }
             let longest = match self.round.durations {
                 Durations::Short if !self.chance.once_in(8) => self.chance.pick(&[50 * MS, 200 * MS]),
                 _ => self.chance.pick(&[10 * MS, 500 * MS, 3 * SECOND, 5 * SECOND]),
             };
-            let min_duration = if self.round.durations == Durations::UntilEnd { self.round.end - time } else { 0 };
+            let min_duration = if matches!(self.round.durations, Durations::UntilEnd | Durations::FromHandover) {
+                self.round.end - time
+            } else {
+                0
+            };
             let duration = min_duration + self.chance.within(MS..=longest);
             trace!("=== {fault:?} on node{node} for {} ms", duration / MS);
             let repairs = self.inject(*fault, node);
@@ -293,11 +301,28 @@ impl<'a> Injector<'a> {
             let has_exited = self.fleet.exit_status(node).is_some();
             assert!(has_exited || self.round.risks().has_bad_disk(node), "node{node} does not shut down");
             stop = if self.fleet.exit_status(node) == Some(0) { stop } else { Stop::Crash };
+            if stop == Stop::Clean && !self.may_exit.contains(&pid) && !self.round.has_operation(Operation::RestartAof)
+            {
+                self.check_final_files(node);
+            }
         }
         trace!("=== node{node} stops: {stop:?}");
         kernel::with(|kernel| if stop == Stop::PowerLoss { kernel.cut_power(host) } else { kernel.kill(pid) });
         self.record_stop(node, stop);
         vec![Repair::Start(node)]
+    }
+
+    /// However slow its disk, a primary that exits cleanly has made all acknowledged writes durable.
+    fn check_final_files(&self, node: Node) {
+        let may_be_demoted = self.has_promoted
+            || self.round.has_operation(Operation::Failover)
+            || self.fleet.plan.has_automatic_failover();
+        if self.round.layout.primaries.contains(&node) && !may_be_demoted {
+            oracle::check_acknowledged(
+                self.fleet.host(node),
+                if self.fleet.plan.has_aof() { Place::Aof } else { Place::Dump },
+            );
+        }
     }
 
     /// Sends SIGTERM, sometimes after SHUTDOWN. Only the signal is certain to reach a node under other faults and operations.

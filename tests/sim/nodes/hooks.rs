@@ -6,7 +6,7 @@ use super::operator::Operation;
 use super::oracle;
 use super::plan::Plan;
 use super::round::Round;
-use super::steps;
+use super::steps::{self, Step};
 use super::workload::records;
 use crate::kernel;
 use coreslot::base::simulation::{self, Hooks, RarePath};
@@ -34,25 +34,19 @@ const TIMEOUTS: [&str; 5] =
 pub fn begin_round(round: &Round) {
     IS_CALM.store(round.faults.is_empty(), Ordering::Relaxed);
     MAY_FLUSH.store(round.flushes || round.has_operation(Operation::FlushDatabase), Ordering::Relaxed);
-    oracle::require_for_claims(round.copies_of_imports());
+    oracle::begin_round(round.copies_of_imports());
 }
 
 fn on_event(event: Event<'_>) {
     let host = kernel::with(|kernel| kernel.host());
     let (is_cut, is_step) = (matches!(event, Event::Data(Occasion::Cut(_), _)), matches!(event, Event::Serialized));
-    let is_milestone = is_cut
-        || matches!(
-            event,
-            Event::Data(Occasion::Loaded, _)
-                | Event::Promoted
-                | Event::Exported(_)
-                | Event::Imported(_)
-                | Event::Claimed(_)
-        );
+    let step = match event {
+        Event::Data(Occasion::Cut(_) | Occasion::Loaded, _) | Event::Promoted => Some(Step::Major),
+        Event::Exported(_) | Event::Imported(_) | Event::Claimed(_) => Some(Step::Handover),
+        _ => None,
+    };
     oracle::handle(host, event);
-    if is_milestone {
-        steps::count(true);
-    }
+    step.into_iter().for_each(steps::count);
     if is_cut {
         records::react(host);
     } else if is_step {
@@ -83,7 +77,7 @@ impl log::Log for Logger {
             if record.level() <= log::Level::Info {
                 log_barrier::request();
             }
-            steps::count(false);
+            steps::count(Step::Any);
         }
     }
 

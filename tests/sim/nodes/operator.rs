@@ -160,6 +160,12 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
 fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String> {
     let old = fleet.standalone_primary();
     let new = chance.pick(&fleet.siblings(old));
+    // Each history ends and begins in a database of its own.
+    let mark = |node: Node| {
+        let lines = [format!("SELECT {}", node as u64 % DATABASES), "INCR terms".into()];
+        _ = fleet.connect(node).and_then(|mut client| lines.iter().try_for_each(|line| client.run(line).map(drop)));
+    };
+    mark(old);
     let timeout = chance.pick(&[1, 2000, 2000]);
     let result = fleet.run(old, &format!("FAILOVER TO {} {PORT} TIMEOUT {timeout}", fleet.address(new).ip()));
     if chance.once_in(6) {
@@ -171,6 +177,7 @@ fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String
         if state == "no-failover" { Ok(info.get("role") == "slave") } else { Err(state.into()) }
     });
     if has_failed_over {
+        mark(new);
         fleet.set_standalone_primary(new);
         let line = format!("REPLICAOF {} {PORT}", fleet.address(new).ip());
         fleet.siblings(new).into_iter().for_each(|node| _ = fleet.run_until_ok(node, &line));

@@ -7,7 +7,7 @@ use super::faults::Fault;
 use super::fleet::{Fleet, Node, PORT, eventually};
 use super::operator::Operation;
 use super::plan::DATABASES;
-use super::round::{Round, TAGS, hash_tag, slots_of};
+use super::round::{Round, TAGS, hash_tag, slot_of, slots_of};
 use super::value::Value;
 use crate::chance::Chance;
 use crate::kernel::{self, MS};
@@ -142,6 +142,8 @@ fn move_keys_of(slot: u16, fleet: &Fleet, layout: &Layout, [source, target]: [No
             kernel::sleep(chance.below(3 * MS));
         }
     }
+    // Let clients meet the slot of the ledger while it is open and empty on the source.
+    kernel::sleep(chance.below(if (0..TAGS.len()).any(|tag| slot_of(tag) == slot) { 300 * MS } else { 0 }));
     for node in [target, source] {
         fleet.run_until_ok(node, &format!("CLUSTER SETSLOT {slot} NODE {}", layout.ids[target]));
     }

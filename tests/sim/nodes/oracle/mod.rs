@@ -54,6 +54,8 @@ struct Machine {
     config_epoch: u64,
     /// The highest value that each [`PROMISE`] key has ever had.
     held: BTreeMap<(Place, Name), u64>,
+    /// The last value of each such key that this process has acknowledged in this round.
+    acknowledged: BTreeMap<String, u64>,
 }
 
 static ORACLE: Mutex<Option<(BTreeMap<HostId, Machine>, Past)>> = Mutex::new(None);
@@ -94,7 +96,14 @@ pub struct Copies {
 
 static REQUIRED_COPIES: Mutex<Vec<Copies>> = Mutex::new(Vec::new());
 
-pub fn require_for_claims(copies: Vec<Copies>) {
+/// Starts a round, with the copies that its claims need.
+pub fn begin_round(copies: Vec<Copies>) {
+    ORACLE
+        .lock()
+        .unwrap()
+        .iter_mut()
+        .flat_map(|(machines, _)| machines.values_mut())
+        .for_each(|it| it.acknowledged.clear());
     *REQUIRED_COPIES.lock().unwrap() = copies;
 }
 
@@ -130,6 +139,17 @@ pub fn digest(host: HostId, place: Place) -> Result<u64, String> {
 /// Returns whether a [`PROMISE`] key has ever reached `value` in a copy.
 pub fn has_held(host: HostId, place: Place, key: &str, value: u64) -> bool {
     with(host, |machine, _| machine.held.get(&(place, Name::Key(0, key.into()))) >= Some(&value))
+}
+
+pub fn record_acknowledged(host: HostId, key: &str, value: u64) {
+    with(host, |machine, _| machine.acknowledged.insert(key.into(), value));
+}
+
+/// Asserts that the acknowledged values of the [`PROMISE`] keys have reached a copy.
+pub fn check_acknowledged(host: HostId, place: Place) {
+    for (key, value) in with(host, |machine, _| machine.acknowledged.clone()) {
+        assert!(has_held(host, place, &key, value), "the {place:?} lacks the acknowledged {key} = {value}");
+    }
 }
 
 impl Machine {

@@ -90,7 +90,7 @@ pub fn read(session: &mut Session<'_>) -> Result<(), Lost> {
 }
 
 fn run(session: &mut Session<'_>, protection: Protection, is_read_only: bool) -> Result<(), Lost> {
-    let (longest, plain_share) = (session.chance.pick(&[1, 4, 12]), session.chance.pick(&[1, 4, 100]));
+    let (longest, plain_share) = (session.chance.pick(&[1, 4, 12]), session.chance.pick(&[1, 1, 4, 100]));
     let waits = !is_read_only && !session.is_proxied && session.chance.once_in(4);
     while session.next_request() {
         let count = session.chance.within(1..=longest);
@@ -179,7 +179,16 @@ fn execute(
         [asking, if unit.is_multi { transaction(commands) } else { commands }].concat()
     };
     let (invoked, mut redirected) = (kernel::now(), Vec::new());
-    let mut result = session.client.send(&units.iter().flat_map(commands).collect::<Vec<_>>());
+    let all = Vec::from_iter(units.iter().flat_map(commands));
+    let mut result = if units[units.len() - 1].is_multi && session.chance.once_in(3) {
+        // Whatever was checked when the commands were queued may no longer hold at EXEC.
+        session.client.send(&all[..all.len() - 1]).and_then(|()| {
+            session.pause_across_event();
+            session.client.send(&all[all.len() - 1..])
+        })
+    } else {
+        session.client.send(&all)
+    };
     // Some clients disconnect without reading their replies.
     if session.chance.once_in(100) {
         result = Err(Lost::Closed);

@@ -23,7 +23,7 @@ use super::grammar::Args;
 use super::round::{self, Round, TAGS, slots_of};
 use super::value::Value;
 use crate::chance::Chance;
-use crate::kernel::{self, Pid, SECOND, US};
+use crate::kernel::{self, MS, Pid, SECOND, US};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -83,8 +83,8 @@ const WORKLOADS: &[Row] = &[
 
 /// The workloads whose keys must not be flushed, nor evicted without a TTL.
 const DURABLE_WORKLOADS: &[Row] = &[
-    ("ledger", ledger::write, Target::Primary, 1..=1),
-    ("ledger", ledger::write, Target::PrimaryOrProxy, 0..=3),
+    ("ledger", ledger::write, Target::Hot, 1..=2),
+    ("ledger", ledger::write, Target::PrimaryOrProxy, 0..=2),
     ("reader", ledger::read, Target::AnyNode, 0..=2),
     ("tracker", tracking::run, Target::AnyNode, 0..=1),
     ("scanner", keyspace::scan, Target::Primary, 0..=1),
@@ -184,6 +184,22 @@ impl<'a> Session<'a> {
         kernel::sleep(self.round.think_time(&mut self.chance));
         self.requests_left = self.requests_left.saturating_sub(1);
         self.requests_left > 0 && !self.round.is_stopping()
+    }
+
+    /// Waits for a moment, or until during or after the next event.
+    fn pause_across_event(&mut self) {
+        let longest = self.chance.pick(&[20 * MS, 200 * MS]);
+        let (now, chance) = (kernel::now(), &mut self.chance);
+        let until_event = self.round.next_event(now).unwrap_or(now) - now;
+        match chance.below(5) {
+            0 => kernel::sleep(chance.below(100 * US)),
+            1 => kernel::sleep(chance.below(4 * MS)),
+            2 => {
+                kernel::sleep(until_event);
+                self.round.skip_steps(chance);
+            }
+            _ => kernel::sleep(until_event + chance.below(longest)),
+        }
     }
 
     /// Returns a random hash tag that the connected node's shard probably owns. Through a proxy, any tag may be returned.

@@ -56,6 +56,11 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
                 return Ok(());
             }
         }
+        if round.fleet.pid(node) == session.server
+            && ![Operation::MoveSlot, Operation::MoveKeys].iter().any(|it| round.has_operation(*it))
+        {
+            oracle::record_acknowledged(round.fleet.host(node), &key, value);
+        }
         let on_disk = always_syncs || matches!(policy, AckPolicy::Disk | AckPolicy::ReplicaDisk);
         require(usize::from(on_disk), &[node], Place::Aof, "the reply");
         require(usize::from(policy.waits_for_replicas()), &replicas, Place::Memory, "the reply");

@@ -2,7 +2,6 @@
 //! traffic uses those keys, so a lost wake-up or element cannot be hidden by a later one.
 
 use super::{Session, transaction};
-use crate::kernel::{self, MS, US};
 use crate::nodes::client::{Lost, args};
 use crate::nodes::round::TAGS;
 use crate::nodes::value::Value;
@@ -41,7 +40,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             rival.pipeline(&[args(&format!("BLPOP {key} {second} 0.001"))])?;
         }
         session.client.send(&[expand(block, &key)])?;
-        pause(session);
+        session.pause_across_event();
         let mut commands = match session.chance.below(6) {
             0 => transaction(vec![expand(add, &key), args(&format!("DEL {third}"))]),
             1 => vec![expand(add, &third), args(&format!("RENAME {third} {key}"))],
@@ -69,19 +68,4 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         assert!(is_kept, "{block} on {key} returned {reply:?}, and left {left:?}");
     }
     Ok(())
-}
-
-/// Waits for a moment, until the timeout is near, or until during or after the next event.
-fn pause(session: &mut Session<'_>) {
-    let (now, chance) = (kernel::now(), &mut session.chance);
-    let until_event = session.round.next_event(now).unwrap_or(now) - now;
-    match chance.below(5) {
-        0 => kernel::sleep(chance.below(100 * US)),
-        1 => kernel::sleep(chance.below(4 * MS)),
-        2 => {
-            kernel::sleep(until_event);
-            session.round.skip_steps(chance);
-        }
-        _ => kernel::sleep(until_event + chance.below(200 * MS)),
-    }
 }
