@@ -3,6 +3,7 @@
 #![warn(missing_docs)]
 
 pub mod acceptor;
+pub mod affinity;
 pub mod bus;
 pub mod clock;
 pub mod commit;

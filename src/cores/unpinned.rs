@@ -1,7 +1,7 @@
 //! Sets the CPU affinity of background threads. They would otherwise inherit the bus core's CPU, and compete with gossip.
 
+use crate::affinity::{self, Assignment, Role};
 use coreslot_base::lock::lock;
-use rustix::thread::{CpuSet, sched_setaffinity};
 use std::io;
 use std::sync::Mutex;
 
@@ -10,20 +10,46 @@ use std::sync::Mutex;
 pub struct Placement {
     /// The default CPUs.
     pub general: Vec<usize>,
-    /// The CPUs of each data core's NUMA node.
+    /// The CPUs for each data core's loader, on that core's NUMA node.
     pub near: Vec<Vec<usize>>,
+    /// With `isolcpus`, the sets of CPUs between which the kernel does not move threads, best first. Each thread gets one of them
+    /// instead of `general`.
+    pub domains: Vec<Vec<usize>>,
 }
 
-static PLACEMENT: Mutex<Placement> = Mutex::new(Placement { general: Vec::new(), near: Vec::new() });
+impl Placement {
+    /// Returns the CPUs for a new thread. `workers` holds one CPU of each running worker.
+    fn choose(&self, role: Role, workers: &[usize]) -> &[usize] {
+        if let Role::Loader(core) = role
+            && let Some(near) = self.near.get(core).filter(|near| !near.is_empty())
+        {
+            return near;
+        }
+        let load = |cpus: &&Vec<usize>| workers.iter().filter(|cpu| cpus.contains(cpu)).count() / cpus.len().max(1);
+        self.domains.iter().min_by_key(load).unwrap_or(&self.general)
+    }
+}
 
-/// Sets the CPUs of the threads that start from now on.
+static PLACEMENT: Mutex<Placement> =
+    Mutex::new(Placement { general: Vec::new(), near: Vec::new(), domains: Vec::new() });
+
+/// Sets the CPUs of the threads that start from now on. A running thread moves only if its domain no longer exists, as when a new
+/// data core takes its CPU.
 pub fn configure(placement: Placement) {
-    *lock(&PLACEMENT) = placement;
+    let mut current = lock(&PLACEMENT);
+    if placement.domains != current.domains {
+        affinity::reassign(|role, cpus, workers| {
+            let has_domain = placement.domains.iter().any(|domain| domain == cpus);
+            (matches!(role, Role::Worker | Role::Light) && !has_domain).then(|| placement.choose(role, workers))
+        });
+    }
+    *current = placement;
 }
 
-/// Moves the calling thread to the background CPUs.
-pub fn enter() {
-    restrict(&lock(&PLACEMENT).general);
+/// Moves the calling thread to the background CPUs. The thread should hold the result until it ends.
+#[must_use]
+pub fn enter() -> Option<Assignment> {
+    enter_as(Role::Worker)
 }
 
 /// Starts a detached background thread.
@@ -31,11 +57,15 @@ pub fn enter() {
 /// # Errors
 /// If the thread cannot be created.
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    let run = move || {
-        enter();
-        work();
-    };
-    std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
+    spawn_as(Role::Worker, name, work)
+}
+
+/// Starts a background thread that mostly sleeps, and so needs no CPU of its own.
+///
+/// # Errors
+/// If the thread cannot be created.
+pub fn spawn_light(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    spawn_as(Role::Light, name, work)
 }
 
 /// Starts a background thread on a data core's NUMA node, so that its allocations are local to that core.
@@ -43,19 +73,43 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()>
 /// # Errors
 /// If the thread cannot be created.
 pub fn spawn_near(core: usize, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    let cpus = lock(&PLACEMENT).near.get(core).cloned().unwrap_or_default();
-    spawn(name, move || {
-        restrict(&cpus);
-        work();
-    })
+    spawn_as(Role::Loader(core), name, work)
 }
 
-fn restrict(cpus: &[usize]) {
-    let mut set = CpuSet::new();
-    cpus.iter().filter(|cpu| **cpu < CpuSet::MAX_CPU).for_each(|cpu| set.set(*cpu));
-    if !cpus.is_empty()
-        && let Err(error) = sched_setaffinity(None, &set)
-    {
-        log::debug!("Setting the CPUs of a background thread failed: {error}");
+fn spawn_as(role: Role, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    let run = move || {
+        let _assignment = enter_as(role);
+        work();
+    };
+    std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
+}
+
+fn enter_as(role: Role) -> Option<Assignment> {
+    // Hold the lock until the thread is registered, so that two new threads do not choose the same CPU.
+    let placement = lock(&PLACEMENT);
+    if placement.general.is_empty() {
+        return None;
+    }
+    affinity::assign(role, placement.choose(role, &affinity::workers()))
+        .inspect_err(|error| log::debug!("Setting the CPUs of a background thread failed: {error}"))
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workers_share_a_cpu_only_when_none_is_free() {
+        let domains = vec![vec![0, 1], vec![15], vec![14]];
+        let placement = Placement { general: vec![0, 1, 2, 14, 15], near: vec![vec![2]], domains };
+        let mut workers = Vec::new();
+        for _ in 0..7 {
+            workers.push(placement.choose(Role::Worker, &workers)[0]);
+        }
+        assert_eq!(workers, [0, 0, 15, 14, 0, 0, 15]);
+        assert_eq!(placement.choose(Role::Worker, &[0, 0, 14]), [15], "the CPU of a finished worker is reused");
+        assert_eq!(placement.choose(Role::Loader(0), &workers), [2]);
+        assert_eq!(Placement { domains: Vec::new(), ..placement }.choose(Role::Worker, &workers), [0, 1, 2, 14, 15]);
     }
 }

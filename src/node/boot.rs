@@ -8,7 +8,7 @@ use super::listeners::{self, Listeners};
 use super::log::{self as node_log, LogDrain};
 use super::nodes_file::NodesFile;
 use super::pid_file::PidFile;
-use super::pinning::Pinning;
+use super::pinning::{self, Pinning};
 use super::saver::Saver;
 use super::title::Title;
 use super::{greeting, open_files, service};
@@ -129,6 +129,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let users = Arc::new(config.initial_users()?);
     greeting::log(&config, &users, cores, cpus.len().max(1));
     let pinning = Pinning::choose(&config, &cpus, cores);
+    pinning.place_early_threads();
     let hasher = KeyHasher::new(config.hash_seed().unwrap_or_else(|| random.next_u64()));
     let registry = registry(&config);
     let settings = Arc::new(config.settings());
@@ -160,7 +161,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let resolver = Resolver::new(bus_waker.try_clone()?);
     let aof_writer = LogWriter::start(directory, group_commit.clone())?;
     let background_purge = config.flag(key!("jemalloc-bg-thread"));
-    bus_cpu.into_iter().for_each(pin_bus_core);
+    let _assignment = bus_cpu.and_then(|cpu| pinning::pin("The bus core", cpu));
     http.serve()?;
     process.attach(bus_waker.try_clone()?, heap.clone())?;
     let resources =
@@ -221,12 +222,6 @@ fn registry(config: &Config) -> &'static Registry {
     let mut registry = Registry::new();
     registry.rename(config.renames());
     Box::leak(Box::new(registry))
-}
-
-fn pin_bus_core(cpu: usize) {
-    if !core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
-        log::warn!("The bus core can't be pinned to CPU {cpu}: not permitted. Running unpinned.");
-    }
 }
 
 fn allows_epoll(config: &Config) -> bool {

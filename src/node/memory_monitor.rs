@@ -20,7 +20,7 @@ const RATE: u64 = 500_000;
 /// # Errors
 /// If it cannot be spawned.
 pub fn start(gauge: HeapGauge) -> io::Result<()> {
-    unpinned::spawn("memory", move || run(&gauge))
+    unpinned::spawn_light("memory", move || run(&gauge))
 }
 
 /// Returns the process's RSS in bytes.

@@ -3,18 +3,15 @@
 //! On a dedicated machine, each core is pinned to its own CPU. The cores are not pinned if other nodes use the CPUs (Redis users
 //! often run one node per CPU), if a container has a CPU quota instead of dedicated CPUs, or if a seccomp filter would kill a
 //! process that sets its affinity. The reason is then logged. Explicit configuration overrides these checks.
-//!
-//! A node claims a CPU by binding an abstract Unix socket named after it. The kernel grants each name to one process, and
-//! releases it when that process exits.
 
+mod claims;
 mod topology;
 
 use super::config::{Config, key};
+use claims::{Claim, Claims};
 use core_affinity::CoreId;
+use coreslot_cores::affinity::{self, Assignment};
 use coreslot_cores::unpinned;
-use std::io::ErrorKind;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixListener};
 use std::process::{Command, Stdio};
 use topology::Topology;
 
@@ -28,10 +25,9 @@ pub struct Pinning {
     data: Vec<Option<CoreId>>,
     /// The CPU of the bus core.
     pub bus: Option<usize>,
-    /// The sockets that reserve the CPUs for this node.
-    claims: Vec<UnixListener>,
+    claims: Claims,
     /// The CPUs that data cores may be pinned to; empty if pinning is off.
-    usable: Vec<CoreId>,
+    usable: Vec<usize>,
     topology: Topology,
 }
 
@@ -44,21 +40,14 @@ impl Pinning {
             return Pinning::none(cores);
         }
         let topology = Topology::read("/sys/devices/system".as_ref(), &Vec::from_iter(cpus.iter().map(|cpu| cpu.id)));
-        let cpus = &Vec::from_iter(topology.order().iter().map(|&id| CoreId { id }));
-        let all: Vec<CoreId> =
-            if list.is_empty() { cpus.to_vec() } else { list.into_iter().map(|id| CoreId { id }).collect() };
-        if is_explicit {
-            let bus = config.bus_cpu().or(free_cpu(config, cpus, cores));
-            return Pinning {
-                data: (0..cores).map(|core| Some(all[core % all.len()])).collect(),
-                bus,
-                claims: Vec::new(),
-                usable: all,
-                topology,
-            };
-        }
-        match Pinning::claim(&all, cores) {
-            Ok(pinning) => Pinning { usable: all, topology, ..pinning },
+        let usable = if list.is_empty() { topology.order().to_vec() } else { list };
+        let chosen = if is_explicit {
+            Ok(Pinning::explicit(config, &topology, &usable, cores))
+        } else {
+            Pinning::automatic(&usable, cores)
+        };
+        match chosen {
+            Ok(pinning) => Pinning { usable, topology, ..pinning },
             Err(reason) => {
                 log::info!("The cores are not pinned to CPUs: {reason}. To override, set pin-cores yes or cpu-list.");
                 Pinning::none(cores)
@@ -70,27 +59,64 @@ impl Pinning {
     /// node has claimed.
     pub fn cpu_of(&mut self, core: usize) -> Option<CoreId> {
         while self.data.len() <= core {
-            let cores_on = |cpu: &CoreId| self.data.iter().filter(|taken| **taken == Some(*cpu)).count();
-            let demand = |cpu: &&CoreId| (cores_on(cpu), claim(cpu.id).is_err(), self.bus == Some(cpu.id));
-            let cpu = self.usable.iter().min_by_key(demand).copied();
-            self.claims.extend(cpu.and_then(|cpu| claim(cpu.id).ok()).flatten());
-            self.data.push(cpu);
+            let cores_on = |id: usize| self.data.iter().filter(|taken| **taken == Some(CoreId { id })).count();
+            let mut cpus = self.usable.clone();
+            let fewest = cpus.iter().map(|cpu| cores_on(*cpu)).min();
+            cpus.retain(|cpu| Some(cores_on(*cpu)) == fewest);
+            // If no CPU is free, share with this node's bus core before another node's.
+            cpus.sort_by_key(|cpu| self.bus != Some(*cpu));
+            let mut claim = |kind| {
+                cpus.iter().find(|&&cpu| (kind != Claim::Data || self.bus != Some(cpu)) && self.claims.take(cpu, kind))
+            };
+            let cpu = claim(Claim::Data).or_else(|| claim(Claim::SharedData)).or(cpus.first());
+            self.data.push(cpu.map(|&id| CoreId { id }));
         }
         self.data[core]
     }
 
-    /// Sets the CPUs of background threads that start from now on, based on where the cores are pinned.
+    /// Sets the CPUs of background threads, based on where the cores are pinned.
     pub fn place_background_threads(&self) {
         let data = Vec::from_iter(self.data.iter().flatten().map(|cpu| cpu.id));
-        unpinned::configure(self.topology.background(&data, self.bus));
+        let claimed = if self.topology.has_isolated_cpus() { claims::all() } else { Vec::new() };
+        unpinned::configure(self.topology.background(&data, self.bus, &claimed));
+    }
+
+    /// Moves the threads that already run to the bus core's CPU, if the kernel would not move them off a data core's.
+    pub(crate) fn place_early_threads(&self) {
+        if let Some(cpu) = self.bus.filter(|_| self.topology.has_isolated_cpus()) {
+            affinity::move_other_threads(cpu);
+        }
     }
 
     fn none(cores: usize) -> Pinning {
         Pinning { data: vec![None; cores], ..Pinning::default() }
     }
 
-    /// Claims a free CPU for each data core.
-    fn claim(cpus: &[CoreId], cores: usize) -> Result<Pinning, &'static str> {
+    /// Follows the configuration, even if other nodes use the same CPUs. Free CPUs are preferred unless it names any.
+    fn explicit(config: &Config, topology: &Topology, cpus: &[usize], cores: usize) -> Pinning {
+        let has_list = !config.cpu_list().is_empty();
+        if !has_list
+            && config.bus_cpu().is_none()
+            && let Some(pinning) = Pinning::claim(cpus, cores, &[Claim::Data])
+        {
+            return pinning;
+        }
+        let (data, mut claims) = (Vec::from_iter(cpus.iter().copied().cycle().take(cores)), Claims::default());
+        for &cpu in &data {
+            claims.take(cpu, Claim::SharedData);
+        }
+        let candidates = match config.bus_cpu() {
+            Some(cpu) => vec![cpu],
+            // The kernel finds a CPU for an unpinned bus core, unless the CPUs are isolated.
+            None if has_list && !topology.has_isolated_cpus() => Vec::new(),
+            None => topology.order().iter().copied().filter(|cpu| !data.contains(cpu)).collect(),
+        };
+        let bus = candidates.iter().find(|cpu| claims.take(**cpu, Claim::Bus)).or(candidates.first()).copied();
+        Pinning::new(&data, bus, claims)
+    }
+
+    /// Claims a CPU for each core, unless the CPUs may be shared.
+    fn automatic(cpus: &[usize], cores: usize) -> Result<Pinning, &'static str> {
         if cores > cpus.len() {
             return Err("there are more cores than CPUs");
         }
@@ -104,27 +130,26 @@ impl Pinning {
         if has_seccomp_filter() && !may_pin() {
             return Err("seccomp blocks sched_setaffinity (systemd: SystemCallFilter)");
         }
-        let mut pinning = Pinning::default();
-        for cpu in cpus {
-            if pinning.data.len() == cores {
-                break;
-            }
-            if let Ok(claim) = claim(cpu.id) {
-                pinning.claims.extend(claim);
-                pinning.data.push(Some(*cpu));
-            }
-        }
-        if pinning.data.len() < cores {
-            return Err("other nodes on this host are pinned to them");
-        }
-        pinning.bus = cpus.iter().find(|cpu| !pinning.data.contains(&Some(**cpu))).map(|cpu| cpu.id);
-        Ok(pinning)
+        Pinning::claim(cpus, cores, &[Claim::Data, Claim::SharedData])
+            .ok_or("other nodes on this host are pinned to them")
+    }
+
+    fn claim(cpus: &[usize], cores: usize, kinds: &[Claim]) -> Option<Pinning> {
+        let mut claims = Claims::default();
+        let (data, bus) = claims::choose(cpus, cores, kinds, |cpu, kind| claims.take(cpu, kind))?;
+        Some(Pinning::new(&data, bus, claims))
+    }
+
+    fn new(data: &[usize], bus: Option<usize>, claims: Claims) -> Pinning {
+        Pinning { data: data.iter().map(|&id| Some(CoreId { id })).collect(), bus, claims, ..Pinning::default() }
     }
 }
 
-/// Returns the first CPU that no data core uses. Returns `None` if there is none, or if `cpu-list` is set.
-fn free_cpu(config: &Config, cpus: &[CoreId], cores: usize) -> Option<usize> {
-    if config.cpu_list().is_empty() { cpus.get(cores).map(|cpu| cpu.id) } else { None }
+/// Pins the calling thread, or logs a warning that starts with `name`.
+pub(crate) fn pin(name: &str, cpu: usize) -> Option<Assignment> {
+    affinity::pin(cpu)
+        .inspect_err(|_| log::warn!("{name} can't be pinned to CPU {cpu}: not permitted. Running unpinned."))
+        .ok()
 }
 
 /// Returns whether the data cores take most of the CPUs, and leave at most one for the bus core.
@@ -140,19 +165,6 @@ fn is_in_container() -> bool {
     std::process::id() == 1
         || std::fs::read_link("/proc/self/ns/pid").is_ok_and(|namespace| namespace.as_os_str() != HOST_NAMESPACE)
         || ["/.dockerenv", "/run/.containerenv"].iter().any(|marker| std::fs::metadata(marker).is_ok())
-}
-
-/// The error for a CPU that is already claimed.
-struct Taken;
-
-/// Claims a CPU for this node. Returns `None` if abstract sockets are unavailable, as in some sandboxes.
-fn claim(cpu: usize) -> Result<Option<UnixListener>, Taken> {
-    let address = SocketAddr::from_abstract_name(format!("coreslot-cpu-{cpu}"));
-    match address.and_then(|address| UnixListener::bind_addr(&address)) {
-        Ok(listener) => Ok(Some(listener)),
-        Err(error) if error.kind() == ErrorKind::AddrInUse => Err(Taken),
-        Err(_) => Ok(None),
-    }
 }
 
 /// Returns whether this process runs under a seccomp filter.
@@ -176,19 +188,6 @@ pub fn try_to_pin() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn two_nodes_have_no_cpu_in_common() {
-        // These CPUs do not exist; only the socket names are tested.
-        let cpus: Vec<CoreId> = (100_000..100_004).map(|id| CoreId { id }).collect();
-        let claimed =
-            |cores: usize| -> Vec<_> { (0..cores).filter_map(|core| claim(cpus[core].id).ok()).flatten().collect() };
-        let first = claimed(3);
-        assert_eq!(first.len(), 3);
-        assert_eq!(claimed(4).len(), 1);
-        drop(first);
-        assert_eq!(claimed(4).len(), 4);
-    }
 
     #[test]
     fn explicit_cpu_list_is_used() {

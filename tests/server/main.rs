@@ -44,6 +44,7 @@ mod one_node_cluster;
 mod other_settings;
 mod paused_replica;
 mod persistence;
+mod pinning;
 mod pipelines;
 mod platforms;
 mod protocol_bad_input;

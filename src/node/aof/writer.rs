@@ -159,7 +159,7 @@ impl LogWriter {
         let shared =
             Arc::new(Shared::new(Thread::new(directory, files, outgoing, sizes.clone(), commit.clone()), commit));
         let (synced, worker) = (Arc::downgrade(&shared), shared.clone());
-        unpinned::spawn("aof-sync", move || {
+        unpinned::spawn_light("aof-sync", move || {
             for (file, tickets) in to_sync {
                 let result = file.sync_data();
                 let Some(shared) = synced.upgrade() else { break };
@@ -167,7 +167,7 @@ impl LogWriter {
             }
         })?;
         let thread = std::thread::Builder::new().name("aof".into()).spawn(move || {
-            unpinned::enter();
+            let _assignment = unpinned::enter();
             worker.run();
         })?;
         Ok(LogWriter { shared, events, unconfirmed: RefCell::default(), sizes, thread: Some(thread) })

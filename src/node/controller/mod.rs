@@ -358,7 +358,9 @@ impl ControlPlane for Controller {
         self.dispatch_chunks(outgoing);
         self.tick_loading(outgoing);
         self.tick_rdb(outgoing);
-        self.tls_reloader.tick(&self.config, &self.identity, now().mono_ms);
+        let now_ms = now().mono_ms;
+        self.tls_reloader.tick(&self.config, &self.identity, now_ms);
+        coreslot_cores::affinity::restore(now_ms);
         self.advance_client_pause(outgoing);
         self.tick_replication(outgoing);
         self.poll_sequencer(outgoing);

@@ -75,7 +75,7 @@ pub(super) fn start(listeners: &[TcpListener], connector: Connector) -> io::Resu
     let shared = Arc::new((Mutex::new(queue), connector, waker, done));
     for _ in 0..WORKERS {
         let shared = Arc::clone(&shared);
-        unpinned::spawn("http", move || {
+        unpinned::spawn_light("http", move || {
             let (queue, connector, waker, done) = &*shared;
             let next = || queue.lock().ok()?.recv().ok();
             while let Some(job) = next() {
@@ -86,7 +86,7 @@ pub(super) fn start(listeners: &[TcpListener], connector: Connector) -> io::Resu
     }
     let (wake_stream, connections) = (wake.to_stream()?, BTreeMap::new());
     let event_loop = EventLoop { listeners, stop, connections, next_id: 0, jobs, responses, wake, wake_stream };
-    unpinned::spawn("http", move || event_loop.run())?;
+    unpinned::spawn_light("http", move || event_loop.run())?;
     Ok(handle)
 }
 

@@ -12,6 +12,8 @@ pub struct Topology {
     order: Vec<usize>,
     /// The CPUs of each NUMA node.
     nodes: Vec<Vec<usize>>,
+    /// The CPUs that `isolcpus` excludes from load balancing.
+    isolated: Vec<usize>,
 }
 
 impl Topology {
@@ -25,7 +27,12 @@ impl Topology {
             siblings.iter().filter(|sibling| *sibling < cpu && allowed.contains(sibling)).count()
         });
         let nodes = list("node/online").into_iter().map(|node| list(&format!("node/node{node}/cpulist"))).collect();
-        Topology { order, nodes }
+        Topology { order, nodes, isolated: list("cpu/isolated") }
+    }
+
+    /// Returns whether this process may use an isolated CPU.
+    pub fn has_isolated_cpus(&self) -> bool {
+        self.order.iter().any(|cpu| self.isolated.contains(cpu))
     }
 
     /// Returns the CPUs in the order in which they are assigned to the node's cores.
@@ -35,15 +42,36 @@ impl Topology {
 
     /// Returns the CPUs on which background threads may run. The bus core's CPU is excluded, unless every other CPU runs a data
     /// core. In that case it is the best one to share: the bus core is mostly idle, whereas a slowed data core delays the whole
-    /// node.
-    pub fn background(&self, data: &[usize], bus: Option<usize>) -> Placement {
+    /// node. `claimed` lists the CPUs of other nodes.
+    pub fn background(&self, data: &[usize], bus: Option<usize>, claimed: &[usize]) -> Placement {
         let has_spare = self.order.iter().any(|cpu| !data.contains(cpu) && Some(*cpu) != bus);
         let general = Vec::from_iter(self.order.iter().copied().filter(|cpu| !has_spare || Some(*cpu) != bus));
         let near = |cpu: &usize| {
+            // Loaders run in parallel only if each has a CPU, and a data core has little else to do during a load.
+            if self.has_isolated_cpus() {
+                return vec![*cpu];
+            }
             let node = self.nodes.iter().find(|node| node.contains(cpu));
             node.into_iter().flatten().copied().filter(|cpu| general.contains(cpu)).collect()
         };
-        Placement { near: data.iter().map(near).collect(), general }
+        Placement { near: data.iter().map(near).collect(), general, domains: self.domains(data, bus, claimed) }
+    }
+
+    /// Groups the free CPUs by scheduling domain: first those that the kernel balances, then each isolated one. The latter are in
+    /// reverse order, because later cores and nodes take the first. If no CPU is free, returns the bus core's.
+    fn domains(&self, data: &[usize], bus: Option<usize>, claimed: &[usize]) -> Vec<Vec<usize>> {
+        if !self.has_isolated_cpus() {
+            return Vec::new();
+        }
+        let is_free = |cpu: &usize| !data.contains(cpu) && !claimed.contains(cpu) && Some(*cpu) != bus;
+        let (isolated, balanced): (Vec<_>, Vec<_>) =
+            self.order.iter().copied().filter(is_free).partition(|cpu| self.isolated.contains(cpu));
+        let mut domains = Vec::from_iter(Some(balanced).filter(|cpus| !cpus.is_empty()));
+        domains.extend(isolated.into_iter().rev().map(|cpu| vec![cpu]));
+        if domains.is_empty() {
+            domains.extend(bus.map(|cpu| vec![cpu]));
+        }
+        domains
     }
 }
 
@@ -84,8 +112,27 @@ mod tests {
     fn loaders_stay_on_their_node_and_off_the_bus_cpu() {
         // The last NUMA node has memory but no CPUs.
         let topology = machine(&[], &["0,2,4", "1,3,5", ""], &[0, 1, 2, 3, 4]);
-        let expected = Placement { general: vec![0, 1, 3, 4], near: vec![vec![0, 4], vec![1, 3]] };
-        assert_eq!(topology.background(&[0, 1], Some(2)), expected);
-        assert_eq!(topology.background(&[0, 1, 2, 3], Some(4)).general, [0, 1, 2, 3, 4]);
+        let expected = Placement { general: vec![0, 1, 3, 4], near: vec![vec![0, 4], vec![1, 3]], domains: Vec::new() };
+        assert_eq!(topology.background(&[0, 1], Some(2), &[]), expected);
+        assert_eq!(topology.background(&[0, 1, 2, 3], Some(4), &[]).general, [0, 1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn background_threads_avoid_isolated_data_cores() {
+        for count in [16, 64] {
+            let (system, last) = (tempfile::tempdir().unwrap(), count - 1);
+            std::fs::create_dir(system.path().join("cpu")).unwrap();
+            std::fs::write(system.path().join("cpu/isolated"), format!("2-{last}\n")).unwrap();
+            // The process may use the CPUs from `first`. The data cores have those from 2 up to the bus core's.
+            let place = |first: usize, bus: usize, claimed: &[usize]| {
+                let topology = Topology::read(system.path(), &Vec::from_iter(first..count));
+                topology.background(&Vec::from_iter(2..bus), Some(bus), claimed)
+            };
+            assert_eq!(place(2, last - 2, &[]).domains, [[last], [last - 1]]);
+            assert_eq!(place(2, last - 2, &[last]).domains, [[last - 1]], "another node");
+            assert_eq!(place(2, last, &[]).domains, [[last]], "only the bus core's CPU is left");
+            assert_eq!(place(0, last - 1, &[]).domains, [vec![0, 1], vec![last]], "housekeeping CPUs");
+            assert_eq!(place(2, 4, &[]).near, [[2], [3]]);
+        }
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::listeners::Share;
 use crate::log::last_words;
-use crate::pinning::Pinning;
+use crate::pinning::{self, Pinning};
 use crate::start_error::StartError;
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits;
@@ -134,9 +134,7 @@ impl Starter {
         let ((ring_tx, ring_rx), (launch_tx, launch_rx)) = (mpsc::channel(), mpsc::channel());
         let builder = std::thread::Builder::new().name(format!("data-{core}")).stack_size(limits::SCRIPT_STACK);
         let thread = builder.spawn(move || {
-            if let Some(cpu) = cpu.filter(|cpu| !core_affinity::set_for_current(*cpu)) {
-                log::warn!("Data core {core} can't be pinned to CPU {}: not permitted. Running unpinned.", cpu.id);
-            }
+            let _assignment = cpu.and_then(|cpu| pinning::pin(&format!("Data core {core}"), cpu.id));
             let sizes = if tiny_io { RingOptions::TINY } else { RingOptions::default() };
             let ring = match Ring::with_backend(backend, RingOptions { sockets, rings: cores, ..sizes }) {
                 Ok(ring) => ring,
