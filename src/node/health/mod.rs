@@ -6,6 +6,8 @@
 mod drift;
 #[doc(hidden)]
 pub mod handover;
+#[doc(hidden)]
+pub mod load;
 mod local;
 pub mod report;
 pub mod survey;
@@ -19,7 +21,7 @@ use serde_json::{Value, json};
 use std::fmt;
 
 /// The names of all rules. Within a severity, findings are sorted in this order.
-pub const RULES: [&str; 20] = [
+pub const RULES: [&str; 22] = [
     "cluster-down",
     "quorum",
     "coverage",
@@ -40,6 +42,8 @@ pub const RULES: [&str; 20] = [
     "users",
     "functions",
     "versions",
+    "core-load",
+    "core-ports",
 ];
 
 /// The maximum number of items listed in a message.
@@ -52,6 +56,8 @@ pub enum Severity {
     Critical,
     /// The cluster serves requests, but a node failure or a failover could cause problems.
     Warning,
+    /// The node is healthy, but could serve more requests.
+    Advice,
 }
 
 impl Severity {
@@ -60,6 +66,7 @@ impl Severity {
         match self {
             Severity::Critical => "critical",
             Severity::Warning => "warning",
+            Severity::Advice => "advice",
         }
     }
 }
@@ -92,7 +99,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Applies all rules to a cluster or a standalone node. The most urgent finding comes first.
+/// Applies the rules that need one survey to a cluster or a standalone node. The most urgent finding comes first.
 pub fn assess(nodes: &[Node]) -> Vec<Finding> {
     let nodes = Vec::from_iter(nodes.iter().filter(|node| !node.is("handshake")));
     let entry = nodes.iter().find(|node| node.is("myself")).map(|node| shell_quote(&node.address));
@@ -136,9 +143,11 @@ pub fn to_json(nodes: &[Node], findings: &[Finding]) -> Value {
             "version": node.report().map(|report| report.version()),
         })
     };
+    let (advice, findings): (Vec<_>, Vec<_>) = findings.iter().partition(|it| it.severity == Severity::Advice);
     json!({
         "status": findings.first().map_or("ok", |finding| finding.severity.name()),
-        "findings": Vec::from_iter(findings.iter().map(finding)),
+        "findings": Vec::from_iter(findings.into_iter().map(finding)),
+        "advice": Vec::from_iter(advice.into_iter().map(finding)),
         "not_checked": not_checked(nodes),
         "nodes": Vec::from_iter(nodes.iter().map(node)),
     })

@@ -4,18 +4,20 @@ use super::{Result, any_node, seconds, value};
 use crate::base::escape;
 use crate::node::health::report::{Contact, Node};
 use crate::node::health::survey::{Depth, Surveyor};
-use crate::node::health::{self, Finding};
+use crate::node::health::{self, Finding, Severity, load};
 use crate::tools::access::{Access, option, switch};
 use clap::{ArgAction, ArgMatches, Command};
 use std::io::{self, Write};
 use std::time::Duration;
 
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The time over which the load of busy nodes is measured.
+const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn command() -> Command {
     Command::new("check")
         .about("Report each problem of a cluster, with the command that fixes it")
-        .after_help("The exit status is 1 if there is a problem.")
+        .after_help("The exit status is 1 if there is a problem. Advice on load does not count.")
         .arg(any_node())
         .arg(switch("json", "Print the report as JSON"))
         .arg(seconds("timeout", "3", "How long to wait for each reply"))
@@ -36,10 +38,14 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Err(format!("--timeout must be above 0 and at most {} seconds", MAX_TIMEOUT.as_secs()));
     }
     let (nodes, findings) = match survey(&address, access.clone().with_timeout(timeout)) {
-        Ok(nodes) => {
+        Ok((mut surveyor, nodes)) => {
             let ignored = Vec::from_iter(options.get_many::<String>("ignore").into_iter().flatten());
+            let applies = |rule: &str| !ignored.iter().any(|ignored| *ignored == rule);
             let mut findings = health::assess(&nodes);
-            findings.retain(|finding| !ignored.iter().any(|rule| *rule == finding.rule));
+            if load::RULES.into_iter().any(applies) {
+                findings.extend(measure_load(&mut surveyor, &nodes));
+            }
+            findings.retain(|finding| applies(finding.rule));
             (nodes, findings)
         }
         // Nothing was checked, so `--ignore` does not apply to this finding.
@@ -53,21 +59,34 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         text(&nodes, &findings)
     };
     io::stdout().write_all(report.as_bytes()).map_err(|error| format!("cannot write the report: {error}"))?;
-    match findings.len() {
+    match problems(&findings) {
         0 => Ok(()),
         1 => Err("found 1 problem".into()),
         count => Err(format!("found {count} problems")),
     }
 }
 
-fn survey(address: &str, access: Access) -> Result<Vec<Node>> {
+fn survey(address: &str, access: Access) -> Result<(Surveyor, Vec<Node>)> {
     let mut surveyor = Surveyor::new(address.into(), Box::new(move |address| access.connect(address)));
     let nodes = surveyor.survey(Depth::Configuration)?;
     if nodes.iter().any(|node| node.is("myself")) {
-        Ok(nodes)
+        Ok((surveyor, nodes))
     } else {
         Err("it lists no cluster: the check needs cluster-enabled yes and permission for CLUSTER NODES".into())
     }
+}
+
+/// Surveys a busy cluster again, and returns advice on its load. Skipped during an outage, where it would repeat each timeout.
+fn measure_load(surveyor: &mut Surveyor, nodes: &[Node]) -> Vec<Finding> {
+    if !nodes.iter().any(load::may_be_busy) || nodes.iter().any(|node| matches!(node.contact, Contact::Failed(_))) {
+        return Vec::new();
+    }
+    std::thread::sleep(LOAD_INTERVAL);
+    load::assess(nodes, &surveyor.survey(Depth::State).unwrap_or_default())
+}
+
+fn problems(findings: &[Finding]) -> usize {
+    findings.iter().filter(|finding| finding.severity != Severity::Advice).count()
 }
 
 fn text(nodes: &[Node], findings: &[Finding]) -> String {
@@ -78,7 +97,7 @@ fn text(nodes: &[Node], findings: &[Finding]) -> String {
     for subject in health::not_checked(nodes) {
         text += &format!("not checked: {}\n", escape::line(&subject));
     }
-    if findings.is_empty() {
+    if problems(findings) == 0 {
         text += &format!("no problems found on {} node{}\n", nodes.len(), if nodes.len() == 1 { "" } else { "s" });
     }
     text

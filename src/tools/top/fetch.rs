@@ -35,6 +35,8 @@ pub struct Watcher {
     /// The total commands and CPU seconds at `sampled_at`, by node address.
     counters: HashMap<String, [f64; 2]>,
     sampled_at: Instant,
+    /// The survey at `sampled_at`.
+    previous: Vec<Node>,
 }
 
 impl Watcher {
@@ -42,7 +44,7 @@ impl Watcher {
     pub fn new(start: String, access: Access) -> Watcher {
         let access = access.with_timeout(TIMEOUT);
         let surveyor = Surveyor::new(start.clone(), Box::new(move |address| access.connect(address)));
-        Watcher { start, surveyor, counters: HashMap::new(), sampled_at: Instant::now() }
+        Watcher { start, surveyor, counters: HashMap::new(), sampled_at: Instant::now(), previous: Vec::new() }
     }
 
     /// Queries all nodes.
@@ -55,7 +57,9 @@ impl Watcher {
         let details = |client: &mut SimpleClient| Ok((hot_slots(client)?, large_clients(client)?));
         let (slots, clients) =
             nodes.get(selected).and_then(|node| self.surveyor.query(node, details)).unwrap_or_default();
-        Ok(Sample { rates: self.rates(&nodes, now), findings: health::assess(&nodes), nodes, slots, clients })
+        let findings = [health::assess(&nodes), health::load::assess(&self.previous, &nodes)].concat();
+        self.previous.clone_from(&nodes);
+        Ok(Sample { rates: self.rates(&nodes, now), findings, nodes, slots, clients })
     }
 
     fn rates(&mut self, nodes: &[Node], now: Instant) -> HashMap<String, [f64; 2]> {

@@ -73,7 +73,11 @@ pub fn draw(frame: &mut Frame<'_>, sample: &Sample, selected: usize, refresh_err
 }
 
 fn style(finding: &Finding) -> Style {
-    Style::new().fg(if finding.severity == Severity::Critical { Color::Red } else { Color::Yellow })
+    Style::new().fg(match finding.severity {
+        Severity::Critical => Color::Red,
+        Severity::Warning => Color::Yellow,
+        Severity::Advice => Color::Cyan,
+    })
 }
 
 fn finding_lines(findings: &[Finding]) -> Vec<Line<'static>> {

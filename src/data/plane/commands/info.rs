@@ -308,6 +308,9 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "core_slots_moved", report.node.slots_moved);
     field(out, "longest_halt_usec", report.node.longest_halt_ns / 1000);
     field(out, "hops", report.counters.hops);
+    let ports = node.topology.nodes.get(usize::from(node.topology.me)).map(|myself| &myself.core_ports);
+    field(out, "core_ports", u8::from(ports.is_some_and(|ports| ports.has_kind(false) || ports.has_kind(true))));
+    field(out, "busy_poll_usec", node.settings.busy_poll_us);
     field(out, "core_clients_moved", report.counters.relocations);
     field(out, "scripts_left_slot", report.counters.scripts_left_slot);
     field(out, "ack_policy", node.settings.ack_policy);
