@@ -15,6 +15,7 @@ use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_mesh::Endpoint;
 use coreslot_plane::Plane;
+use coreslot_plane::message::hop::HopBatch;
 use coreslot_plane::message::{Message, Notice, ThreadId};
 use coreslot_plane::output::Action;
 use coreslot_ring::{Completion, Ring, SendBuffer, Socket, Wait};
@@ -55,7 +56,7 @@ pub struct DataCore {
     reaped: Vec<Completion>,
     input_budget: input_budget::InputBudget,
     /// Messages to retry because their mesh queue was full.
-    backlog: VecDeque<(ThreadId, Message)>,
+    backlog: Vec<(ThreadId, Message)>,
     /// Whether the unsent messages include a round of cross-core commands, or lock requests. All cores must receive those in
     /// the same order, which requires an ordered mesh flush. The flag can stay set for several turns, because a full queue or
     /// the reply gate can delay the messages.
@@ -134,7 +135,7 @@ impl DataCore {
             completions: VecDeque::new(),
             reaped: Vec::new(),
             input_budget: input_budget::InputBudget::default(),
-            backlog: VecDeque::new(),
+            backlog: Vec::new(),
             has_round: false,
             reply_gate: ReplyGate::default(),
             group_commit: parts.group_commit,
@@ -355,56 +356,87 @@ impl DataCore {
 
     /// Handles a bounded number of messages. Returns whether this turn may go on to client input, which must wait while older
     /// messages remain.
+    #[inline(never)]
     fn take_messages(&mut self, started: u64) -> io::Result<bool> {
         self.port.look();
         let mut cut = None;
         for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
-            let Some((peer, message)) = self.port.take() else {
+            let Some(from) = self.port.advance().map(ThreadId::at) else {
+                self.plane.stats.count_deferred(&mut self.plane.now);
                 if self.plane.grant_when_drained(&mut self.port, &mut cut, &self.bump) {
                     continue;
                 }
                 return Ok(true);
             };
             self.plane.set_stamp(self.port.stamp());
-            self.note_revealed(&message);
-            let from = ThreadId::at(peer);
-            self.inputs += usize::from(matches!(message, Message::Hop(_)));
-            match &message {
-                Message::Hop(batch) | Message::HopDone(batch) if batch.is_short() => {}
-                Message::Hop(_) | Message::HopDone(_) => self.policy.activity.record_long_batch(),
-                _ if from != ThreadId::BUS => self.policy.activity.record_core_request(),
-                _ => {}
-            }
-            match message {
-                Message::Accept(listener, kind) => self.help_accept(&listener, kind),
-                Message::Adopt(new) => self.adopt(*new),
-                Message::Admitted(new) => self.adopt_admitted(*new),
-                Message::Relocate(connection) => self.take_connection(from, *connection),
-                Message::Attach(link, ring) => {
-                    self.port.attach(*link);
-                    self.rings.push(ring);
-                    return Ok(false);
-                }
-                Message::Listen(share) => self.acceptor.replace(share),
-                Message::Notice(Notice::Stop) => self.stopping = true,
-                Message::Notice(Notice::Written(number)) => self.reply_gate.written(number),
-                Message::Notice(Notice::HoldWrites(full)) => self.plane.set_aof_backpressure(full),
-                Message::Apply(batch) => {
-                    self.plane.message(from, Message::Apply(batch), &self.bump);
-                    if clock::monotonic_ns().saturating_sub(started) > Threshold::ApplyNs.get() as u64 {
-                        // This turn's time budget for replicated writes is exhausted. Serve clients now, because they need not
-                        // wait for the rest of the replication stream.
-                        return Ok(true);
-                    }
-                }
-                message => self.plane.message(from, message, &self.bump),
+            if let Some(Message::Hop(batch)) = self.port.current().take_if(|it| matches!(it, Message::Hop(_))) {
+                self.inputs += 1;
+                self.note_batch(&batch);
+                self.plane.hop_received(from, batch, &self.bump);
+            } else if let Some(Message::HopDone(batch)) =
+                self.port.current().take_if(|it| matches!(it, Message::HopDone(_)))
+            {
+                self.note_batch(&batch);
+                self.note_revealed();
+                self.plane.hop_returned(from, batch, &self.bump);
+            } else if let Some(may_read) = self.take_other(from, started) {
+                return Ok(may_read);
             }
             self.flush_large_output()?;
         }
+        self.plane.stats.count_deferred(&mut self.plane.now);
         Ok(false)
     }
 
+    #[inline(always)]
+    fn note_batch(&mut self, batch: &HopBatch) {
+        if !batch.is_short() {
+            self.policy.activity.record_long_batch();
+        }
+    }
+
+    /// Handles a message that is not a hop. If it must be the last of this turn, returns the result of `take_messages`.
+    #[inline(never)]
+    fn take_other(&mut self, from: ThreadId, started: u64) -> Option<bool> {
+        let message = self.port.current().take()?;
+        self.plane.stats.count_deferred(&mut self.plane.now);
+        self.note_revealed();
+        if matches!(message, Message::Reassign(_)) {
+            // The core may get keys from any other.
+            self.revealed = self.group_commit.submitter().position();
+        }
+        if from != ThreadId::BUS {
+            self.policy.activity.record_core_request();
+        }
+        match message {
+            Message::Accept(listener, kind) => self.help_accept(&listener, kind),
+            Message::Adopt(new) => self.adopt(*new),
+            Message::Admitted(new) => self.adopt_admitted(*new),
+            Message::Relocate(connection) => self.take_connection(from, *connection),
+            Message::Attach(link, ring) => {
+                self.port.attach(*link);
+                self.rings.push(ring);
+                return Some(false);
+            }
+            Message::Listen(share) => self.acceptor.replace(share),
+            Message::Notice(Notice::Stop) => self.stopping = true,
+            Message::Notice(Notice::Written(number)) => self.reply_gate.written(number),
+            Message::Notice(Notice::HoldWrites(full)) => self.plane.set_aof_backpressure(full),
+            Message::Apply(batch) => {
+                self.plane.message(from, Message::Apply(batch), &self.bump);
+                if clock::monotonic_ns().saturating_sub(started) > Threshold::ApplyNs.get() as u64 {
+                    // This turn's time budget for replicated writes is exhausted. Serve clients now, because they need not
+                    // wait for the rest of the replication stream.
+                    return Some(true);
+                }
+            }
+            message => self.plane.message(from, message, &self.bump),
+        }
+        None
+    }
+
     /// Flushes mid-turn if the output exceeds its limit.
+    #[inline(always)]
     fn flush_large_output(&mut self) -> io::Result<()> {
         if self.plane.output.replies.size() <= Threshold::FlushOutput.get() {
             return Ok(());
@@ -412,7 +444,9 @@ impl DataCore {
         self.send_in_mid_turn()
     }
 
+    #[cold]
     fn send_in_mid_turn(&mut self) -> io::Result<()> {
+        self.plane.stats.count_deferred(&mut self.plane.now);
         self.commit_and_flush_messages();
         self.flush(Wait::Poll)?;
         self.plane.read_clocks();
@@ -438,11 +472,16 @@ impl DataCore {
             self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN);
         }
         self.plane.publish_waits(self.reply_gate.oldest_ns(), self.next_tick_ns);
+        self.plane.stats.counters.mesh_bytes = self.port.memory() as u64;
         self.plane.tick(&self.bump)
     }
 
     /// Executes the plane's pending actions.
+    #[inline]
     fn execute_actions(&mut self) {
+        if self.plane.output.actions.is_empty() {
+            return;
+        }
         for action in std::mem::take(&mut self.plane.output.actions) {
             match action {
                 Action::Close(client) => self.to_close.push(socket_of(client)),
@@ -458,7 +497,7 @@ impl DataCore {
         self.commit();
         self.port.set_tag(self.revealed);
         let bus = ThreadId::BUS;
-        self.reply_gate.messages(self.plane.outbox.queue().drain(..), bus, &mut self.backlog);
+        self.reply_gate.messages(self.plane.outbox.queue(), bus, &mut self.backlog);
         if self.has_round {
             self.port.order_next_flush();
         }
@@ -472,7 +511,7 @@ impl DataCore {
             }
         }
         self.port.set_passive(self.backlog.iter().all(|(_, message)| message.is_passive()));
-        let fits = self.port.push_all(&mut self.backlog);
+        let fits = self.port.push_list(&mut self.backlog);
         self.plane.stats.counters.mesh_overflows += u64::from(!fits);
         RarePath::MeshOverflow.reached_if(!fits);
         self.has_round &= !self.backlog.is_empty() || self.reply_gate.has_messages();

@@ -129,11 +129,11 @@ impl<T> Link<T> {
     /// Returns whether the queue from node `me` is shorter than `capacity`.
     #[inline]
     fn has_room(&mut self, me: usize, capacity: u64) -> bool {
-        if self.sent - self.taken >= capacity {
+        self.sent - self.taken < capacity || {
             // Relaxed: the count guards no memory.
             self.taken = self.mailbox.taken[me].load(Ordering::Relaxed);
+            self.sent - self.taken < capacity
         }
-        self.sent - self.taken < capacity
     }
 }
 
@@ -174,6 +174,7 @@ impl Mesh {
             stamp: None,
             tag: 0,
             staged: Vec::new(),
+            full: Vec::new(),
             latest: 0,
             unpublished: Vec::new(),
             ready: Vec::new(),
@@ -203,6 +204,8 @@ pub struct Endpoint<T> {
     tag: u64,
     /// The peers with staged messages.
     staged: Vec<usize>,
+    /// The peers whose queues may be full.
+    full: Vec<usize>,
     /// The highest stamp that this node has published or observed.
     latest: u64,
     /// Received messages whose flush is unfinished, or whose sender is not attached yet.
@@ -218,6 +221,11 @@ pub struct Endpoint<T> {
 }
 
 impl<T> Envelope<T> {
+    #[cold]
+    fn empty() -> Letter<T> {
+        Parcel::new(Envelope { stamp: 0, ordered: None, from: 0, number: 0, tag: 0, message: None })
+    }
+
     /// Returns whether the message is published, and from one of the first `nodes` nodes. If so, `stamp` is final.
     #[inline(always)]
     fn is_published(&mut self, stamps: &Stamps, nodes: usize) -> bool {
@@ -257,7 +265,8 @@ impl<T: Send> Endpoint<T> {
         if !self.peers[peer].has_room(self.me, self.capacity) {
             return Err(message);
         }
-        self.stage(peer, message);
+        let stamp = self.next_stamp();
+        self.stage(peer, stamp, message);
         Ok(())
     }
 
@@ -268,34 +277,49 @@ impl<T: Send> Endpoint<T> {
     /// `messages` is empty.
     #[inline]
     pub fn push_all<P: Copy + Into<usize>>(&mut self, messages: &mut VecDeque<(P, T)>) -> bool {
-        if !messages.iter().all(|(peer, _)| self.peers[(*peer).into()].has_room(self.me, self.capacity)) {
-            return false;
-        }
-        let mut fits = true;
-        while let Some((peer, message)) = messages.pop_front() {
-            fits &= self.peers[peer.into()].has_room(self.me, self.capacity);
-            self.stage(peer.into(), message);
-        }
+        let mut list = Vec::from(std::mem::take(messages));
+        let fits = self.push_list(&mut list);
+        *messages = list.into();
         fits
     }
 
+    /// Like [`push_all`](Endpoint::push_all).
+    #[inline]
+    pub fn push_list<P: Copy + Into<usize>>(&mut self, messages: &mut Vec<(P, T)>) -> bool {
+        if messages.is_empty() {
+            return true;
+        }
+        if !self.full.is_empty() {
+            self.full.retain(|peer| !self.peers[*peer].has_room(self.me, self.capacity));
+            if messages.iter().any(|(peer, _)| self.full.contains(&(*peer).into())) {
+                return false;
+            }
+        }
+        let (stamp, known) = (self.next_stamp(), self.full.len());
+        for (peer, message) in messages.drain(..) {
+            self.stage(peer.into(), stamp, message);
+        }
+        self.full[known..].iter().all(|peer| self.peers[*peer].sent - self.peers[*peer].taken <= self.capacity)
+    }
+
     #[inline(always)]
-    fn stage(&mut self, peer: usize, message: T) {
-        let (stamp, link) = (self.next_stamp(), &mut self.peers[peer]);
+    fn stage(&mut self, peer: usize, stamp: u64, message: T) {
+        let link = &mut self.peers[peer];
         if !std::mem::replace(&mut link.has_staged, true) {
             self.staged.push(peer);
         }
         link.sent += 1;
-        let (ordered, message) = (self.ordered_stamp.clone(), Some(message));
-        let envelope = Envelope { stamp, ordered, from: self.me, number: link.sent, tag: self.tag, message };
-        link.mailbox.inbox.0.push(match self.spare.pop() {
-            Some(mut letter) => {
-                // A spare envelope owns nothing.
-                std::mem::forget(std::mem::replace(&mut letter.content, envelope));
-                letter
-            }
-            None => Parcel::new(envelope),
-        });
+        if !link.has_room(self.me, self.capacity) && !self.full.contains(&peer) {
+            self.full.push(peer);
+        }
+        let mut letter = self.spare.pop().unwrap_or_else(Envelope::empty);
+        let envelope = &mut letter.content;
+        (envelope.stamp, envelope.from, envelope.number, envelope.tag) = (stamp, self.me, link.sent, self.tag);
+        envelope.ordered = self.ordered_stamp.clone();
+        // The envelope is empty, and this saves the code that would drop its message.
+        debug_assert!(envelope.message.is_none());
+        std::mem::forget(envelope.message.replace(message));
+        link.mailbox.inbox.0.push(letter);
     }
 
     /// Sets a number that accompanies all later messages. Receivers read it with [`tag`](Endpoint::tag).
@@ -405,6 +429,7 @@ impl<T: Send> Endpoint<T> {
     /// Polls for published messages. Until the next poll, [`take`](Endpoint::take) returns only the messages found by this call.
     #[inline]
     pub fn look(&mut self) {
+        self.spare.truncate(MAX_SPARE);
         if self.may_have_new() {
             self.poll();
         }
@@ -428,15 +453,27 @@ impl<T: Send> Endpoint<T> {
     /// Returns the next message in stamp order, with its sender.
     #[inline(always)]
     pub fn take(&mut self) -> Option<(usize, T)> {
+        let from = self.advance()?;
+        Some((from, self.current().take()?))
+    }
+
+    /// Returns the message that [`advance`](Endpoint::advance) has reached, which the caller must take.
+    #[inline(always)]
+    pub fn current(&mut self) -> &mut Option<T> {
+        &mut self.spare.last_mut().expect("a message was reached").content.message
+    }
+
+    /// Like [`take`](Endpoint::take), but leaves the message in place, so that a small part of a large type can be moved alone.
+    #[inline(always)]
+    pub fn advance(&mut self) -> Option<usize> {
         let mut letter = self.ready.pop_if(|letter| letter.content.stamp <= self.horizon)?;
         let Envelope { stamp, from, number, tag, .. } = letter.content;
         let taken = &self.mailbox.taken[from % MAX_NODES];
         debug_assert_eq!(taken.load(Ordering::Relaxed) + 1, number, "a sender's messages keep their order");
         taken.store(number, Ordering::Relaxed);
         (self.latest, self.taken, letter.content.ordered) = (self.latest.max(stamp), (stamp, tag), None);
-        self.spare.truncate(MAX_SPARE - 1);
         self.spare.push(letter);
-        Some((from, self.spare.last_mut()?.content.message.take()?))
+        Some(from)
     }
 
     /// Returns the stamp of the message that was taken last.

@@ -299,6 +299,7 @@ fn memory_follows_the_messages_in_flight() {
         endpoint.look();
         assert!(endpoint.memory() > 128 << 10);
         assert_eq!(std::iter::from_fn(|| endpoint.take()).count(), 1280);
+        endpoint.look();
         assert!(endpoint.memory() < 64 << 10);
     }
 }

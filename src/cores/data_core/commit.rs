@@ -48,15 +48,10 @@ impl DataCore {
         }
     }
 
-    /// Records which writes the message that was just taken may reveal.
+    /// Records which writes the message that was just taken may reveal. A forwarded command reveals none.
     #[inline]
-    pub(super) fn note_revealed(&mut self, message: &Message) {
-        self.revealed = match message {
-            Message::Hop(_) => return,
-            // The core may get keys from any other.
-            Message::Reassign(_) => self.group_commit.submitter().position(),
-            _ => self.revealed.max(self.port.tag()),
-        };
+    pub(super) fn note_revealed(&mut self) {
+        self.revealed = self.revealed.max(self.port.tag());
     }
 
     /// Returns the position that new replies must wait for, or 0 if none.

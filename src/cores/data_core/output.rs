@@ -17,7 +17,7 @@ impl DataCore {
         let awaited = self.awaited();
         // A reply must not overtake its command's mesh messages, or the client could next read stale state on another core.
         let mesh_is_full = !self.backlog.is_empty();
-        if mesh_is_full || self.reply_gate.must_wait(awaited) {
+        if (mesh_is_full || self.reply_gate.must_wait(awaited)) && !self.plane.output.replies.segments.is_empty() {
             self.withhold(awaited);
         }
         while !mesh_is_full && let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns) {
@@ -30,7 +30,7 @@ impl DataCore {
 
     /// Withholds the replies so far until position `awaited` is committed.
     fn withhold(&mut self, awaited: u64) {
-        let mut out = std::mem::take(&mut self.plane.output.replies);
+        let mut out = self.plane.output.replies.split_off();
         out.close();
         for segment in &out.segments {
             if let Some(client) = self.plane.clients.get_mut(segment.client) {

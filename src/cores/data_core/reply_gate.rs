@@ -131,19 +131,22 @@ impl ReplyGate {
     /// core never wait, because that core completes the barriers.
     pub(crate) fn messages(
         &mut self,
-        new: impl Iterator<Item = (ThreadId, Message)>,
+        new: &mut Vec<(ThreadId, Message)>,
         bus: ThreadId,
-        outgoing: &mut VecDeque<(ThreadId, Message)>,
+        outgoing: &mut Vec<(ThreadId, Message)>,
     ) {
         while self.messages.front().is_some_and(|(barrier, ..)| *barrier <= self.written) {
             outgoing.extend(self.messages.pop_front().map(|(_, peer, message)| (peer, message)));
         }
         let waits = self.issued > self.written;
-        for (peer, message) in new {
+        if !waits && outgoing.is_empty() {
+            return std::mem::swap(new, outgoing);
+        }
+        for (peer, message) in new.drain(..) {
             if waits && peer != bus {
                 self.messages.push_back((self.issued, peer, message));
             } else {
-                outgoing.push_back((peer, message));
+                outgoing.push((peer, message));
             }
         }
     }
@@ -165,9 +168,9 @@ mod tests {
     }
 
     fn peers(reply_gate: &mut ReplyGate, new: &[u16]) -> Vec<u16> {
-        let mut outgoing = VecDeque::new();
+        let mut outgoing = Vec::new();
         let message = |peer: &u16| (ThreadId(*peer), Message::Notice(Notice::CancelWait(ClientId(0))));
-        reply_gate.messages(new.iter().map(message), ThreadId(9), &mut outgoing);
+        reply_gate.messages(&mut new.iter().map(message).collect(), ThreadId(9), &mut outgoing);
         outgoing.into_iter().map(|(peer, _)| peer.0).collect()
     }
 

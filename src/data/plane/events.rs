@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 impl Plane {
     /// Sets the mesh stamp (sequence number) of the next message or client input.
+    #[inline]
     pub fn set_stamp(&mut self, stamp: u64) {
         self.cross_core.stamp = stamp;
         // The log orders this core's next writes after the stamp passed here. Pass only `stamp - 1`, because a round with the
@@ -23,13 +24,15 @@ impl Plane {
     }
 
     /// Handles a message from the mesh.
+    #[inline(never)]
     pub fn message(&mut self, from: ThreadId, message: Message, bump: &Bump) {
+        self.stats.count_deferred(&mut self.now);
         match message {
-            Message::Hop(mut batch) => {
-                batch.stamp.get_or_insert(self.cross_core.stamp);
-                self.execute_batch(from, batch, bump);
+            Message::Hop(batch) => {
+                self.hop_received(from, batch, bump);
+                self.stats.count_deferred(&mut self.now);
             }
-            Message::HopDone(batch) => self.batch_done(from, batch, bump),
+            Message::HopDone(batch) => self.hop_returned(from, batch, bump),
             Message::Ask(number, query) => self.asked(from, number, query),
             Message::Answer(number, answer) => self.answered(from, number, answer, bump),
             Message::Lock(number) => self.cross_core.lock.enqueue(from, number),

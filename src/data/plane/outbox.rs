@@ -26,6 +26,13 @@ pub struct Outbox {
     forwarded: u64,
 }
 
+/// Returns a batch with room for a few short commands.
+#[cold]
+fn new_batch() -> Box<HopBatch> {
+    let [bytes, replies] = [256; 2].map(Vec::with_capacity);
+    Box::new(HopBatch { bytes, replies, spans: Vec::with_capacity(8), ..HopBatch::default() })
+}
+
 impl Outbox {
     /// Creates the empty outbox of one of `cores` data cores.
     pub fn new(core: CoreId, cores: usize) -> Outbox {
@@ -42,6 +49,13 @@ impl Outbox {
     pub fn send(&mut self, to: impl Into<ThreadId>, message: Message) {
         self.flush_batches();
         self.messages.push((to.into(), message));
+    }
+
+    /// Like `send` for a [`Message::HopDone`], which it builds in place.
+    #[inline(always)]
+    pub(crate) fn send_back(&mut self, to: ThreadId, batch: Box<HopBatch>) {
+        self.flush_batches();
+        self.messages.extend(std::iter::once(batch).map(|batch| (to, Message::HopDone(batch))));
     }
 
     /// Sends a one-way message.
@@ -86,12 +100,15 @@ impl Outbox {
     /// by `gate` as work in flight.
     #[inline(always)]
     pub fn batch_for<W>(&mut self, core: CoreId, acl_version: u64, gate: &Gate<W>) -> &mut HopBatch {
-        self.batches[core.index()].get_or_insert_with(|| {
-            let mut batch = self.spare.pop().unwrap_or_default();
-            (batch.acl_version, batch.pass) = (acl_version, Some(gate.enter()));
-            self.opened.push(core);
-            batch
-        })
+        match &mut self.batches[core.index()] {
+            Some(batch) => batch,
+            place @ None => {
+                let mut batch = self.spare.pop().unwrap_or_else(new_batch);
+                (batch.acl_version, batch.pass) = (acl_version, Some(gate.enter()));
+                self.opened.push(core);
+                place.insert(batch)
+            }
+        }
     }
 
     /// Sends the open batch for `core`.
@@ -100,20 +117,27 @@ impl Outbox {
         if let Some(batch) = self.batches[core.index()].take() {
             self.forwarded += batch.commands.len() as u64;
             (self.in_flight, self.is_last_short) = (self.in_flight + 1, batch.is_short());
-            self.messages.push((core.into(), Message::Hop(batch)));
+            self.messages.extend(std::iter::once(batch).map(|batch| (core.into(), Message::Hop(batch))));
         }
     }
 
     /// Sends all open batches.
-    #[inline]
+    #[inline(always)]
     pub fn flush_batches(&mut self) {
+        if !self.opened.is_empty() {
+            self.flush_opened();
+        }
+    }
+
+    #[inline(never)]
+    fn flush_opened(&mut self) {
         while let Some(core) = self.opened.pop() {
             self.flush_batch(core);
         }
     }
 
     /// Records that a batch has returned with all its replies, and keeps it for reuse unless there are enough spare batches.
-    #[inline]
+    #[inline(always)]
     pub fn recycle(&mut self, mut batch: Box<HopBatch>) {
         (self.in_flight, batch.pass) = (self.in_flight - 1, None);
         if self.spare.len() < 2 * self.batches.len() {

@@ -13,6 +13,10 @@ use coreslot_base::parcel::{Parcel, interleave};
 use coreslot_resp::Reply;
 use std::sync::Arc;
 
+/// How many buffers are kept for the replies that arrive before their turn, and the largest capacity of one.
+const SPARE_BUFFERS: usize = 256;
+const SPARE_BYTES: usize = 256;
+
 /// Output for the driver to drain.
 #[derive(Default)]
 pub struct Output {
@@ -64,6 +68,8 @@ pub struct Out {
     spills: Vec<Vec<u8>>,
     /// The total size of `spills`, in bytes.
     spilled: usize,
+    /// Empty buffers for the replies that arrive before their turn.
+    spare: Vec<Vec<u8>>,
 }
 
 /// Strings that are sent as part of a reply without being copied. Each is stored with its recipient and its offset in the
@@ -280,6 +286,13 @@ impl Out {
         }
     }
 
+    /// Takes the replies so far.
+    #[doc(hidden)]
+    pub fn split_off(&mut self) -> Out {
+        let rest = Out { spare: std::mem::take(&mut self.spare), ..Out::default() };
+        std::mem::replace(self, rest)
+    }
+
     /// Clears the buffer, retaining bounded capacity.
     pub fn clear(&mut self) {
         // Keep four times `FLUSH_OUTPUT` to avoid reallocating: the length exceeds that limit before a flush, and a `Vec`'s
@@ -302,7 +315,9 @@ impl Out {
         let Some(pending) = client.queue.get_mut(index) else { return };
         let reply = if matches!(pending, PendingReply::Unwanted) { b"" } else { reply };
         if index > 0 {
-            *pending = PendingReply::Ready(reply.to_vec());
+            let mut bytes = self.spare.pop().unwrap_or_default();
+            bytes.extend_from_slice(reply);
+            *pending = PendingReply::Ready(bytes);
             return;
         }
         self.open(client);
@@ -310,9 +325,14 @@ impl Out {
         loop {
             client.queue.pop_front();
             client.front = client.front.wrapping_add(1);
-            match client.queue.front() {
-                Some(PendingReply::Ready(bytes)) => self.bytes.extend_from_slice(bytes),
-                Some(&PendingReply::Guard(guard)) => self.guard(client, guard),
+            match client.queue.front_mut() {
+                Some(PendingReply::Ready(bytes)) => {
+                    self.bytes.append(bytes);
+                    if bytes.capacity() <= SPARE_BYTES && self.spare.len() < SPARE_BUFFERS {
+                        self.spare.push(std::mem::take(bytes));
+                    }
+                }
+                Some(&mut PendingReply::Guard(guard)) => self.guard(client, guard),
                 _ => break,
             }
         }

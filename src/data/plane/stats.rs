@@ -45,6 +45,8 @@ pub struct Stats {
     cpu_clock: fn() -> u64,
     wall_clock: fn() -> u64,
     times_each_command: bool,
+    /// Forwarded commands that have run, and are not counted yet.
+    deferred: Vec<(u16, Outcome)>,
     is_profiling: bool,
     notable_reply: usize,
     slot_costs: Vec<[u64; 3]>,
@@ -76,6 +78,7 @@ impl Stats {
             cpu_clock,
             wall_clock: || 0,
             times_each_command: false,
+            deferred: Vec::new(),
             is_profiling: false,
             notable_reply: 0,
             slot_costs: Vec::new(),
@@ -167,6 +170,37 @@ impl Stats {
             }
         }
         elapsed
+    }
+
+    /// Records a forwarded command later, so that consecutive batches share one clock reading.
+    #[inline(always)]
+    pub(crate) fn defer(&mut self, command: u16, outcome: Outcome) {
+        self.deferred.push((command, outcome));
+    }
+
+    #[inline(always)]
+    pub(crate) fn count_deferred_if_many(&mut self, now: &mut Now) {
+        const MAX_DEFERRED: usize = 32;
+        if self.deferred.len() >= MAX_DEFERRED {
+            self.count_deferred(now);
+        }
+    }
+
+    /// Records the deferred commands. Must precede any other work that is timed, or that reports statistics.
+    #[inline(always)]
+    #[doc(hidden)]
+    pub fn count_deferred(&mut self, now: &mut Now) {
+        if !self.deferred.is_empty() {
+            self.drain_deferred(now);
+        }
+    }
+
+    #[inline(never)]
+    fn drain_deferred(&mut self, now: &mut Now) {
+        let mut deferred = std::mem::take(&mut self.deferred);
+        self.count_all(&deferred, |(command, outcome)| (Some(*command), *outcome), now);
+        deferred.clear();
+        self.deferred = deferred;
     }
 
     /// Counts an error reply.

@@ -359,9 +359,9 @@ impl Log {
         }
         self.recorded = None;
         // Preallocate the next batch, which is likely to be about as large as the recent ones.
-        self.reserved = (self.text.bytes.len() * 5 / 4).max(self.reserved * 3 / 4).min(RESERVED_BYTES);
+        self.reserved = (self.text.bytes.len() * 5 / 4).max(self.reserved * 3 / 4).clamp(128, RESERVED_BYTES);
         let bytes = Vec::with_capacity(self.reserved);
-        let parts = Vec::with_capacity((self.text.parts.len() * 5 / 4).min(RESERVED_BYTES / size_of::<LogPart>()));
+        let parts = Vec::with_capacity((self.text.parts.len() * 5 / 4).clamp(4, RESERVED_BYTES / size_of::<LogPart>()));
         let Text { bytes, parts } = std::mem::replace(&mut self.text, Text { bytes, parts });
         Some(LogBatch { core: self.core, of_replica: self.of_replica, bytes, parts })
     }

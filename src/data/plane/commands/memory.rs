@@ -134,6 +134,7 @@ pub fn info(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "mem_aof_buffer", report.saves.log.buffer);
     field(out, "mem_cluster_slot_import", report.node.migration_bytes[0]);
     field(out, "mem_cluster_slot_export", report.node.migration_bytes[1]);
+    field(out, "mem_core_queues", report.counters.mesh_bytes);
     field(out, "mem_snapshot", report.store.snapshot_bytes + report.node.snapshot_bytes);
     field(out, "cgroup_memory_limit", report.node.cgroup_limit);
     field(out, "mem_allocator", "slots");

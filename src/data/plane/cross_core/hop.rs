@@ -120,6 +120,7 @@ impl Plane {
             let Some(order) = cross_core.round.join(&mut client.hops, core) else { break };
             let batch = self.outbox.batch_for(core, self.access.version(), &cross_core.gate);
             batch.flags |= command.spec.flags();
+            batch.is_special |= !command.quick;
             let entry = HopCommand {
                 client: client.reference,
                 number: number.wrapping_add(count as u32),
@@ -138,7 +139,7 @@ impl Plane {
             count += 1;
         }
         if let Some(last) = requests[..count].last() {
-            (0..count).for_each(|_| client.queue.push_back(PendingReply::Waiting));
+            client.queue.extend((0..count).map(|_| PendingReply::Waiting));
             client.hops.last = number.wrapping_add(count as u32 - 1);
             client.session.activity.last = last.command.map(|command| command.spec);
             self.stats.sampler.note(|| Some(client.reference), &requests[..count]);
@@ -149,7 +150,42 @@ impl Plane {
         count
     }
 
+    /// Handles [`Message::Hop`]. On many cores, most batches have one quick command, so that case skips all that it can.
+    #[inline(always)]
+    #[doc(hidden)]
+    pub fn hop_received(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
+        batch.stamp.get_or_insert(self.cross_core.stamp);
+        let is_plain = !batch.is_special
+            && batch.acl_version >= self.access.version()
+            && self.holds.is_empty()
+            && !self.cross_core.lock.is_contended()
+            && self.cross_core.unfinished.is_empty()
+            && !self.scripts.is_busy()
+            && !self.role.state().loading
+            && !self.stats.times_each_command();
+        if !is_plain {
+            self.stats.count_deferred(&mut self.now);
+            batch.is_special = true;
+            self.execute_batch(from, batch, bump);
+            return self.serve_ready(bump);
+        }
+        self.begin_share(&mut batch);
+        self.run_commands::<true>(from, &mut batch, &[], bump);
+        self.stats.count_deferred_if_many(&mut self.now);
+        self.send_back(from, batch, bump);
+    }
+
+    #[inline(always)]
+    fn begin_share(&mut self, batch: &mut HopBatch) {
+        if let (Some(share), Some(stamp)) = (&batch.share, batch.stamp)
+            && !std::mem::replace(&mut batch.has_begun, true)
+        {
+            self.replication.log.begin_share(share.clone(), stamp);
+        }
+    }
+
     /// Executes another core's batch and sends it back.
+    #[inline(never)]
     pub(crate) fn execute_batch(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         debug_assert!(!batch.may_wake || batch.commands.len() <= 1, "a command that may wake a waiter is sent alone");
         debug_assert!(batch.share.is_none() || batch.round.is_some(), "only a round has shares");
@@ -209,11 +245,7 @@ impl Plane {
             // The sender did not know yet that loading had begun. Reject the batch, because the data may already be flushed.
             return self.refuse_batch(from, batch, &Error::Loading, bump);
         }
-        if let (Some(share), Some(stamp)) = (&batch.share, batch.stamp)
-            && !std::mem::replace(&mut batch.has_begun, true)
-        {
-            self.replication.log.begin_share(share.clone(), stamp);
-        }
+        self.begin_share(&mut batch);
         if let [entry] = batch.commands.as_slice()
             && matches!(self.registry.by_id(entry.command).run, Run::Script)
         {
@@ -243,65 +275,72 @@ impl Plane {
     pub(crate) fn run_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, held: &[CoreId], bump: &Bump) {
         debug_assert!(held.is_empty() || held.len() == self.options.cores, "a batch locks all shards or none");
         debug_assert!(batch.share.is_none() || batch.has_begun, "a share begins in the log before its writes");
-        let mut replies = std::mem::take(&mut batch.replies);
-        let mut ends = std::mem::take(&mut batch.ends);
-        let mut deferred = std::mem::take(&mut batch.deferred);
-        let mut slow = std::mem::take(&mut batch.slow);
-        let mut attachments = std::mem::take(&mut batch.attachments);
-        let mut attached_bytes: usize = attachments.iter().map(|(_, string)| string.len()).sum();
-        let args = batch.args(bump);
-        let mut outcomes = bumpalo::collections::Vec::with_capacity_in(batch.commands.len(), bump);
+        self.run_commands::<false>(from, &mut batch, held, bump);
+        self.stats.count_deferred(&mut self.now);
+        self.send_back(from, batch, bump);
+    }
+
+    /// Executes commands until the batch is done or its replies are large. `PLAIN` means that none is timed alone or can block.
+    #[inline(always)]
+    fn run_commands<const PLAIN: bool>(&mut self, from: ThreadId, batch: &mut HopBatch, held: &[CoreId], bump: &Bump) {
+        debug_assert!(batch.ends.is_empty(), "the sender removes the commands that were answered");
         if batch.commands.len() > 1 {
             self.stores.home().prefetch(batch.key_hashes());
         }
-        let done = ends.len();
-        let mut first = batch.commands[..done].iter().map(|entry| entry.argc as usize).sum();
-        // A batch that waited for locks no longer runs at its round's position in the global order.
-        let has_position = batch.round.is_some() && held.is_empty();
-        for entry in &batch.commands[done..] {
-            let last = first + entry.argc as usize;
-            let args = &args[first..last];
+        let (mut spans, mut room, mut few) = (batch.spans.as_slice(), self.cross_core.max_reply_bytes, [&[][..]; 3]);
+        for entry in &batch.commands {
+            let own = spans.split_off(..entry.argc as usize).expect("each argument has a span");
+            let args: &[&[u8]] = match few.get_mut(..own.len()) {
+                Some(args) => {
+                    args.iter_mut().zip(own).for_each(|(arg, span)| *arg = span.of(&batch.bytes));
+                    args
+                }
+                None => bump.alloc_slice_fill_iter(own.iter().map(|span| span.of(&batch.bytes))),
+            };
             let command = self.registry.by_id(entry.command);
-            let alone = self.stats.times_each_command() || !command.quick;
+            let alone = !PLAIN && (self.stats.times_each_command() || !command.quick);
             let began = if alone { (self.options.clock)() } else { 0 };
             if self.replication.log.is_on() {
                 self.replication.log.set_place(batch.place_of(entry));
             }
-            if has_position {
+            // A batch that waited for locks no longer runs at its round's position in the global order.
+            if batch.round.is_some() && held.is_empty() {
                 self.push.publisher.set_position(batch.position_of(entry));
             }
-            outcomes.push((entry.command, self.execute_hop(from, entry, command, args, &mut replies, bump)));
+            let outcome = self.execute_hop(from, entry, command, args, &mut batch.replies, bump);
+            self.stats.defer(entry.command, outcome);
             if alone && self.effects.block.is_none() {
                 let took = (self.options.clock)().saturating_sub(began) / 1000;
                 self.now.unix_ms = self.stats.unix_time_at(began + took * 1000, self.now);
                 self.stats.sampler.spend(took * 1000, || Some(entry.slot));
-                slow.extend(self.stats.is_slow(took).then_some((ends.len(), took)));
+                batch.slow.extend(self.stats.is_slow(took).then_some((batch.ends.len(), took)));
                 let attached = self.effects.attachment.as_ref().map_or(0, |string| string.len() + 2);
-                self.stats.note_cost(command, args, began, replies.len() - ends.last().unwrap_or(&0) + attached);
+                self.stats.note_cost(
+                    command,
+                    args,
+                    began,
+                    batch.replies.len() - batch.ends.last().unwrap_or(&0) + attached,
+                );
             }
             if let Some(string) = self.effects.attachment.take() {
-                attached_bytes += string.len();
-                attachments.push((ends.len(), string));
+                (room, batch.is_special) = (room.saturating_sub(string.len()), true);
+                batch.attachments.push((batch.ends.len(), string));
             }
-            ends.push(replies.len());
-            if let Some(block) = self.effects.block.take() {
+            batch.ends.push(batch.replies.len());
+            if !PLAIN && let Some(block) = self.effects.block.take() {
                 let id = WaiterId { home: CoreId(from.0 as u8), client: entry.client, number: entry.number };
                 let session = (entry.db, entry.proto, batch.grants[&entry.client]);
-                deferred.push((ends.len() - 1, self.enqueue_waiter(id, (command, args), session, block)));
+                batch.deferred.push((batch.ends.len() - 1, self.enqueue_waiter(id, (command, args), session, block)));
             }
             if !held.is_empty() {
                 self.serve_held(held, bump);
             }
             self.serve_ready(bump);
-            first = last;
-            if replies.len() + attached_bytes >= self.cross_core.max_reply_bytes {
+            if batch.replies.len() >= room {
+                batch.is_special = true;
                 break;
             }
         }
-        self.stats.count_all(&outcomes, |(command, outcome)| (Some(*command), *outcome), &mut self.now);
-        (batch.replies, batch.ends, batch.attachments) = (replies, ends, attachments);
-        (batch.deferred, batch.slow) = (deferred, slow);
-        self.send_back(from, batch, bump);
     }
 
     /// Sets where the next writes go in the log (`place`), and how the next pub/sub messages are ordered in their round
@@ -315,6 +354,7 @@ impl Plane {
     /// Returns a batch with its replies to core `from`. If the batch is unfinished, that core delivers the replies before it
     /// resends the remaining commands, which bounds reply memory and detects clients that read slowly. Later batches from that
     /// core wait until this one is finished, because they may involve the same clients.
+    #[inline(always)]
     pub(crate) fn send_back(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         let is_done = batch.is_done();
         self.set_position(None, None);
@@ -324,12 +364,16 @@ impl Plane {
         if let Some(share) = batch.share.take_if(|_| is_done) {
             self.replication.log.end_share(share);
         }
-        self.outbox.send(from, Message::HopDone(batch));
+        self.outbox.send_back(from, batch);
+        if !is_done || !self.cross_core.unfinished.is_empty() {
+            self.update_unfinished(from, is_done, bump);
+        }
+    }
+
+    #[cold]
+    fn update_unfinished(&mut self, from: ThreadId, is_done: bool, bump: &Bump) {
         if !is_done {
             self.cross_core.unfinished.entry(from).or_default();
-            return;
-        }
-        if self.cross_core.unfinished.is_empty() {
             return;
         }
         for behind in self.cross_core.unfinished.remove(&from).into_iter().flatten() {
@@ -391,16 +435,34 @@ impl Plane {
         if self.effects.block.is_some() { Outcome::Not } else { outcome }
     }
 
-    /// Delivers the replies of a returned batch, and resends any unexecuted commands.
-    pub(crate) fn batch_done(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
+    /// Handles [`Message::HopDone`].
+    #[inline(always)]
+    #[doc(hidden)]
+    pub fn hop_returned(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         debug_assert!(batch.pass.is_some(), "a batch counts as in flight until it is done");
         debug_assert!(self.are_replies_pending(&batch), "each command is answered once");
         self.cross_core.round.returned(&mut batch, &mut self.outbox);
+        if let [entry] = batch.commands.as_slice()
+            && !batch.is_special
+            && batch.replies.len() < self.settings.large_replies.from
+            && let Some(client) = self.clients.get_mut(entry.client).filter(|client| client.stall.is_none())
+        {
+            self.output.replies.deliver(client, entry.number, &batch.replies);
+            return self.outbox.recycle(batch);
+        }
+        self.deliver_replies(from, batch, bump);
+        self.serve_ready(bump);
+    }
+
+    /// Delivers the replies of a returned batch, and resends any unexecuted commands.
+    #[inline(never)]
+    fn deliver_replies(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.attachments.is_empty();
         if !batch.slow.is_empty() || is_large {
             self.log_hops(&batch, bump);
         }
         if self.output.replies.deliver_batch(&mut self.clients, &batch) {
+            self.stats.count_deferred(&mut self.now);
             for (index, waiting) in batch.deferred.drain(..) {
                 self.deferred(from, &batch.commands[index], waiting);
             }
@@ -435,7 +497,7 @@ impl Plane {
         let mut allowed = Box::<HopBatch>::default();
         (allowed.is_remainder, allowed.acl_version, allowed.pass) = (true, self.access.version(), batch.pass.clone());
         (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share.clone(), batch.stamp);
-        (allowed.has_begun, allowed.may_wake) = (batch.has_begun, batch.may_wake);
+        (allowed.has_begun, allowed.may_wake, allowed.is_special) = (batch.has_begun, batch.may_wake, true);
         let args = batch.args(bump);
         let mut first = 0;
         for entry in &batch.commands {

@@ -109,10 +109,13 @@ impl Round {
 
     /// Records that a batch has returned. After a round's last batch, notifies the threads that are holding back output until the
     /// round ends: its pub/sub messages, and the replies to commands that it unblocked.
-    #[inline]
+    #[inline(always)]
     pub(super) fn returned(&mut self, batch: &mut HopBatch, outbox: &mut Outbox) {
         let Some(round) = batch.round else { return };
-        let index = self.in_flight.binary_search_by_key(&round.turn, |it| it.0).expect("the round is in flight");
+        let index = match self.in_flight[..] {
+            [(oldest, ..), ..] if oldest == round.turn => 0,
+            _ => self.in_flight.binary_search_by_key(&round.turn, |it| it.0).expect("the round is in flight"),
+        };
         let (_, outstanding, listeners) = &mut self.in_flight[index];
         listeners.add(std::mem::take(&mut batch.listeners));
         *outstanding -= usize::from(batch.is_done());

@@ -16,6 +16,9 @@ use coreslot_storage::key::Key;
 use coreslot_storage::waiter::Grant;
 use std::sync::Arc;
 
+/// The capacity that each buffer of a batch keeps for reuse.
+const MAX_RETAINED_BYTES: usize = 256 * 1024;
+
 /// One command of a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct HopCommand {
@@ -87,6 +90,8 @@ pub struct HopBatch {
     pub(crate) share: Option<Share>,
     /// The stamp (the mesh's sequence number) with which the batch was first delivered.
     pub(crate) stamp: Option<u64>,
+    /// Unless this is set, the commands are quick and run at once, and only `replies` and `ends` hold their results.
+    pub(crate) is_special: bool,
     /// Whether the start of `share` has been recorded in the log.
     pub(crate) has_begun: bool,
 }
@@ -100,6 +105,7 @@ impl HopBatch {
             self.bytes.extend_from_slice(arg);
         }
         self.commands.push(command);
+        self.is_special = true;
     }
 
     /// Adds a command by copying its encoded `text` whole, instead of one argument at a time. `spans` locates the arguments in
@@ -108,7 +114,11 @@ impl HopBatch {
     pub fn push_text(&mut self, command: HopCommand, text: &[u8], spans: &[Span]) {
         self.commands.push(command);
         let base = self.bytes.len();
-        spans.iter().for_each(|span| self.spans.push(Span { start: base + span.start, len: span.len }));
+        let shifted = |span: &Span| Span { start: base + span.start, len: span.len };
+        match spans {
+            [name, key] => self.spans.extend([shifted(name), shifted(key)]),
+            _ => spans.iter().for_each(|span| self.spans.push(shifted(span))),
+        }
         self.bytes.extend_from_slice(text);
     }
 
@@ -134,18 +144,27 @@ impl HopBatch {
     }
 
     /// Clears the batch for reuse, retaining bounded capacity.
+    #[inline(always)]
     pub fn reset(&mut self) {
-        const MAX_RETAINED_BYTES: usize = 256 * 1024;
         self.commands.clear();
         self.bytes.clear();
-        self.bytes.shrink_to(MAX_RETAINED_BYTES);
         self.spans.clear();
+        self.replies.clear();
+        self.ends.clear();
+        (self.flags, self.round, self.stamp, self.has_begun) = (0, None, None, false);
+        if self.is_special || self.bytes.capacity().max(self.replies.capacity()) > MAX_RETAINED_BYTES {
+            self.reset_rare_fields();
+        }
+    }
+
+    #[inline(never)]
+    fn reset_rare_fields(&mut self) {
         self.clear_replies();
+        self.bytes.shrink_to(MAX_RETAINED_BYTES);
         self.replies.shrink_to(MAX_RETAINED_BYTES);
-        self.run_as = None;
         self.grants.clear();
-        (self.is_remainder, self.has_begun, self.may_wake) = (false, false, false);
-        (self.flags, self.round, self.share, self.stamp) = (0, None, None, None);
+        (self.run_as, self.share) = (None, None);
+        (self.is_remainder, self.is_special, self.may_wake) = (false, false, false);
     }
 
     /// Returns the log position for a command's changes.
@@ -178,7 +197,7 @@ impl HopBatch {
         self.spans.drain(..spans);
         self.commands.drain(..answered);
         self.clear_replies();
-        self.is_remainder = true;
+        (self.is_remainder, self.is_special) = (true, true);
     }
 
     #[inline]

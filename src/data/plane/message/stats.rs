@@ -61,6 +61,8 @@ pub struct Counters {
     pub short_sends: u64,
     /// The number of times that outgoing messages did not fit in a mesh queue.
     pub mesh_overflows: u64,
+    /// The bytes that the mesh used at the last tick.
+    pub mesh_bytes: u64,
     /// Script executions that made a call which `cluster-confine-scripts` rejected, or would reject if it were enabled.
     pub scripts_left_slot: u64,
 }
@@ -90,6 +92,7 @@ impl Counters {
         self.receive_buffer_shortages += other.receive_buffer_shortages;
         self.short_sends += other.short_sends;
         self.mesh_overflows += other.mesh_overflows;
+        self.mesh_bytes += other.mesh_bytes;
         self.scripts_left_slot += other.scripts_left_slot;
     }
 
