@@ -1,18 +1,26 @@
 //! The system clocks. The event loops read them and pass the time to the data and control planes.
 
+use rustix::time::{ClockId, clock_gettime};
 use std::sync::OnceLock;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Reads a clock, in a third of the instructions that `Instant::elapsed` takes.
+#[inline]
+fn read_ns(clock: ClockId) -> u64 {
+    let time = clock_gettime(clock);
+    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+}
 
 /// Returns monotonic nanoseconds since the first call.
 pub fn monotonic_ns() -> u64 {
-    static START: OnceLock<Instant> = OnceLock::new();
-    START.get_or_init(Instant::now).elapsed().as_nanos() as u64
+    static START: OnceLock<u64> = OnceLock::new();
+    let start = *START.get_or_init(|| read_ns(ClockId::Monotonic));
+    read_ns(ClockId::Monotonic).saturating_sub(start)
 }
 
 /// Returns this thread's CPU time in nanoseconds. Makes a system call.
 pub fn thread_cpu_ns() -> u64 {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+    read_ns(ClockId::ThreadCPUTime)
 }
 
 /// Unix time in microseconds.

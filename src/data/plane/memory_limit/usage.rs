@@ -54,6 +54,8 @@ pub struct SharedState {
     pub(super) trackers: Connected,
     /// Memory usage per core.
     usage: SharedStats<FIELDS>,
+    /// The store and client memory of all cores, even if no limit is set.
+    total_size: Counts,
     /// Counts the large changes in `usage`.
     changes: Sequence,
 }
@@ -78,6 +80,7 @@ impl Default for SharedState {
             trackers: Connected::default(),
             usage: SharedStats::new(MAX_CORES),
             changes: Sequence::default(),
+            total_size: Counts::new(1),
         }
     }
 }
@@ -93,7 +96,7 @@ impl SharedState {
     }
 }
 
-const FIELDS: usize = 6;
+const FIELDS: usize = 5;
 
 /// Up to this many cores read each other's usage in every turn that writes.
 const FEW_CORES: usize = 8;
@@ -150,6 +153,7 @@ pub struct NodeUsage {
     /// This core's store and client memory in bytes, as last passed to `publish_size`. Used to compute the peak usage and to
     /// schedule defragmentation.
     size: u64,
+    total_size: Counts,
     peak: u64,
     /// The total usage of the other cores, cached for this turn.
     others: Option<Usage>,
@@ -171,6 +175,7 @@ impl NodeUsage {
             cores,
             published: Usage::default(),
             size: 0,
+            total_size: common.total_size.clone(),
             peak: 0,
             others: None,
             recent: Default::default(),
@@ -181,7 +186,7 @@ impl NodeUsage {
 
     /// Returns the usage published by `core`.
     pub fn of(&self, core: CoreId) -> Usage {
-        let [keys, clients, largest_client, warmth, turnover, _] = self.board.see(core.index());
+        let [keys, clients, largest_client, warmth, turnover] = self.board.see(core.index());
         let (keys, evictable) = (keys & !EVICTABLE, keys & EVICTABLE);
         Usage { keys, clients, largest_client, coldest: (evictable > 0).then_some((Rank { warmth, turnover }, core)) }
     }
@@ -241,16 +246,15 @@ impl NodeUsage {
     /// Publishes this core's store and client memory in bytes, even if no limit is set. Returns the sum over all cores.
     pub(super) fn publish_size(&mut self, bytes: u64) -> u64 {
         if bytes != self.size {
-            self.size = bytes;
-            self.publish();
+            self.total_size.add(0, bytes.wrapping_sub(std::mem::replace(&mut self.size, bytes)) as i64);
         }
-        (0..self.cores).map(|core| self.board.see(core)[FIELDS - 1]).sum()
+        self.total_size.get(0)
     }
 
     fn publish(&self) {
         let Usage { keys, clients, largest_client, coldest } = self.published;
         let Rank { warmth, turnover } = coldest.map(|(rank, _)| rank).unwrap_or_default();
-        let report = [keys | coldest.map_or(0, |_| EVICTABLE), clients, largest_client, warmth, turnover, self.size];
+        let report = [keys | coldest.map_or(0, |_| EVICTABLE), clients, largest_client, warmth, turnover];
         self.board.show(self.core.index(), report);
     }
 

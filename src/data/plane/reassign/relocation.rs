@@ -67,9 +67,10 @@ impl Relocations {
     ) {
         let (chosen, max_lead) = (&mut self.chosen, Threshold::RelocationLead.get() as u8);
         counts.add(me.index(), clients.len() as i64 - counts.get(me.index()) as i64);
-        let (all, active) = ((0..owners.cores().count()).map(|core| counts.get(core)).sum::<u64>(), owners.active());
+        let all = std::cell::LazyCell::new(|| (0..owners.cores().count()).map(|core| counts.get(core)).sum::<u64>());
+        let active = owners.active();
         let has_room = |core: CoreId| {
-            core.index() < active && counts.get(core.index()) <= FEW_CLIENTS.max(all * 5 / 4 / active as u64)
+            core.index() < active && counts.get(core.index()) <= FEW_CLIENTS.max(*all * 5 / 4 / active as u64)
         };
         chosen.clear();
         for (reference, slot) in samples {

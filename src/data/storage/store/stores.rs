@@ -115,9 +115,16 @@ impl Stores {
         self.held[core.index()].as_deref_mut()
     }
 
+    /// Returns the indexes at which a store may be held.
+    #[inline(always)]
+    fn range(&self) -> std::ops::Range<usize> {
+        if self.locked == 0 { self.home.index()..self.home.index() + 1 } else { 0..self.held.len() }
+    }
+
     /// Iterates over the held stores, in order of their owners' core IDs.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (CoreId, &mut Store)> {
-        let stores = self.held.iter_mut().enumerate();
+        let range = self.range();
+        let stores = range.clone().zip(&mut self.held[range]);
         stores.filter_map(|(core, store)| Some((CoreId(core as u8), store.as_deref_mut()?)))
     }
 
@@ -174,7 +181,7 @@ impl Stores {
         if self.locked == 0 {
             return self.held[self.home.index()].as_ref().is_some_and(|store| store.has_pending_events());
         }
-        self.held.iter().flatten().any(|store| store.has_pending_events())
+        self.held[self.range()].iter().flatten().any(|store| store.has_pending_events())
     }
 
     #[doc(hidden)]
@@ -186,24 +193,24 @@ impl Stores {
     /// Returns whether any held store is set not to delete its expired keys, as on a replica.
     #[inline]
     pub fn keeps_expired(&self) -> bool {
-        self.held.iter().flatten().any(|store| store.policy.keep_expired)
+        self.held[self.range()].iter().flatten().any(|store| store.policy.keep_expired)
     }
 
     /// Returns whether the held stores treat expired keys as live.
     #[cold]
     #[doc(hidden)]
     pub fn ignores_expiry(&self) -> bool {
-        self.held.iter().flatten().any(|store| store.policy.ignore_expiry)
+        self.held[self.range()].iter().flatten().any(|store| store.policy.ignore_expiry)
     }
 
     /// Returns whether any held store has pending tracking invalidations.
     pub fn has_changes(&self) -> bool {
-        self.held.iter().flatten().any(|store| store.has_changes())
+        self.held[self.range()].iter().flatten().any(|store| store.has_changes())
     }
 
     /// Returns the keys that expired or were evicted since the last call.
     pub fn take_removed(&mut self) -> Vec<Removed> {
-        self.held.iter_mut().flatten().flat_map(|store| store.take_removed()).collect()
+        self.iter_mut().flat_map(|(_, store)| store.take_removed()).collect()
     }
 }
 
