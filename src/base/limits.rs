@@ -318,6 +318,9 @@ pub const SENT_AT_ONCE: usize = 64 * 1024;
 /// Number of timestamped replication offsets retained for WAIT. This is a few seconds of history on a busy node.
 pub const TIMELINE: usize = 4096;
 
+/// The layout of the core ports stays while the mean core has at most this many thousandths fewer slots than the fullest.
+pub(crate) const LAYOUT_SLACK: usize = 80;
+
 /// The lead in samples at which a connection moves to the core that it uses most. Reaching it takes about 1,000 commands.
 pub(crate) const RELOCATION_LEAD: usize = 32;
 

@@ -153,6 +153,7 @@ thresholds! {
     BusyCore: BUSY_CORE >= 1,
     /// The wait for a core that is asked to evict scales with this limit.
     LongTurnNs: LONG_TURN_NS >= 1,
+    LayoutSlack: LAYOUT_SLACK >= 1,
 }
 
 impl Threshold {
@@ -305,6 +306,10 @@ rare_paths! {
     CommitCombined,
     /// Core 1 accepted on a shared port, because core 0 was busy.
     AcceptedByStandby,
+    /// A node announced another layout of its core ports.
+    LayoutChanged,
+    /// A core stopped waiting for the evictions of a busy core.
+    DonorSkipped,
 }
 
 impl RarePath {

@@ -10,6 +10,7 @@ use crate::now::Now;
 use crate::slots::slots_in;
 use crate::view::View;
 use crate::wire::SlotBits;
+use coreslot_base::simulation::RarePath;
 use coreslot_slot::layout::Layout;
 use coreslot_slot::owner::OwnerMap;
 
@@ -69,6 +70,7 @@ impl CoreLayout {
 
 fn announce(view: &mut View, layout: Layout) {
     if view.myself().layout != layout {
+        RarePath::LayoutChanged.reached();
         view.pending.write_later |= view.myself().layout.is_custom() != layout.is_custom();
         (view.myself_mut().layout, view.pending.publish, view.pending.announce) = (layout, true, true);
     }
@@ -86,5 +88,54 @@ impl Cluster {
             }
             _ => layout.owners(cores),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::Options;
+    use crate::testing::{Network, at};
+    use rand_xoshiro::Xoshiro256PlusPlus;
+    use rand_xoshiro::rand_core::SeedableRng;
+
+    fn options() -> Options {
+        Options { core_port_base: Some(9000), cores: OwnerMap::new(63, true), ..Options::default() }
+    }
+
+    #[test]
+    fn peers_learn_a_layout_and_an_older_peer_restores_the_stripes() {
+        let mut network = Network::cluster(3, 1, options());
+        network.run(1000);
+        for member in 0..network.members.len() {
+            let layout = &network.members[member].cluster.view.myself().layout;
+            assert!(layout.is_custom() && network.view(0, member).unwrap().layout == *layout);
+        }
+        let Cluster { view, core_layout, .. } = &mut network.members[0].cluster;
+        let peer = view.peers()[0];
+        for reads_layouts in [false, true] {
+            (view.nodes[peer].lease.terms.as_mut().unwrap().reads_layouts, view.pending.publish) =
+                (reads_layouts, true);
+            core_layout.poll(view, at(0));
+            assert_eq!(view.myself().layout.is_custom(), reads_layouts);
+        }
+    }
+
+    #[test]
+    fn a_restart_uses_all_cores_only_if_the_peers_had_agreed() {
+        for (variable, used) in [("", 43), (" layout 1", 63)] {
+            let text = format!(
+                "{} 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-5460\n\
+                 {} 127.0.0.1:7001@17001 master - 0 0 2 connected 5461-16383\n\
+                 vars currentEpoch 2 lastVoteEpoch 0{variable}\n",
+                "a".repeat(40),
+                "b".repeat(40)
+            );
+            let mut cluster = Cluster::load(options(), Xoshiro256PlusPlus::seed_from_u64(1), &text, at(0)).unwrap();
+            cluster.settle(at(1000));
+            let cores = cluster.core_owners(63).unwrap().of_all(&Vec::from_iter(slots_in(served(&cluster.view))));
+            assert_eq!(cores.len(), used);
+            assert!(cluster.nodes_conf().ends_with(&format!("lastVoteEpoch 0{variable}\n")));
+        }
     }
 }

@@ -8,10 +8,8 @@ use crate::owner::{CorePorts, OwnerMap, STRIPE_WITH_PORTS};
 use crate::set::SlotSet;
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits::{MAX_CORES, SLOTS};
+use coreslot_base::simulation::Threshold;
 use std::sync::Arc;
-
-/// A layout stays as long as the mean core has this percentage of the slots of the fullest. Moves are not free.
-const MIN_PERCENT: usize = 92;
 
 /// Each change adds ranges. A layout is replaced by a new one once it has this many more ranges per core.
 const MAX_EXTRA_RANGES: usize = 2;
@@ -97,7 +95,7 @@ fn even_out(pieces: &mut Vec<Piece<'_>>, cores: usize) -> bool {
     pieces.iter().for_each(|(piece, core)| loads[*core] += piece.len());
     let total: usize = loads.iter().sum();
     let quota = total.div_ceil(cores);
-    let allowed = quota.max(total * 100 / MIN_PERCENT / cores);
+    let allowed = quota.max(total * 1000 / (1000 - Threshold::LayoutSlack.get()) / cores);
     if loads.iter().all(|load| *load <= allowed) {
         return false;
     }
@@ -114,7 +112,8 @@ fn even_out(pieces: &mut Vec<Piece<'_>>, cores: usize) -> bool {
     pieces.retain(|(piece, _)| !piece.is_empty());
     while let Some(piece) = surplus.pop() {
         let core = (0..cores).min_by_key(|core| loads[*core]).expect("a node has a core");
-        let (taken, rest) = piece.split_at(piece.len().min(tolerated - loads[core]));
+        let (taken, rest) =
+            piece.split_at(if loads[core] + piece.len() <= tolerated { piece.len() } else { quota - loads[core] });
         loads[core] += taken.len();
         pieces.push((taken, core));
         surplus.extend(Some(rest).filter(|rest| !rest.is_empty()));

@@ -140,6 +140,19 @@ fn hot_slots_of_one_core_are_spread() {
 }
 
 #[test]
+fn expensive_slots_are_spread_at_a_low_request_rate() {
+    let node = Node::start(&["--data-cores", "2", "--save", ""]);
+    let (mut client, owners) = (node.connect(), OwnerMap::new(2, false));
+    let keys = (0..).map(|key| format!("{key}")).filter(|key| owners.of(Slot::of_key(key.as_bytes())).0 == 0);
+    let keys = Vec::from_iter(keys.take(4));
+    keys.iter().for_each(|key| assert_eq!(client.call(&["SET", key, &"x".repeat(1000)]), "+OK\r\n"));
+    eventually("each core has two keys", || {
+        keys.iter().for_each(|key| assert_eq!(client.call(&["LCS", key, key, "LEN"]).int(), 1000));
+        per_core(&mut client, "keys") == [2, 2]
+    });
+}
+
+#[test]
 fn crash_preserves_pipeline_prefix_in_aof_and_replica() {
     for _ in 0..3 {
         let args = ["--data-cores", "3", "--appendonly", "yes", "--repl-diskless-sync-delay", "0"];

@@ -15,6 +15,7 @@ mod cluster_check;
 mod cluster_ports;
 mod cluster_tool;
 mod config_set;
+mod core_isolation;
 mod core_ports;
 mod crash_log;
 mod data_cores;

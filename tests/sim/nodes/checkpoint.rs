@@ -91,6 +91,19 @@ pub fn read_layout(fleet: &Fleet) -> Result<Layout, String> {
     Ok(views[0].clone())
 }
 
+/// Checks that two nodes report the same port for each slot.
+fn compare_core_ports(fleet: &Fleet) -> Result<(), String> {
+    let ports = |node| -> Result<Vec<[String; 2]>, String> {
+        let ranges = fleet.connect(node)?.quiet().run("CLUSTER SLOTS")?;
+        Ok(ranges
+            .items()
+            .iter()
+            .map(|it| [&it.items()[1], &it.items()[2].items()[1]].map(|it| it.text().into()))
+            .collect())
+    };
+    require(ports(0)? == ports(fleet.plan.nodes() - 1)?, || "the nodes report different core ports".into())
+}
+
 fn view_of(fleet: &Fleet, viewer: Node) -> Result<Layout, String> {
     let mut client = fleet.connect(viewer)?.quiet();
     let (text, migrations) = (client.run("CLUSTER NODES")?, client.run("CLUSTER GETSLOTMIGRATIONS")?);
@@ -149,6 +162,9 @@ pub fn converge(fleet: &Fleet) -> Layout {
             let primary = layout.primaries[node % fleet.plan.shards];
             let is_equal = digest(fleet, node, Place::Memory)? == digest(fleet, primary, Place::Memory)?;
             require(is_equal, || format!("node{node} differs from node{primary}"))?;
+        }
+        if fleet.plan.has_core_ports {
+            compare_core_ports(fleet)?;
         }
         for (tag, owner) in TAGS.iter().zip(&layout.owners) {
             fleet.run(*owner, &format!("DEL {{{tag}}}probe"))?;

@@ -242,7 +242,11 @@ fn choose_thresholds(has_slow_links: bool, chance: &mut Chance) -> Vec<u64> {
                 return if chance.once_in(3) { chance.within(16..=200) } else { threshold.standard() };
             }
             // The data is small, so these must be too for a snapshot to take many steps, or to wait for its receiver.
-            Threshold::SnapshotPart | Threshold::RelocationLead | Threshold::BusyCore | Threshold::LongTurnNs
+            Threshold::SnapshotPart
+            | Threshold::RelocationLead
+            | Threshold::BusyCore
+            | Threshold::LongTurnNs
+            | Threshold::LayoutSlack
                 if !chance.once_in(4) =>
             {
                 return threshold.minimum();

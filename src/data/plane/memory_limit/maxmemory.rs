@@ -7,7 +7,7 @@ use crate::Plane;
 use crate::holds::{self, Reason};
 use crate::message::{Notice, ThreadId};
 use coreslot_base::ids::CoreId;
-use coreslot_base::simulation::Threshold;
+use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::spec::flag;
 
 /// With core ports, writes do not wait for the evictions of a core whose turn has lasted this long.
@@ -151,6 +151,7 @@ impl Plane {
                 > Threshold::LongTurnNs.scale(DONOR_TURN_NS) as u64
         };
         if self.may_skip_donor() && self.memory.evictor.skip_donor(is_busy) {
+            RarePath::DonorSkipped.reached();
             self.lift(Reason::Eviction);
         }
     }
