@@ -23,7 +23,7 @@
 //! | keys, expiry, snapshots; collections | [`data::store`]; [`data::types`] |
 //! | the definition of each value type | [`data::types::value`] |
 //! | MOVED, ASK, CROSSSLOT, CLUSTERDOWN | [`data::route`] |
-//! | which core owns a slot, and how that changes | [`slot::owner`], [`data::plane::reassign`] |
+//! | which core owns a slot, and how that changes | [`slot::owner`], `slot/layout.rs`, [`data::plane::reassign`] |
 //! | hops, shard locks, transactions, blocking commands | [`data::plane::cross_core`], [`data::plane::message`] |
 //! | eviction and defragmentation | [`data::plane::memory_limit`] |
 //! | Lua | [`data::script`], [`data::plane::scripts`] |
@@ -43,8 +43,8 @@
 //!
 //! - One thread at a time holds a store. Cores share only statistics, the directories of subscribers and tracking clients, script
 //!   texts, the script permit, the commit log and the allocator.
-//! - A command that needs another core suspends its client, not its core. A core blocks only to access the shared state above, to
-//!   assign a sequence number to an ordered flush of [`mesh`] messages, or for a small write to an AOF whose recent I/O was fast.
+//! - A command that needs another core suspends its client, not its core. It waits neither for the [`mesh`] nor for the commit log's
+//!   lock. It blocks only for the directories and script texts, a writer's queue, or a small write to an AOF that was recently fast.
 //! - Each client gets its replies in order.
 //! - Queues are bounded, and backpressure ends at the client's socket.
 //! - Background work runs in bounded steps. Snapshots do not fork.
