@@ -5,9 +5,9 @@
 //!                                                 -> the AOF's writer                 ->
 //! ```
 //!
-//! Data cores use a [`Submitter`], and never wait for the log. Whichever thread holds its mutex absorbs their work, so
-//! its methods do no I/O, and share payloads instead of copying them. Expensive
-//! operations are returned as [`Work`], which `cores::commit` performs after unlocking.
+//! Data cores use a [`Submitter`], and never wait for the log. Whichever thread holds its mutex absorbs their work, so its
+//! methods do no I/O, and share payloads instead of copying them. Expensive operations are returned as [`Work`], which
+//! `cores::commit` performs after unlocking.
 //!
 //! A *position* numbers a batch or a round in submission order. A position is *sequenced* once its commands have offsets, and
 //! *committed* once they are written to the AOF and to the sockets of all non-lagging replicas. A replica whose socket is full is
@@ -20,6 +20,7 @@
 mod acks;
 pub mod disk;
 mod followers;
+mod spools;
 mod submitter;
 
 use super::LinkId;
@@ -39,7 +40,6 @@ use disk::DiskFeed;
 use followers::Followers;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use submitter::Submission;
 pub use submitter::{Receipt, Submitter};
@@ -573,54 +573,6 @@ impl CommitLog {
     /// Takes the requests whose batches are sequenced, each with the offset that a replica must acknowledge.
     pub fn take_requests(&mut self) -> Vec<(ConfirmRequest, u64)> {
         self.acks.take_sequenced()
-    }
-}
-
-/// The spools of replicas in a full sync.
-impl CommitLog {
-    /// Reads the data to spool for a replica: if more than `memory` bytes are buffered for it, appends up to `max_bytes` of them
-    /// to `out`.
-    ///
-    /// The returned range starts at the first offset not yet sent to the replica, and ends where the data for `out` starts. The
-    /// spool or the replica's writer already has the bytes in that range. Returns `None` if the replica has caught up or
-    /// disconnected.
-    pub fn read_for_spool(
-        &self,
-        link: LinkId,
-        memory: u64,
-        max_bytes: usize,
-        out: &mut VecDeque<Bytes>,
-    ) -> Option<Range<u64>> {
-        let unsent = self.followers.get(link)?.spool_range()?;
-        if self.stream.end() - unsent.end > memory {
-            self.stream.read(unsent.end, max_bytes, out);
-        }
-        Some(unsent)
-    }
-
-    /// Records that a replica has loaded its snapshot and sent an ACK, so spooling can stop once it catches up.
-    pub fn mark_loaded(&mut self, link: LinkId) {
-        self.followers.get_mut(link).into_iter().for_each(|follower| follower.mark_loaded());
-    }
-
-    /// Records that a replica's spool has the stream up to `offset`.
-    pub fn mark_spooled(&mut self, link: LinkId, offset: u64) {
-        self.followers.get_mut(link).into_iter().for_each(|follower| follower.spooled = offset);
-        self.trim();
-    }
-
-    /// Returns the number of pending bytes in a replica's spool.
-    pub fn spooled(&self, link: LinkId) -> u64 {
-        self.followers.get(link).map_or(0, |follower| follower.spooled.saturating_sub(follower.taken))
-    }
-
-    /// Claims up to `max_bytes` of a replica's spool, and returns the offsets that its writer must read from there. On `None`,
-    /// the writer must call [`pull`](Self::pull) instead.
-    pub fn pull_spooled(&mut self, link: LinkId, max_bytes: usize) -> Option<Range<u64>> {
-        let follower = self.followers.get_mut(link).filter(|it| it.has_sink() && it.taken < it.spooled)?;
-        let end = follower.spooled.min(follower.taken + max_bytes as u64);
-        audit::report(|| Event::Unspooled(follower.taken..end));
-        Some(std::mem::replace(&mut follower.taken, end)..end)
     }
 }
 
