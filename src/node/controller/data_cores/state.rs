@@ -30,6 +30,12 @@ const RETRY_MS: u64 = 20;
 /// After moves that no operator has asked for, clients are served for this many times as long.
 const REST_FACTOR: u64 = 9;
 
+/// If stopping the cores was slow, a halt works for as long, up to this many budgets. More halts would cost clients more.
+const MAX_BUDGETS: u64 = 16;
+
+/// A halt tolerates this much more time for each core that it stops.
+const PATIENCE_PER_CORE_NS: u64 = 100_000;
+
 /// A slot is typical if this many others on its core have more than half as many keys.
 const SIMILAR_SLOTS: usize = 8;
 
@@ -156,7 +162,8 @@ impl CoreResizer {
         outgoing: &mut Outgoing,
     ) -> Progress {
         let Some((ref mut halt, began)) = self.halt else { return Progress::Waiting };
-        let is_in_time = clock::monotonic_ns() - began < limits::HALT_PATIENCE_NS * (1 + self.failures);
+        let patience = limits::HALT_PATIENCE_NS * (1 + self.failures) + PATIENCE_PER_CORE_NS * owners.active() as u64;
+        let is_in_time = clock::monotonic_ns() - began < patience;
         let progress = halt.answered(from, step, owners, is_in_time, &mut outgoing.messages);
         match progress {
             Progress::Waiting => {}
@@ -229,7 +236,9 @@ impl CoreResizer {
     /// Moves as many slots as one halt has time for.
     pub(crate) fn move_slots(&mut self, cores: usize, halted: &mut Halted) {
         let began = clock::monotonic_ns();
-        let until = began + Threshold::HaltWorkNs.get() as u64;
+        let (stopping_ns, budget) =
+            (self.halt.as_ref().map_or(0, |(_, at)| began - at), Threshold::HaltWorkNs.get() as u64);
+        let until = began + stopping_ns.clamp(budget, MAX_BUDGETS * budget);
         halted.owners.set_cores(cores, self.resizing.unwrap_or(halted.owners.active()));
         while let Some((slot, core)) = self.moves.pop_front_if(|_| clock::monotonic_ns() < until) {
             if halted.store(core).is_nearly_full() {
