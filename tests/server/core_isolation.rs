@@ -86,6 +86,47 @@ fn a_busy_core_delays_no_connection_write_or_eviction_of_another() {
 }
 
 #[test]
+fn a_core_with_few_keys_keeps_them_while_the_coldest_core_is_busy() {
+    let mut node =
+        Node::start_cluster(&["--data-cores", "3", "--maxmemory", "4mb", "--maxmemory-policy", "volatile-ttl"]);
+    let set = |slot: u16, number: usize, ttl: &str| {
+        encode(&["SET", &format!("{}{number}", key_in(slot)), &"v".repeat(20_000), "EX", ttl])
+    };
+    let mut client = Client::connect(node.core_port(1));
+    for number in 0..300 {
+        client.send(&set(0, number, "1000"));
+        assert_eq!(client.reply(), "+OK\r\n");
+    }
+    let _slow = occupy_core_0(&node);
+    let waits = (0..100).any(|number| {
+        client.send(&set(128, number, "1000000"));
+        !client.is_readable_within(Duration::from_millis(300)) || client.reply() != "+OK\r\n"
+    });
+    assert!(waits);
+    assert_eq!(Client::connect(node.core_port(1)).call(&["EXISTS", &format!("{}0", key_in(128))]).int(), 1);
+    node.signal("KILL");
+    node.wait();
+}
+
+#[test]
+fn a_layout_leaves_a_far_larger_slot_on_its_core() {
+    let node = Node::start_cluster(&[
+        "--cluster-require-full-coverage",
+        "no",
+        "--data-cores",
+        "2",
+        "--enable-debug-command",
+        "yes",
+    ]);
+    let mut client = node.connect();
+    client.run_all(&format!("DEBUG POPULATE 20000 {}", key_in(3)));
+    client.run_all(&format!("SET {} 1", key_in(2)));
+    client.run_all("CLUSTER DELSLOTSRANGE 4 16383");
+    eventually("the small slot has moved", || node.info("core_slots_to_move") == "0" && per_core(&node, "keys")[1] > 0);
+    assert_eq!(per_core(&node, "keys"), [20_000, 1]);
+}
+
+#[test]
 fn the_queues_between_many_cores_are_small() {
     let node = Node::start(&["--data-cores", "32", "--pin-cores", "no"]);
     for mut client in (0..32).map(|_| node.connect()) {

@@ -135,12 +135,14 @@ impl Plane {
     }
 
     /// Returns whether writes wait for another core to evict, although they could do without it. That matters only with core
-    /// ports: a client of the main port soon needs the other core anyway.
+    /// ports: a client of the main port soon needs the other core anyway. A core with far less than its share of the memory must
+    /// wait, or it would evict all its keys, however hot.
     #[inline]
     pub(crate) fn may_skip_donor(&self) -> bool {
         self.memory.evictor.is_waiting()
             && self.topology.myself().core_ports.cores > 0
             && self.memory.usage.of(self.core()).coldest.is_some()
+            && 2 * self.memory.usage.of(self.core()).keys * self.options.cores as u64 >= self.settings.maxmemory
     }
 
     /// Lets writes continue if the core that they wait for is in a long turn.

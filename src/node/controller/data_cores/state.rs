@@ -244,7 +244,7 @@ impl CoreResizer {
             if halted.store(core).is_nearly_full() {
                 log::warn!("Data core {} is full: slot reassignment stopped. Increase data-cores.", core.0);
                 self.moves.clear();
-            } else if self.goal.is_none() && is_too_large(halted, slot) {
+            } else if self.resizing.is_none() && is_too_large(halted, slot) {
                 self.too_large.insert(slot);
             } else {
                 halted.give(slot, core);
