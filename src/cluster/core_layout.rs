@@ -22,6 +22,7 @@ pub(crate) struct CoreLayout {
     /// The slots and the core count that the layout was balanced for. `None` while it must be the default.
     basis: Option<(Box<SlotBits>, usize)>,
     checked_at: u64,
+    has_named_older: bool,
 }
 
 fn served(view: &View) -> &SlotBits {
@@ -43,18 +44,29 @@ impl CoreLayout {
             Some(terms) => terms.reads_layouts,
             None => self.basis.is_some() || node.has_failed(),
         };
-        if view.nodes.iter().all(|(_, node)| agrees(node)) {
-            self.balance(view);
-        } else if self.basis.take().is_some() {
+        let Some((_, older)) = view.nodes.iter().find(|(_, node)| !agrees(node)) else { return self.balance(view) };
+        if older.lease.terms.is_some() && !std::mem::replace(&mut self.has_named_older, true) {
+            log::info!("Core ports keep their default slots until node {} is upgraded or forgotten", older.id);
+        }
+        if self.basis.take().is_some() {
             announce(view, Layout::default());
         }
     }
 
-    /// Adapts the layout to the current slots and cores. The peers must understand layouts.
-    pub fn balance(&mut self, view: &mut View) {
+    /// Continues with a saved layout, which clients may still route by, unless it needs more cores than there are.
+    pub fn restore(&mut self, view: &mut View, text: &str) {
         let (slots, cores) = (served(view), view.options().cores.active());
-        if has_core_ports(view) && self.basis.as_ref().is_none_or(|(known, count)| (&**known, *count) != (slots, cores))
-        {
+        if has_core_ports(view) {
+            let layout = Layout::from_text(text, cores).unwrap_or_default().balanced(&slots_in(slots).collect(), cores);
+            self.basis = Some((Box::new(*slots), cores));
+            announce(view, layout);
+        }
+    }
+
+    /// Adapts the layout to the current slots and cores. The peers must understand layouts.
+    fn balance(&mut self, view: &mut View) {
+        let (slots, cores) = (served(view), view.options().cores.active());
+        if self.basis.as_ref().is_none_or(|(known, count)| (&**known, *count) != (slots, cores)) {
             let layout = self.start_for(view, cores).balanced(&slots_in(slots).collect(), cores);
             self.basis = Some((Box::new(*slots), cores));
             announce(view, layout);
@@ -71,7 +83,8 @@ impl CoreLayout {
 fn announce(view: &mut View, layout: Layout) {
     if view.myself().layout != layout {
         RarePath::LayoutChanged.reached();
-        view.pending.write_later |= view.myself().layout.is_custom() != layout.is_custom();
+        view.pending.write_later = true;
+        log::debug!("Announcing a new layout of the core ports");
         (view.myself_mut().layout, view.pending.publish, view.pending.announce) = (layout, true, true);
     }
 }
@@ -123,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_restart_uses_all_cores_only_if_the_peers_had_agreed() {
-        for (variable, used) in [("", 43), (" layout 1", 63)] {
+        for (variable, used) in [("", 43), (" layout 0:7,100:3", 63), (" layout 0:99", 63)] {
             let text = format!(
                 "{} 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-5460\n\
                  {} 127.0.0.1:7001@17001 master - 0 0 2 connected 5461-16383\n\
@@ -135,7 +148,9 @@ mod tests {
             cluster.settle(at(1000));
             let cores = cluster.core_owners(63).unwrap().of_all(&Vec::from_iter(slots_in(served(&cluster.view))));
             assert_eq!(cores.len(), used);
-            assert!(cluster.nodes_conf().ends_with(&format!("lastVoteEpoch 0{variable}\n")));
+            let again = Cluster::load(options(), Xoshiro256PlusPlus::seed_from_u64(1), &cluster.nodes_conf(), at(0));
+            assert_eq!(again.unwrap().view.myself().layout, cluster.view.myself().layout);
+            assert_eq!(cluster.nodes_conf().contains(" layout 0:7,"), variable.contains("0:7"));
         }
     }
 }

@@ -47,8 +47,8 @@ impl Cluster {
         if let Some((target, slots)) = conf.handover {
             cluster.migration.resume_handover(&mut cluster.view, target, slots, now);
         }
-        if conf.has_layout {
-            cluster.core_layout.balance(&mut cluster.view);
+        if let Some(text) = &conf.layout {
+            cluster.core_layout.restore(&mut cluster.view, text);
         }
         Ok(cluster)
     }
@@ -78,8 +78,8 @@ impl View {
         if self.myself().shard_id() != self.implied_shard() {
             text += &format!(" {SHARD} {}", self.myself().shard_id());
         }
-        if self.myself().layout.is_custom() {
-            text += &format!(" {LAYOUT} 1");
+        if let Some(layout) = self.myself().layout.to_text() {
+            text += &format!(" {LAYOUT} {layout}");
         }
         if self.own.is_strict {
             text += &format!(" {STRICT} 1");

@@ -52,8 +52,8 @@ pub struct NodesConf {
     pub shard: Option<NodeId>,
     /// Whether a node of this cluster shard has replied to a client under `ack-policy` or `read-policy`.
     pub is_strict: bool,
-    /// Whether the core ports differ from their default layout.
-    pub has_layout: bool,
+    /// The layout of the core ports as text, if it differs from the default.
+    pub layout: Option<String>,
 }
 
 /// A parsed node line.
@@ -196,7 +196,7 @@ impl NodesConf {
                 ARRIVED => self.arrived.push(parse_peer_slots(value)?),
                 DISCLAIMED => self.disclaimed = parse_ranges(value)?,
                 SHARD => self.shard = Some(node_id(value)?),
-                LAYOUT => self.has_layout = value != &"0",
+                LAYOUT => self.layout = Some(value.to_string()),
                 STRICT => self.is_strict = value != &"0",
                 _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }

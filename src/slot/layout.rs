@@ -71,14 +71,29 @@ impl Layout {
         Some((ranges.len() as u16).to_be_bytes().into_iter().chain(entries).collect())
     }
 
+    /// Returns the ranges as text: `FIRST_SLOT:CORE`, separated by commas.
+    pub fn to_text(&self) -> Option<String> {
+        Some(Vec::from_iter(self.0.as_ref()?.iter().map(|(first, core)| format!("{first}:{core}"))).join(","))
+    }
+
+    /// Reverses [`to_text`](Layout::to_text). Returns `None` if the layout is invalid for this many cores.
+    pub fn from_text(text: &str, cores: usize) -> Option<Layout> {
+        let range =
+            |text: &str| text.split_once(':').and_then(|(first, core)| first.parse().ok().zip(core.parse().ok()));
+        Layout::checked(text.split(',').map(range).collect::<Option<_>>()?, cores)
+    }
+
     /// Reverses [`encode`](Layout::encode), and ignores padding. Returns `None` if the layout is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Layout> {
         let (count, entries) = bytes.split_first_chunk()?;
         let entries = entries.get(..3 * usize::from(u16::from_be_bytes(*count)))?.chunks_exact(3);
-        let ranges: Arc<[_]> = entries.map(|it| (u16::from_be_bytes([it[0], it[1]]), it[2])).collect();
+        Layout::checked(entries.map(|it| (u16::from_be_bytes([it[0], it[1]]), it[2])).collect(), MAX_CORES)
+    }
+
+    fn checked(ranges: Arc<[(u16, u8)]>, cores: usize) -> Option<Layout> {
         let is_valid = ranges.first()?.0 == 0
             && ranges.is_sorted_by(|one, next| one.0 < next.0)
-            && ranges.iter().all(|(first, core)| usize::from(*first) < SLOTS && usize::from(*core) < MAX_CORES);
+            && ranges.iter().all(|(first, core)| usize::from(*first) < SLOTS && usize::from(*core) < cores);
         is_valid.then_some(Layout(Some(ranges)))
     }
 }
