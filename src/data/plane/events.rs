@@ -1,6 +1,7 @@
 //! Dispatches incoming messages to the subsystems, and runs their end-of-turn work.
 
 use crate::Plane;
+use crate::commands::core_port::adds_ports_silently;
 use crate::holds::Reason;
 use crate::message::script::LateLock;
 use crate::message::{Message, Notice, ThreadId};
@@ -166,6 +167,9 @@ impl Plane {
         let was_replica = self.topology.myself().is_replica();
         if let Some(topology) = topology {
             self.with_relay(|relay| relay.reroute(&topology));
+            if adds_ports_silently(&self.topology, &topology) {
+                self.cross_core.ports_known_from = self.cross_core.ports_known_from.max(self.now.unix_ms + 1);
+            }
             self.topology = topology;
         }
         self.routes.refresh(&self.settings, &self.topology);

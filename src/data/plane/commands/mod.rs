@@ -7,7 +7,7 @@ pub mod acl;
 pub mod client_library;
 
 pub mod connection;
-mod core_port;
+pub(crate) mod core_port;
 pub mod debug;
 pub mod function;
 mod import;

@@ -62,8 +62,8 @@ pub struct CrossCore {
     pub(crate) blocked: blocking::clients::BlockedClients,
     /// The order in which blocked commands are woken.
     pub(crate) wakeups: wakeups::Wakeups,
-    /// Whether the core count has changed since the node started.
-    pub(crate) was_resized: bool,
+    /// Clients that connected before this Unix time in milliseconds may not know all core ports.
+    pub(crate) ports_known_from: u64,
     /// MIGRATE state.
     #[doc(hidden)]
     pub migrations: Migrations,

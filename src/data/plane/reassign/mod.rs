@@ -125,7 +125,9 @@ impl Plane {
 
     fn adopt_owners(&mut self, Changed { owners, waiters }: &Changed) {
         let (me, cores) = (self.core(), owners.cores().count());
-        self.cross_core.was_resized |= (cores, owners.active()) != (self.options.cores, self.options.owners.active());
+        if (cores, owners.active()) != (self.options.cores, self.options.owners.active()) {
+            self.cross_core.ports_known_from = u64::MAX;
+        }
         (self.options.cores, self.options.owners, self.memory.usage.cores) = (cores, owners.clone(), cores);
         self.routes.set_owners(owners.clone());
         self.stores.set_owners(owners.clone());
