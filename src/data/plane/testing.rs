@@ -355,7 +355,6 @@ impl Node {
                 plane.cross_core.queries.is_empty() && plane.cross_core.requests.is_empty(),
                 "{core:?} still waits for answers"
             );
-            assert!(plane.cross_core.unfinished.is_empty(), "{core:?} has an unfinished batch");
             assert!(
                 plane.cross_core.lock.is_idle() && plane.input.stalled_clients.is_empty(),
                 "{core:?} has stalled work"

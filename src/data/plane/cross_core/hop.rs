@@ -159,7 +159,6 @@ impl Plane {
             && batch.acl_version >= self.access.version()
             && self.holds.is_empty()
             && !self.cross_core.lock.is_contended()
-            && self.cross_core.unfinished.is_empty()
             && !self.scripts.is_busy()
             && !self.role.state().loading
             && !self.stats.times_each_command();
@@ -172,7 +171,7 @@ impl Plane {
         self.begin_share(&mut batch);
         self.run_commands::<true>(from, &mut batch, &[], bump);
         self.stats.count_deferred_if_many(&mut self.now);
-        self.send_back(from, batch, bump);
+        self.send_back(from, batch);
     }
 
     #[inline(always)]
@@ -189,22 +188,12 @@ impl Plane {
     pub(crate) fn execute_batch(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
         debug_assert!(!batch.may_wake || batch.commands.len() <= 1, "a command that may wake a waiter is sent alone");
         debug_assert!(batch.share.is_none() || batch.round.is_some(), "only a round has shares");
-        if batch.is_remainder && self.cross_core.lock.holder() == Some(Holder::AclCheck(from)) {
-            return self.execute_rechecked(from, batch, bump);
-        }
-        debug_assert!(
-            !batch.is_remainder || self.cross_core.unfinished.contains_key(&from),
-            "later batches wait for the rest of a batch"
-        );
-        if let Some(behind) = self.cross_core.unfinished.get_mut(&from)
-            && !batch.is_remainder
-        {
-            behind.push(batch);
-            return;
+        if batch.is_remainder {
+            return self.execute_remainder(from, batch, bump);
         }
         if self.scripts.refuses(from, &batch) {
             let error = self.scripts.busy_error();
-            return self.refuse_batch(from, batch, &error, bump);
+            return self.refuse_batch(from, batch, &error);
         }
         if self.must_stall() {
             self.cross_core.stall(from, Message::Hop(batch));
@@ -216,19 +205,18 @@ impl Plane {
         self.execute_admitted(from, batch, bump);
     }
 
-    /// Sends a batch back for an ACL recheck, because the ACL users have changed since the sender checked it. This core's shard
-    /// is locked until the batch comes back, so that no later work overtakes it.
+    /// Sends a batch back for an ACL recheck, because the ACL users have changed since the sender checked it.
     #[cold]
     fn request_acl_recheck(&mut self, from: ThreadId, batch: Box<HopBatch>) {
         RarePath::HopRechecked.reached();
-        self.lock_own_shard(Holder::AclCheck(from));
-        self.outbox.send(from, Message::HopDone(batch));
+        self.send_back(from, batch);
     }
 
-    /// Executes a batch that is back from its ACL recheck, and then the work that was deferred during the recheck.
+    /// Executes the rest of a batch that is back from its sender, and then the work that was deferred meanwhile.
     #[cold]
-    fn execute_rechecked(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
-        self.cross_core.lock.suspend();
+    fn execute_remainder(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
+        let holder = self.cross_core.lock.suspend();
+        debug_assert_eq!(holder, Holder::Batch(from));
         // Do not recheck an empty batch: the sender would treat it as finished and never send it back.
         if batch.acl_version < self.access.version() && !batch.is_done() {
             return self.request_acl_recheck(from, batch);
@@ -243,7 +231,7 @@ impl Plane {
     fn execute_admitted(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         if self.role.state().loading {
             // The sender did not know yet that loading had begun. Reject the batch, because the data may already be flushed.
-            return self.refuse_batch(from, batch, &Error::Loading, bump);
+            return self.refuse_batch(from, batch, &Error::Loading);
         }
         self.begin_share(&mut batch);
         if let [entry] = batch.commands.as_slice()
@@ -277,7 +265,7 @@ impl Plane {
         debug_assert!(batch.share.is_none() || batch.has_begun, "a share begins in the log before its writes");
         self.run_commands::<false>(from, &mut batch, held, bump);
         self.stats.count_deferred(&mut self.now);
-        self.send_back(from, batch, bump);
+        self.send_back(from, batch);
     }
 
     /// Executes commands until the batch is done or its replies are large. `PLAIN` means that none is timed alone or can block.
@@ -352,10 +340,10 @@ impl Plane {
     }
 
     /// Returns a batch with its replies to core `from`. If the batch is unfinished, that core delivers the replies before it
-    /// resends the remaining commands, which bounds reply memory and detects clients that read slowly. Later batches from that
-    /// core wait until this one is finished, because they may involve the same clients.
+    /// resends the remaining commands, which bounds reply memory and detects clients that read slowly. The shard stays locked
+    /// meanwhile, so that no later work overtakes them.
     #[inline(always)]
-    pub(crate) fn send_back(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
+    pub(crate) fn send_back(&mut self, from: ThreadId, mut batch: Box<HopBatch>) {
         let is_done = batch.is_done();
         self.set_position(None, None);
         if let Some(round) = batch.round {
@@ -365,19 +353,8 @@ impl Plane {
             self.replication.log.end_share(share);
         }
         self.outbox.send_back(from, batch);
-        if !is_done || !self.cross_core.unfinished.is_empty() {
-            self.update_unfinished(from, is_done, bump);
-        }
-    }
-
-    #[cold]
-    fn update_unfinished(&mut self, from: ThreadId, is_done: bool, bump: &Bump) {
         if !is_done {
-            self.cross_core.unfinished.entry(from).or_default();
-            return;
-        }
-        for behind in self.cross_core.unfinished.remove(&from).into_iter().flatten() {
-            self.execute_batch(from, behind, bump);
+            self.lock_own_shard(Holder::Batch(from));
         }
     }
 

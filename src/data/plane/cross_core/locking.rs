@@ -126,7 +126,7 @@ impl Plane {
             return Flow::Wait;
         }
         if !is_empty {
-            if !self.cross_core.is_between_batches() || !self.cross_core.lock.is_idle() {
+            if !self.cross_core.lock.is_idle() {
                 self.cross_core.lock.enqueue(home.into(), id);
                 return Flow::Wait;
             }

@@ -22,7 +22,6 @@ mod quiesce_tests;
 
 use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::migrate::Migrations;
-use crate::message::hop::HopBatch;
 use crate::message::{Message, Stalled, ThreadId};
 use crate::{shard_lock, wakeups};
 use coreslot_base::gate::{Gate, Pass};
@@ -30,7 +29,6 @@ use coreslot_base::ids::{ClientSlot, CoreId, QueryId};
 use coreslot_base::simulation::Threshold;
 use coreslot_command::spec::Spec;
 use coreslot_slot::Slot;
-use std::collections::HashMap;
 use std::rc::Rc;
 
 /// One core's state for cross-core work.
@@ -48,10 +46,6 @@ pub struct CrossCore {
     pub(crate) round: round::Round,
     /// Once the replies of a batch reach this many bytes, the batch is returned to its sender even if it is unfinished.
     pub max_reply_bytes: usize,
-    /// Has an entry for each sender whose batch is only partially executed here. The entry holds the sender's later batches,
-    /// which wait for the unfinished one.
-    #[expect(clippy::vec_box, reason = "batches travel in boxes")]
-    pub(crate) unfinished: HashMap<ThreadId, Vec<Box<HopBatch>>>,
     /// The mesh stamp of the message being processed.
     pub(crate) stamp: u64,
     /// Queries in flight.
@@ -73,12 +67,6 @@ impl CrossCore {
     /// Defers the current message until the shard is unlocked.
     pub(crate) fn stall(&mut self, from: ThreadId, message: Message) {
         self.lock.defer(Stalled { from, stamp: self.stamp, message });
-    }
-
-    /// Returns whether the shard is unlocked and no batch is partially executed. Lock requests wait for this condition. A
-    /// partially executed batch delays them only briefly, because the batch's sender resends the remainder promptly.
-    fn is_between_batches(&self) -> bool {
-        !self.lock.is_locked() && self.unfinished.is_empty()
     }
 
     /// Returns whether a local command must wait, either because the shard is locked or because the command would

@@ -187,7 +187,7 @@ impl Plane {
                 |it: &Stalled| matches!(&it.message, Message::Hop(batch) if self.scripts.refuses(it.from, batch));
             for Stalled { from, message, .. } in self.cross_core.lock.take_deferred(is_refused) {
                 if let Message::Hop(batch) = message {
-                    self.refuse_batch(from, batch, &self.scripts.busy_error(), bump);
+                    self.refuse_batch(from, batch, &self.scripts.busy_error());
                 }
             }
             self.release_held(bump);
@@ -195,12 +195,12 @@ impl Plane {
     }
 
     /// Replies with `error` to all unanswered commands of a batch.
-    pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error, bump: &Bump) {
+    pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error) {
         for _ in batch.ends.len()..batch.commands.len() {
             batch.replies.extend(self.stats.error_reply(error));
             batch.ends.push(batch.replies.len());
         }
-        self.send_back(from, batch, bump);
+        self.send_back(from, batch);
     }
 
     /// Processes the SCRIPT KILL and FUNCTION KILL requests that were deferred because the script was not yet busy.

@@ -145,7 +145,7 @@ impl Plane {
             if self.role.state().loading { Err(Error::Loading) } else { self.admit_hop(&entry, command, args) };
         if let Err(error) = admitted {
             let reply = self.stats.rejection(entry.command, &error);
-            self.return_script_batch(from, batch, &reply, bump);
+            self.return_script_batch(from, batch, &reply);
             return Flow::Done;
         }
         self.read_clocks();
@@ -164,15 +164,15 @@ impl Plane {
         self.stats.sampler.spend(self.now.mono_ns.saturating_sub(began), || Some(entry.slot));
         self.serve_ready(bump);
         if let Caller::Batch(from, batch) = caller {
-            self.return_script_batch(from, batch, &reply, bump);
+            self.return_script_batch(from, batch, &reply);
         }
         Flow::Done
     }
 
-    fn return_script_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, reply: &[u8], bump: &Bump) {
+    fn return_script_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, reply: &[u8]) {
         batch.replies.extend_from_slice(reply);
         batch.ends.push(batch.replies.len());
-        self.send_back(from, batch, bump);
+        self.send_back(from, batch);
     }
 
     pub(crate) fn count_script(&mut self, command: u16, began_ns: u64, failed: bool) {
@@ -442,7 +442,7 @@ impl Plane {
             return;
         }
         match job.caller {
-            Caller::Batch(from, batch) => self.return_script_batch(from, batch, &reply, bump),
+            Caller::Batch(from, batch) => self.return_script_batch(from, batch, &reply),
             Caller::Client(client) if self.clients.get(client).is_some() => {
                 self.reply(client.index).raw(&reply);
                 if job.session.is_some() {

@@ -22,9 +22,8 @@ pub enum Holder {
     Request(ThreadId, BorrowId),
     /// A suspended script of this core.
     Script,
-    /// A batch of commands from the given core, which was sent back there to be checked against changed ACLs. The shard stays
-    /// locked until the batch returns, so that no later work overtakes it.
-    AclCheck(ThreadId),
+    /// An unfinished batch from the given core, which was sent back there with large replies or for a check against changed ACLs.
+    Batch(ThreadId),
     /// The bus core, while it moves slots between cores.
     Halt,
     /// Reserved for the first queued late lock (a running script's request), which has not been granted yet.

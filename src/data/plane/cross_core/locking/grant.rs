@@ -29,9 +29,7 @@ impl Plane {
         let lock = &self.cross_core.lock;
         // If messages were deferred because the mesh is full, do not grant the shard until they have run. This cannot deadlock,
         // because draining the mesh needs no shard lock.
-        lock.has_queue()
-            && self.cross_core.is_between_batches()
-            && !(lock.is_contended() && self.holds.has(Reason::MeshFull))
+        lock.has_queue() && !lock.is_locked() && !(lock.is_contended() && self.holds.has(Reason::MeshFull))
     }
 
     /// Grants the shard to the next request, and continues the requests that hold all their shards.
