@@ -93,6 +93,17 @@ pub enum LogPart {
     Cut(u64),
     /// Sets the node-wide position of the following parts. The sequencer orders them by this position.
     At(Place),
+    /// The commands up to the next `At` are one step of a write that was split among cores.
+    Step(Joint),
+}
+
+/// Identifies a split write within its stamp. Its steps have consecutive places, and enter the log as one atomic unit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Joint {
+    /// Each step is one key of a command.
+    Command(u64),
+    /// The steps belong to a transaction.
+    Transaction(u64),
 }
 
 /// A position in the node-wide order. Positions never decrease within a core's log, and a command never has a lower position

@@ -5,7 +5,7 @@
 //! own.
 
 use coreslot_base::ids::{CoreId, Db};
-use coreslot_contract::log::{Audience, LogBatch, LogEnd, LogEntry, LogPart, Place, Share, extend_parts};
+use coreslot_contract::log::{Audience, Joint, LogBatch, LogEnd, LogEntry, LogPart, Place, Share, extend_parts};
 use coreslot_resp::{Proto, Reply};
 use std::sync::Arc;
 
@@ -90,6 +90,8 @@ pub struct Log {
     now: u64,
     /// The current command's position in the node-wide order, if it was assigned one.
     assigned: Option<Place>,
+    /// The split write that the current command is a step of.
+    joint: Option<Joint>,
     /// The lower bound on the positions of later commands.
     last: Place,
     /// The last position recorded in `text`.
@@ -115,6 +117,7 @@ impl Log {
             is_ordered: cores > 1,
             now: 0,
             assigned: None,
+            joint: None,
             last: Place::default(),
             recorded: None,
             reserved: 0,
@@ -207,6 +210,12 @@ impl Log {
         self.assigned = place;
     }
 
+    /// Sets the split write that subsequent commands are steps of. Each step needs its own place.
+    #[inline]
+    pub(crate) fn set_joint(&mut self, joint: Option<Joint>) {
+        self.joint = joint;
+    }
+
     /// Records in `text` the node-wide position of what is logged next. Positions never decrease: if the assigned position is
     /// below `last`, the command is instead placed after the round that `last` belongs to.
     #[inline]
@@ -223,6 +232,10 @@ impl Log {
         }
         if self.recorded.replace(self.last) != Some(self.last) {
             self.text.parts.push(LogPart::At(self.last));
+            // A late step tangles its round, which then becomes one transaction.
+            if let Some(joint) = self.joint.filter(|_| !is_late) {
+                self.text.parts.push(LogPart::Step(joint));
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use crate::stream::LARGE_BUFFER;
 use bytes::{Bytes, BytesMut};
 use coreslot_base::ids::Db;
 use coreslot_base::simulation::Threshold;
-use coreslot_contract::log::{Audience, Content, LogPart, Round};
+use coreslot_contract::log::{Audience, Content, Joint, LogPart, Round};
 use coreslot_resp::parse::{self, Args, Limits, ParseState, Parsed};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -14,6 +14,11 @@ use std::sync::Arc;
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+
+/// How the steps begin that can be joined into one command, and their number of further arguments. A step with other effects,
+/// such as an expiry, begins with MULTI.
+const JOINABLE: [(&[u8], usize); 3] =
+    [(b"*3\r\n$4\r\nmset\r\n", 2), (b"*2\r\n$3\r\ndel\r\n", 1), (b"*2\r\n$6\r\nunlink\r\n", 1)];
 
 /// Selects the commands that a slot migration forwards. Returns `None` if any input command makes the migration impossible, as
 /// FLUSHALL does.
@@ -38,12 +43,17 @@ pub(super) struct Released {
 /// A part of a batch, with its index in its round and its offset in the batch.
 struct Located<'a> {
     order: u64,
+    joint: Option<&'a Joint>,
     content: &'a Content,
     start: usize,
     part: &'a LogPart,
 }
 
 impl Located<'_> {
+    fn text(&self) -> &[u8] {
+        if let LogPart::Commands { end, .. } = self.part { &self.content.bytes[self.start..*end] } else { &[] }
+    }
+
     fn copied_bytes(&self) -> usize {
         let size = if let LogPart::Commands { end, .. } = self.part { end - self.start } else { 0 };
         if self.content.shares_buffer && size >= Threshold::SharedFrom.get() { 0 } else { size }
@@ -53,13 +63,15 @@ impl Located<'_> {
 impl Source {
     fn locate<'a>(&'a self, out: &mut Vec<Located<'a>>) {
         let mut add = |content: &'a Content, parts: &'a [LogPart], mut order: u64, mut start: usize| {
+            let mut joint = None;
             for part in parts {
                 match *part {
-                    LogPart::At(place) => order = place.order,
+                    LogPart::At(place) => (order, joint) = (place.order, None),
+                    LogPart::Step(ref of) => joint = Some(of),
                     LogPart::Commands { end, .. } => {
-                        out.push(Located { order, content, start: std::mem::replace(&mut start, end), part })
+                        out.push(Located { order, joint, content, start: std::mem::replace(&mut start, end), part })
                     }
-                    LogPart::Cut(_) => out.push(Located { order, content, start, part }),
+                    LogPart::Cut(_) => out.push(Located { order, joint: None, content, start, part }),
                 }
             }
         };
@@ -104,7 +116,15 @@ impl Assembly {
             if !in_transaction {
                 out.end_transaction();
             }
-            parts[range].iter().for_each(|it| out.add(it.content, it.start, *it.part, in_transaction));
+            let is_joined = |one: &Located<'_>, next: &Located<'_>| {
+                one.joint.is_some() && one.joint == next.joint && !in_transaction
+            };
+            for steps in parts[range].chunk_by(is_joined) {
+                match steps {
+                    [only] => out.add(only.content, only.start, *only.part, in_transaction),
+                    _ => out.join(steps),
+                }
+            }
         }
         out.end_transaction();
         out.close();
@@ -142,8 +162,27 @@ impl Output<'_> {
                 self.close();
                 self.pieces.push_back(Piece::Cut(number));
             }
-            LogPart::At(_) => unreachable!("the caller has used the places"),
+            LogPart::At(_) | LogPart::Step(_) => unreachable!("the caller has used the places"),
         }
+    }
+
+    /// Adds the steps of a split write as the command that they came from, or else as a transaction.
+    fn join(&mut self, steps: &[Located<'_>]) {
+        let first = &steps[0];
+        let heads_all = |(head, _): &&(&[u8], usize)| {
+            let spelled = first.text().get(..head.len()).filter(|text| text.eq_ignore_ascii_case(head));
+            spelled.is_some_and(|head| steps.iter().all(|step| step.text().starts_with(head)))
+        };
+        if let (Some(Joint::Command(_)), &LogPart::Commands { db, to, .. }) = (first.joint, first.part)
+            && let Some((head, arguments)) = JOINABLE.iter().find(heads_all)
+        {
+            let key = (db, to, first.content.of_replica);
+            self.copy(key, format!("*{}", 1 + arguments * steps.len()).as_bytes());
+            self.copy(key, &first.text()[2..head.len()]);
+            return steps.iter().for_each(|step| self.copy(key, &step.text()[head.len()..]));
+        }
+        steps.iter().for_each(|step| self.add(step.content, step.start, *step.part, true));
+        self.end_transaction();
     }
 
     /// Adds commands to the enclosing transaction, and opens it if necessary. Strips any MULTI and EXEC among the commands,

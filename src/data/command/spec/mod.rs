@@ -19,7 +19,7 @@ mod table;
 
 pub use doc::{Arg, Doc};
 pub use flags::{access, acl, flag};
-pub use row::{Begin, Find, KeyRange, KeySpec, KeyUse, KeyUses, Keys};
+pub use row::{Begin, Combine, Find, KeyRange, KeySpec, KeyUse, KeyUses, Keys, Separable};
 pub use table::{COUNT, TOP_LEVEL, all, commands, find, find_full};
 
 use coreslot_resp::Error;
@@ -95,6 +95,13 @@ impl Spec {
             0 => self.key_indexes(args).iter().map(|index| args[*index]).collect(),
             only => args.get(only).copied().filter(|_| self.arity_fits(args.len())).into_iter().collect(),
         }
+    }
+
+    /// Returns the layout of a call with `argc` arguments, if it is complete and can be executed one key at a time.
+    pub fn separable(&self, argc: usize) -> Option<Separable> {
+        let combine = self.row.separable.filter(|_| self.arity_fits(argc))?;
+        let (group, suffix) = (self.range.step as usize, (-1 - self.range.last) as usize);
+        (argc - 1 - suffix).is_multiple_of(group).then_some(Separable { group, suffix, combine })
     }
 
     /// Returns whether the command may read keys that are not in `args`, as SORT does with a pattern.

@@ -24,6 +24,28 @@ pub struct KeyUse {
 /// list.
 pub type GetKeys = fn(&[&[u8]], &mut KeyUses);
 
+/// How the replies for the single keys of a *separable* command combine into its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Combine {
+    /// Their arrays are concatenated.
+    Values,
+    /// Their integers are added.
+    Sum,
+    /// They are all OK.
+    Ok,
+}
+
+/// The layout of a separable call: its name, a group of arguments for each key, and a suffix that applies to all keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Separable {
+    /// The length of a group.
+    pub group: usize,
+    /// The length of the suffix.
+    pub suffix: usize,
+    /// How the replies combine.
+    pub combine: Combine,
+}
+
 /// The declaration of one command or subcommand.
 pub struct Row {
     /// The full name, lower case: `get`, `config|get`.
@@ -38,6 +60,8 @@ pub struct Row {
     pub keys: &'static [KeySpec],
     /// The key extraction function, if the key specs are insufficient.
     pub get_keys: Option<GetKeys>,
+    /// Set if the command can be executed one key at a time.
+    pub separable: Option<Combine>,
     /// Hints for clients and proxies.
     pub tips: &'static [&'static str],
     /// The subcommands. A command with subcommands is called a container.
@@ -46,7 +70,7 @@ pub struct Row {
 
 /// Declares a command without keys or explicit ACL categories.
 pub const fn row(name: &'static str, arity: i8, flags: u32) -> Row {
-    Row { name, arity, flags, categories: 0, keys: &[], get_keys: None, tips: &[], subcommands: &[] }
+    Row { name, arity, flags, categories: 0, keys: &[], get_keys: None, separable: None, tips: &[], subcommands: &[] }
 }
 
 /// Declares a command that requires a subcommand.
@@ -68,6 +92,11 @@ impl Row {
     /// Sets the key extraction function, for a command whose key specs are insufficient.
     pub const fn get_keys(self, get_keys: GetKeys) -> Row {
         Row { get_keys: Some(get_keys), ..self }
+    }
+
+    /// Declares that the command's work on one key does not depend on its other keys.
+    pub const fn separable(self, combine: Combine) -> Row {
+        Row { separable: Some(combine), ..self }
     }
 
     /// Adds hints for clients and proxies.

@@ -9,11 +9,13 @@ use crate::spec::row::{Row, after, at, container, from, row, unknown};
 pub(crate) const ROWS: &[Row] = &[
     row("copy", -3, WRITE | DENYOOM).acl(acl::KEYSPACE).keys(&[at(1, RO | ACCESS), at(2, OW | UPDATE)]),
     row("del", -2, WRITE)
+        .separable(Combine::Sum)
         .acl(acl::KEYSPACE)
         .keys(&[from(1, RM | DELETE)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     row("dump", 2, READONLY).acl(acl::KEYSPACE).keys(&[at(1, RO | ACCESS)]).tips(&["nondeterministic_output"]),
     row("exists", -2, READONLY | FAST)
+        .separable(Combine::Sum)
         .acl(acl::KEYSPACE)
         .keys(&[from(1, RO)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
@@ -79,12 +81,14 @@ pub(crate) const ROWS: &[Row] = &[
         ])
         .get_keys(keys::sort_ro),
     row("touch", -2, READONLY | FAST)
+        .separable(Combine::Sum)
         .acl(acl::KEYSPACE)
         .keys(&[from(1, RO)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     row("ttl", 2, READONLY | FAST).acl(acl::KEYSPACE).keys(&[at(1, RO | ACCESS)]).tips(&["nondeterministic_output"]),
     row("type", 2, READONLY | FAST).acl(acl::KEYSPACE).keys(&[at(1, RO)]),
     row("unlink", -2, WRITE | FAST)
+        .separable(Combine::Sum)
         .acl(acl::KEYSPACE)
         .keys(&[from(1, RM | DELETE)])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),

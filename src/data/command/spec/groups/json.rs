@@ -22,7 +22,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("json.forget", -2, WRITE).acl(acl::JSON).keys(&[at(1, RW | DELETE)]),
     row("json.get", -2, READONLY).acl(acl::JSON).keys(&[at(1, RO | ACCESS)]),
     row("json.merge", -4, WRITE | DENYOOM).acl(acl::JSON).keys(&[at(1, RW | UPDATE)]),
-    row("json.mget", -3, READONLY).acl(acl::JSON).keys(&[range(1, -2, 1, RO | ACCESS)]),
+    row("json.mget", -3, READONLY).separable(Combine::Values).acl(acl::JSON).keys(&[range(1, -2, 1, RO | ACCESS)]),
     row("json.mset", -4, WRITE | DENYOOM).acl(acl::JSON).keys(&[range(1, -1, 3, RW | UPDATE)]),
     row("json.numincrby", 4, WRITE).acl(acl::JSON).keys(&[at(1, RW | ACCESS | UPDATE)]),
     row("json.nummultby", 4, WRITE).acl(acl::JSON).keys(&[at(1, RW | ACCESS | UPDATE)]),

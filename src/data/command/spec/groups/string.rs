@@ -26,10 +26,12 @@ pub(crate) const ROWS: &[Row] = &[
     row("increx", -2, WRITE | DENYOOM | FAST).acl(acl::STRING).keys(&[at(1, RW | ACCESS | UPDATE)]),
     row("lcs", -3, READONLY).acl(acl::STRING).keys(&[range(1, 1, 1, RO | ACCESS)]),
     row("mget", -2, READONLY | FAST)
+        .separable(Combine::Values)
         .acl(acl::STRING)
         .keys(&[from(1, RO | ACCESS)])
         .tips(&["request_policy:multi_shard"]),
     row("mset", -3, WRITE | DENYOOM)
+        .separable(Combine::Ok)
         .acl(acl::STRING)
         .keys(&[range(1, -1, 2, OW | UPDATE)])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
