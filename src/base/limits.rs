@@ -405,10 +405,6 @@ pub const DEBUGGER_LIMIT_MS: u64 = 5000;
 /// Time slice in nanoseconds after which a script yields.
 pub const SCRIPT_SLICE_NS: u64 = 1_000_000;
 
-/// Clients that share a lock request may continue their pipelines under its shard locks. This limits the total time for which
-/// they do so, in nanoseconds.
-pub const LOCKED_PIPELINE_NS: u64 = 2_000_000;
-
 /// Maximum number of turns that a script waits for the node-wide script permit, which it may need before its first write (see
 /// `late_lock.rs`). After that, the script locks all shards instead.
 pub const PERMIT_TURNS: u32 = 200;

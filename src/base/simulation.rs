@@ -78,7 +78,6 @@ thresholds! {
     ScriptInstructions: SCRIPT_INSTRUCTIONS >= 1,
     JudgedScript: MAX_ANALYZED_SCRIPT >= 1,
     PermitTurns: PERMIT_TURNS >= 1,
-    LockedPipelineNs: LOCKED_PIPELINE_NS >= 1,
     PauseInput: PAUSE_INPUT >= 1,
     /// At least 2, because a paused client resumes only below half of this limit.
     MaxOwedReplies: MAX_OWED_REPLIES >= 2,
@@ -203,7 +202,8 @@ rare_paths! {
     /// A lock request gave up its shards to a running script that needed them.
     LockPreempted,
     /// A pipeline continued under the shard locks of an earlier command.
-    PipelineUnderLocks,
+    WriteSplit,
+    ClockHeldForPart,
     /// A core was asked to evict keys for another core.
     EvictionForOtherCore,
     /// A data core's messages did not fit into the mesh.

@@ -262,6 +262,9 @@ impl DataCore {
         self.plane.now.mono_ns = started;
         self.plane.options.common.busy.set(self.plane.core(), Some(started));
         self.plane.now.unix_ms = clock::unix_us() / 1000;
+        if self.plane.splits.begin_turn(self.plane.now.unix_ms) {
+            self.port.fence();
+        }
         self.plane.cross_core.migrations.begin_turn(self.plane.now.unix_ms);
         if started.saturating_sub(self.idle_since) > limits::STOP_NS {
             self.plane.was_stopped();

@@ -333,6 +333,14 @@ impl<T: Send> Endpoint<T> {
         self.ordered_stamp = Some(Arc::new(AtomicU64::new(NO_STAMP)));
     }
 
+    /// Makes an empty ordered flush. Any other ordered flush is then either published, or gets a stamp after the current time.
+    pub fn fence(&mut self) {
+        self.order_next_flush();
+        self.is_passive = true;
+        self.next_stamp();
+        self.flush(|_| {});
+    }
+
     /// Sets whether the next flushes are *passive*: they carry no commands, only messages such as lock requests and grants.
     /// [`Cut::is_ahead_of`] ignores passive flushes.
     pub fn set_passive(&mut self, is_passive: bool) {

@@ -102,6 +102,21 @@ impl<const N: usize> SharedStats<N> {
     }
 }
 
+/// A number or a refusal, which the first node to propose one decides for all.
+#[derive(Clone, Default)]
+pub struct Verdict(Arc<AtomicU64>);
+
+impl Verdict {
+    /// Returns the decision.
+    pub fn propose(&self, proposal: Option<u64>) -> Option<u64> {
+        match self.0.compare_exchange(0, proposal.map_or(1, |number| number + 2), Ordering::Relaxed, Ordering::Relaxed)
+        {
+            Ok(_) => proposal,
+            Err(decided) => decided.checked_sub(2),
+        }
+    }
+}
+
 /// A shared counter that enforces a limit across threads.
 #[derive(Clone, Default)]
 pub struct Quota(Arc<AtomicU64>);

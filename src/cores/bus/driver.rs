@@ -19,6 +19,7 @@ use coreslot_cluster::stats::MessageKind;
 use coreslot_cluster::wire::{Packet, codec};
 use coreslot_cluster::{LinkEnd, LinkId};
 use coreslot_mesh::{self as mesh, Endpoint};
+use coreslot_plane::message::query::Query;
 use coreslot_plane::message::{Message, Notice, ThreadId};
 use coreslot_replication as replication;
 use coreslot_replication::apply_queue::QueuedFrame;
@@ -432,9 +433,13 @@ impl Bus {
 
     fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {
         self.backlog.extend(messages);
-        if self.backlog.iter().any(|(_, message)| matches!(message, Message::Apply(_))) {
-            // All cores receive ordered flushes in the same order. Use one, so that the cores agree on whether these replicated
-            // writes come before or after a client's round of reads.
+        if self
+            .backlog
+            .iter()
+            .any(|(_, message)| matches!(message, Message::Apply(_) | Message::Ask(_, Query::SetState(_))))
+        {
+            // All cores receive ordered flushes in the same order. Use one, so that the cores agree on whether replicated
+            // writes, or a change of role, come before or after a client's round.
             self.port.order_next_flush();
         }
         self.port.push_all(&mut self.backlog);

@@ -96,7 +96,7 @@ impl<'t> Exec<'t> {
     /// Returns the Unix time in milliseconds, even for a command from the primary or the AOF, for which `now` is 0.
     #[inline]
     pub(crate) fn unix_ms(&self) -> u64 {
-        if self.is_applying() { self.stores.home().clock.at_zero } else { self.now }
+        if self.is_applying() { self.stores.home().clock.at_zero } else { self.now.max(self.effects.ttl_base) }
     }
 
     #[doc(hidden)]
@@ -243,6 +243,9 @@ pub struct Effects {
     pub from_valkey: bool,
     /// Whether the batch that is being applied comes from the AOF.
     pub from_aof: bool,
+    /// While the time for expiry is held back: the later time from which new TTLs count.
+    #[doc(hidden)]
+    pub ttl_base: u64,
     /// The number of changes; 0 if the command only read.
     pub changed: u64,
     /// Keyspace events, in order.

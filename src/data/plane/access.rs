@@ -197,6 +197,13 @@ impl Access {
         Ok(())
     }
 
+    /// Returns whether the client's user may run a command, without logging a denial.
+    pub(crate) fn permits(&self, session: &Session, spec: &Spec, args: &[&[u8]]) -> bool {
+        let user = session.acting_user();
+        user.is_unrestricted()
+            || user.check(spec, args, self.in_db(session.db)).is_ok() && self.admit_sort(session, spec, args).is_ok()
+    }
+
     /// Checks a command called from a script against the ACL permissions of the user who runs the script.
     pub fn admit_in_script(&mut self, run_as: &RunAs, db: Db, call: CommandLine<'_>, now: Now) -> Result<(), Error> {
         let (user, spec, args): (&User, _, _) = (&run_as.user, call.0.spec, call.1);

@@ -131,6 +131,11 @@ impl Plane {
         self.apply_after_pause();
         self.drive_proxy(bump, |relay| relay.tick());
         self.cross_core.migrations.close_idle(self.now.unix_ms);
+        let is_full = self.stores.at(self.options.core).is_some_and(|store| store.is_nearly_full());
+        self.splits.set_ready(!is_full && !self.scripts.has_run_long(self.now.mono_ns));
+        self.retry_delayed_change();
+        // The wall clock may have been set back.
+        self.effects.ttl_base = self.effects.ttl_base.min(self.now.unix_ms);
         self.stats.refresh(self.now);
         if let Some(store) = self.stores.at(self.options.core) {
             // Cached so that INFO can report it while the shard is locked.
@@ -215,7 +220,7 @@ impl Plane {
             return is_defragmenting || self.replication.snapshots.has_requests();
         }
         let started = (self.options.clock)();
-        let now = self.now.unix_ms;
+        let now = self.key_time();
         let paused = self.holds.is_paused();
         let effort = self.settings.active_expire_effort as usize;
         if self.cron.more_to_expire {

@@ -4,6 +4,7 @@ use super::Plane;
 use super::client::session::ReplyMode;
 use super::push::pubsub::admit_subscriber;
 use crate::client::Client;
+use crate::cross_core::split::Plan;
 use crate::execute::{Call, HandlerContext};
 use crate::holds::Reason;
 use crate::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, StallReason};
@@ -98,7 +99,7 @@ impl Plane {
 
     /// Dispatches a command that missed the fast path, skipping checks where possible.
     #[inline(never)]
-    pub(super) fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+    fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let is_plain = |command: &&Command| {
             command.spec.arity_fits(request.args.len()) && !command.spec.is(flag::PROTECTED | flag::NO_MULTI)
         };
@@ -242,12 +243,12 @@ impl Plane {
             );
         }
         let (db, hasher) = (self.clients[at].session.db, self.options.hasher);
-        let held = self.shards_of_pipeline(at);
+        let is_exec =
+            self.options.cores > 1 && matches!(command.run, Run::Node(_)) && command.spec.full_name() == "exec";
+        if is_exec && let Some(flow) = Plan::send_transaction(self, at, request) {
+            return flow;
+        }
         let flow = match &command.run {
-            Run::Keyed(_) if held.as_ref().is_some_and(|held| self.is_oom(command.spec.flags(), held)) => {
-                self.refuse(at, request, Error::OutOfMemory)
-            }
-            Run::Keyed(handler) if held.is_some() => self.execute_now(at, request, *handler),
             Run::Keyed(_) | Run::Script if self.cross_core.blocks(command.spec, request.args) => {
                 Flow::Retry(StallReason::Store)
             }
@@ -381,7 +382,7 @@ impl Plane {
         Flow::Done
     }
 
-    /// Executes a keyed command locally, forwards it to the owning core, or locks the shards it needs.
+    /// Executes a keyed command locally, forwards it to the owning cores, or locks the shards it needs.
     #[inline(always)]
     fn keyed(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command, handler: Handler) -> Flow {
         let here = self.core();
@@ -395,6 +396,12 @@ impl Plane {
             if self.clients[at].fast_path {
                 return self.hop(at, request, self.clients[at].session.plain_slot_access(command.spec), core);
             }
+        }
+        if self.options.cores > 1
+            && !self.settings.cluster_enabled
+            && let Some(flow) = Plan::send_command(self, at, request)
+        {
+            return flow;
         }
         let slot_access = match self.clients[at].fast_path {
             true => self.clients[at].session.plain_slot_access(command.spec),
@@ -418,8 +425,9 @@ impl Plane {
     /// Executes a keyed command once its shards are locked, repeating the admission checks.
     pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
         let no_touch = self.clients[at].session.library().no_touch;
-        let run =
-            |plane: &mut Plane| plane.with_no_touch(no_touch, request, |plane| plane.execute_now(at, request, handler));
+        let run = |plane: &mut Plane| {
+            plane.with_no_touch(no_touch, request, |plane| plane.execute_now(at, request, handler, plane.now.unix_ms))
+        };
         match self.admit_again(at, request) {
             Err(error) => self.refuse(at, request, error),
             _ if self.is_import_source(at) => self.ignoring_expiry(run),
@@ -429,14 +437,14 @@ impl Plane {
 
     /// Executes a keyed command on the stores held by this core.
     #[inline(always)]
-    fn execute_now(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
+    fn execute_now(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler, now: u64) -> Flow {
         request.outcome.set(Outcome::Done);
         let deletes_expired = request.command.is_some_and(|command| self.deletes_expired(command));
         let client = &mut self.clients[at];
         let (db, proto) = (client.session.db, client.session.proto);
         let may_block = client.session.multi.is_none();
         let out = self.output.replies.buffer_for(client, &mut self.output.unwanted);
-        let (now, key, bump) = (self.now.unix_ms, request.key.as_ref(), request.bump);
+        let (key, bump) = (request.key.as_ref(), request.bump);
         let (stores, effects, hasher) = (&mut self.stores, &mut self.effects, self.options.hasher);
         let context = HandlerContext { stores, effects, settings: &self.settings, hasher };
         let call =
@@ -487,7 +495,8 @@ impl Plane {
         if self.is_oom(command.spec.flags(), &[self.core()]) {
             return self.refuse(at, request, Error::OutOfMemory);
         }
-        self.execute_now(at, request, handler)
+        let now = self.key_time();
+        self.execute_now(at, request, handler, now)
     }
 
     /// Returns whether a pause applies to this command.

@@ -203,58 +203,6 @@ impl Plane {
         }
     }
 
-    /// Executes commands from the first `limit` buffered bytes of a stalled client, as long as `accepts` returns true.
-    /// `accepts` must accept only commands that complete synchronously.
-    pub(super) fn run_input_while(
-        &mut self,
-        at: ClientSlot,
-        limit: usize,
-        bump: &Bump,
-        mut accepts: impl FnMut(&mut Plane, &Request<'_>) -> bool,
-    ) {
-        debug_assert!(self.clients[at].stall.is_some() && self.clients[at].long_argument.is_none());
-        let mut buffer = std::mem::take(&mut self.clients[at].input);
-        let (input, mut used) = (&buffer[..limit.min(buffer.len())], 0);
-        let mut batch = self.input.batch.take().unwrap_or_default();
-        loop {
-            batch.parse(&self.clients[at].session, &self.settings, input, &mut used, &mut ParseState::default());
-            let (requests, mut done, mut timed) = (self.resolve_batch(input, &batch, bump), 0, 0);
-            self.stores
-                .prefetch_present(self.clients[at].session.db, requests.iter().filter_map(|request| request.key));
-            for request in requests {
-                let is_queued = self.clients[at].session.multi.is_some() && request.key.is_some();
-                let has_room = self.output.replies.size() <= Threshold::FlushOutput.get();
-                if !has_room || self.clients[at].session.closing || !accepts(self, request) {
-                    break;
-                }
-                let is_alone = !is_queued && (self.stats.times_each_command() || !request.is_quick());
-                if is_alone {
-                    self.record_time(at, &requests[std::mem::replace(&mut timed, done)..done]);
-                }
-                match self.dispatch_other(at, request) {
-                    Flow::Retry(_) => break,
-                    flow => debug_assert_eq!(flow, Flow::Done),
-                }
-                (used, done) = (batch.ends[done].0, done + 1);
-                if is_alone {
-                    self.record_time(at, &requests[std::mem::replace(&mut timed, done)..done]);
-                }
-            }
-            self.record_time(at, &requests[timed..done]);
-            if used >= self.settings.large_requests.from {
-                self.stats.log_large_requests(self.clients.at(at), &requests[..done], self.now);
-            }
-            if batch.interruption.take().is_some() || done < BATCH {
-                break;
-            }
-        }
-        self.input.batch = Some(batch);
-        buffer.drain(..used);
-        if !self.clients[at].session.closing && (!buffer.is_empty() || buffer.capacity() <= limits::KEEP_INPUT) {
-            self.clients[at].input = buffer;
-        }
-    }
-
     /// Applies backpressure to a stalled client, or closes one that exceeds `client-query-buffer-limit`.
     pub(super) fn limit_input(&mut self, at: ClientSlot) {
         let client = &mut self.clients[at];
@@ -418,9 +366,10 @@ impl Plane {
         input: &[u8],
         used: &mut usize,
     ) -> ControlFlow<Option<usize>> {
-        let (mut index, mut timed, local) = (0, 0, self.prefetch_local(at, requests));
+        let (mut index, mut timed, mut local) = (0, 0, self.prefetch_local(at, requests));
+        let first_remote = local;
         while let Some(request) = requests.get(index) {
-            if index == local {
+            if index == local && (index == first_remote || self.clients[at].forwards_plainly()) {
                 self.record_time(at, &requests[timed..index]);
                 index += match self.clients[at].session.ends.is_proxied {
                     true if self.holds.has(Reason::ClientPause) => 0,
@@ -430,8 +379,10 @@ impl Plane {
                 timed = index;
                 if index > local {
                     *used = batch.ends[index - 1].0;
+                    local = index + 1;
                     continue;
                 }
+                local += 1;
             }
             let alone = self.stats.times_each_command() || !request.is_quick();
             if alone {
@@ -440,10 +391,7 @@ impl Plane {
             }
             let (stalled, executed) = match self.dispatch(at, request) {
                 Flow::Done => (None, true),
-                flow @ (Flow::Wait | Flow::Blocked) => {
-                    self.lock_ahead(at, &requests[index + 1..], batch.position < input.len());
-                    (Some(flow.stall()), true)
-                }
+                flow @ (Flow::Wait | Flow::Blocked) => (Some(flow.stall()), true),
                 Flow::Retry(reason) => (Some(reason), false),
                 Flow::Gone => return Break(None),
             };

@@ -69,6 +69,7 @@ coreslot_base::before_main!(coreslot_base::simulation::install_for_unit_tests())
 
 use crate::access::Access;
 use crate::cross_core::CrossCore;
+use crate::cross_core::split::Splits;
 use crate::memory_limit::MemoryLimits;
 use crate::memory_limit::usage::SharedState;
 pub use crate::message::stats::NodeFacts;
@@ -166,6 +167,9 @@ pub struct Plane {
     pub access: Access,
     /// The state of hops, shard locks, queries and blocked commands.
     pub cross_core: CrossCore,
+    /// Commands and transactions that run on the owners of their keys.
+    #[doc(hidden)]
+    pub splits: Splits,
     /// Scripts and functions.
     scripts: Scripts,
     /// The node's role and persistence state.
@@ -212,6 +216,7 @@ impl Plane {
             access: Access::new(options.common.denial_numbers.clone()),
             role: Role::default(),
             cross_core: CrossCore::new(options.common.awaited.clone()),
+            splits: Splits::new(options.core, &options.common.splits, [options.clock, options.wall_clock]),
             scripts: Scripts::new(options.clock).sharing(options.common.scripts.clone()),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),
@@ -238,6 +243,13 @@ impl Plane {
     /// Updates `now` without attributing the elapsed time to any command.
     pub fn read_clocks(&mut self) {
         self.stats.lap(&mut self.now);
+    }
+
+    /// Returns the Unix time in milliseconds at which the next work on this core's own keys checks their expiry.
+    #[inline(always)]
+    fn key_time(&mut self) -> u64 {
+        self.effects.ttl_base = self.now.unix_ms;
+        self.splits.clock.time(self.now.unix_ms, self.cross_core.stamp)
     }
 
     /// Returns all data cores, including this one.
@@ -350,6 +362,7 @@ impl Plane {
         assert!(!self.replication.log.is_in_unit(), "suspended work must not leave a log unit open");
         work.blocked.check_invariants(&self.clients);
         work.round.check_invariants(&self.outbox);
+        self.splits.check_invariants(self.outbox.has_hops());
         work.queries.check_invariants(&self.clients);
         work.quiesce.check_invariants(&self.clients, self.is_in_atomic_work());
         self.push.pubsub.check_invariants(&self.clients);

@@ -77,9 +77,11 @@ fn try_again() -> Error {
 impl Plane {
     /// Returns the shard of `core`, if this core holds it.
     pub(crate) fn shard(&mut self, core: CoreId) -> Option<Shard<'_>> {
+        let is_locked = core != self.core() || self.cross_core.lock.is_locked() || self.scripts.job.is_some();
+        let now = if is_locked { self.now.unix_ms } else { self.key_time() };
         let Plane { stores, settings, routes, topology, options, stats, .. } = self;
         let slot_costs = if core == options.core { stats.slot_costs() } else { &[] };
-        let (store, hasher, now) = (stores.at(core)?, options.hasher, self.now.unix_ms);
+        let (store, hasher) = (stores.at(core)?, options.hasher);
         Some(Shard { core, store, settings, routes, topology, hasher, slot_costs, now, sees_expired: false })
     }
 }

@@ -176,6 +176,10 @@ impl Node {
     /// Delivers up to `limit` messages to a core. Returns the number delivered.
     fn take_messages(&mut self, core: usize, limit: usize) -> usize {
         let started = next_moment();
+        let plane = &mut self.planes[core];
+        if plane.splits.begin_turn(plane.now.unix_ms) {
+            self.endpoints[core].fence();
+        }
         self.endpoints[core].look();
         let mut cut = None;
         for taken in 0..limit {
@@ -320,6 +324,7 @@ impl Node {
     pub fn pass(&mut self, milliseconds: u64) {
         for core in 0..self.planes.len() {
             self.planes[core].now.unix_ms += milliseconds;
+            self.planes[core].key_time();
             self.planes[core].expire_blocked();
             self.planes[core].tick(&self.bump);
             self.end_turn(core);

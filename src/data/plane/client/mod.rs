@@ -114,6 +114,8 @@ pub struct Hops {
     /// The turn in which the first of these hops started, or `NEVER`. During that turn, the client may forward more commands to
     /// any core. In any other turn, a command must wait for the hops in flight, unless it also goes to `core`.
     pub turn: u64,
+    /// Whether one of them is a transaction.
+    pub(crate) has_exec: bool,
 }
 
 impl Hops {
@@ -159,7 +161,7 @@ impl Client {
             queue: VecDeque::new(),
             front: 0,
             withheld: None,
-            hops: Hops { last: u32::MAX, core: None, turn: 0 },
+            hops: Hops { last: u32::MAX, core: None, turn: 0, has_exec: false },
             affinity: Affinity::default(),
             stall: None,
             waiting: None,
@@ -252,11 +254,19 @@ impl Client {
         !self.queue.is_empty() && (self.hops.last.wrapping_sub(self.front) as usize) < self.queue.len()
     }
 
+    /// Returns whether the client's next keyed command is a hop that needs no checks, whichever core has its key.
+    pub(crate) fn forwards_plainly(&self) -> bool {
+        self.fast_path && self.has_hops()
+    }
+
     /// Returns whether the client is waiting only for the replies of one round (the hops that it sent to several cores in one
-    /// turn).
+    /// turn), or of a transaction. Its earlier replies can then be sent together with those.
     #[inline]
     pub fn awaits_round(&self) -> bool {
-        self.has_hops() && self.hops.core.is_none() && self.stall.is_none()
+        self.has_hops()
+            && (self.hops.core.is_none() || self.hops.has_exec)
+            && self.stall.is_none()
+            && self.withheld.is_none()
     }
 
     /// Returns whether reply `number` is still pending.

@@ -1,5 +1,6 @@
 //! A client's transaction, and the keys it watches.
 
+pub use crate::message::part::Watch;
 use crate::request::Command;
 use crate::write_log::Unit;
 use bumpalo::Bump;
@@ -162,14 +163,4 @@ impl Queue {
         let read = |args: Range<usize>| self.args[args].iter().map(|arg| &self.bytes[arg.clone()]);
         self.commands.iter().map(move |(command, args)| (*command, read(args.clone())))
     }
-}
-
-/// A watched key.
-pub struct Watch {
-    /// Its database.
-    pub db: Db,
-    /// The key.
-    pub key: Box<[u8]>,
-    /// The key's version at the time of WATCH. Versions start at 1.
-    pub version: u64,
 }

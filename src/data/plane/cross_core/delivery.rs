@@ -23,10 +23,10 @@ impl Out {
         }
     }
 
-    /// Delivers a batch's replies. Returns whether any of its clients may be stalled.
+    /// Delivers a batch's replies, except those of parts. Returns whether it has parts, or one of its clients may be stalled.
     #[inline]
     pub(super) fn deliver_batch(&mut self, clients: &mut Clients, batch: &HopBatch) -> bool {
-        if !batch.deferred.is_empty() || !batch.attachments.is_empty() || !batch.is_done() {
+        if !batch.deferred.is_empty() || !batch.attachments.is_empty() || !batch.is_done() || !batch.parts.is_empty() {
             self.deliver_one_by_one(clients, batch);
             return true;
         }
@@ -80,6 +80,7 @@ impl Out {
         for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
             let reply = &batch.replies[std::mem::replace(&mut start, *end)..*end];
             match (blocked.next_if_eq(&index), clients.get_mut(entry.client), batch.attachment_of(index)) {
+                _ if entry.is_part() => {}
                 (None, Some(client), Some(string)) => self.deliver_string(client, entry.number, reply, string),
                 (None, Some(client), None) => self.deliver(client, entry.number, reply),
                 _ => {}

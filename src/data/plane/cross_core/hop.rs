@@ -3,6 +3,8 @@
 //! Commands forwarded to the same core in one event-loop turn are sent as one batch, which comes back with the replies. Batches
 //! and queues are FIFO, so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
 
+use super::recheck;
+use super::split::{self, PartRun};
 use crate::Plane;
 use crate::client::PendingReply;
 use crate::execute::Call;
@@ -154,6 +156,7 @@ impl Plane {
     #[inline(always)]
     #[doc(hidden)]
     pub fn hop_received(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
+        let is_new = batch.stamp.is_none();
         batch.stamp.get_or_insert(self.cross_core.stamp);
         let is_plain = !batch.is_special
             && batch.acl_version >= self.access.version()
@@ -163,6 +166,9 @@ impl Plane {
             && !self.role.state().loading
             && !self.stats.times_each_command();
         if !is_plain {
+            if is_new && batch.shares_time {
+                self.splits.clock.arrive(self.cross_core.stamp);
+            }
             self.stats.count_deferred(&mut self.now);
             batch.is_special = true;
             self.execute_batch(from, batch, bump);
@@ -250,7 +256,10 @@ impl Plane {
             self.lock_shards(self.all_cores(), Purpose::Batch(from, batch), bump);
             return;
         }
-        if batch.commands.len() == 1 && batch.commands[0].slot_access.no_touch {
+        if let Some(stamp) = batch.stamp.filter(|_| batch.shares_time) {
+            self.splits.clock.enter(stamp);
+        }
+        if matches!(&batch.commands[..], [entry] if entry.slot_access.no_touch && !entry.is_part()) {
             self.pause_access_clocks(true);
             self.run_batch(from, batch, &[], bump);
             return self.pause_access_clocks(false);
@@ -276,6 +285,7 @@ impl Plane {
             self.stores.home().prefetch(batch.key_hashes());
         }
         let (mut spans, mut room, mut few) = (batch.spans.as_slice(), self.cross_core.max_reply_bytes, [&[][..]; 3]);
+        let mut parts = 0;
         for entry in &batch.commands {
             let own = spans.split_off(..entry.argc as usize).expect("each argument has a span");
             let args: &[&[u8]] = match few.get_mut(..own.len()) {
@@ -286,7 +296,7 @@ impl Plane {
                 None => bump.alloc_slice_fill_iter(own.iter().map(|span| span.of(&batch.bytes))),
             };
             let command = self.registry.by_id(entry.command);
-            let alone = !PLAIN && (self.stats.times_each_command() || !command.quick);
+            let alone = !PLAIN && !entry.is_part() && (self.stats.times_each_command() || !command.quick);
             let began = if alone { (self.options.clock)() } else { 0 };
             if self.replication.log.is_on() {
                 self.replication.log.set_place(batch.place_of(entry));
@@ -295,8 +305,17 @@ impl Plane {
             if batch.round.is_some() && held.is_empty() {
                 self.push.publisher.set_position(batch.position_of(entry));
             }
-            let outcome = self.execute_hop(from, entry, command, args, &mut batch.replies, bump);
-            self.stats.defer(entry.command, outcome);
+            if !PLAIN && entry.is_part() {
+                let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
+                let (position, has_share, replies) =
+                    (batch.position_of(entry), batch.share.is_some(), &mut batch.replies);
+                PartRun { plane: self, entry, origin, position, has_share, replies, bump }
+                    .run(&mut batch.parts[parts], args);
+                parts += 1;
+            } else {
+                let outcome = self.execute_hop(from, entry, command, args, &mut batch.replies, bump);
+                self.stats.defer(entry.command, outcome);
+            }
             if alone && self.effects.block.is_none() {
                 let took = (self.options.clock)().saturating_sub(began) / 1000;
                 self.now.unix_ms = self.stats.unix_time_at(began + took * 1000, self.now);
@@ -352,6 +371,10 @@ impl Plane {
         if let Some(share) = batch.share.take_if(|_| is_done) {
             self.replication.log.end_share(share);
         }
+        if batch.shares_time && is_done {
+            batch.shares_time = false;
+            self.splits.clock.leave();
+        }
         self.outbox.send_back(from, batch);
         if !is_done {
             self.lock_own_shard(Holder::Batch(from));
@@ -398,7 +421,7 @@ impl Plane {
         let mut outcome = Outcome::Done;
         let key = HopBatch::key(entry, args);
         let (proto, deletes_expired) = (entry.proto, self.deletes_expired(command));
-        let call = Call::new(Some(command), entry.db, self.now.unix_ms, bump);
+        let call = Call::new(Some(command), entry.db, self.key_time(), bump);
         let call = Call { proto, key: Some(&key), may_block: true, deletes_expired, ..call };
         if let Err(error) = self.run_handler(handler, args, call, replies) {
             self.stats.count_error(&error);
@@ -439,6 +462,9 @@ impl Plane {
             self.log_hops(&batch, bump);
         }
         if self.output.replies.deliver_batch(&mut self.clients, &batch) {
+            if !batch.parts.is_empty() {
+                split::collect(self, &mut batch, bump);
+            }
             self.stats.count_deferred(&mut self.now);
             for (index, waiting) in batch.deferred.drain(..) {
                 self.deferred(from, &batch.commands[index], waiting);
@@ -450,7 +476,7 @@ impl Plane {
         if !batch.is_done() {
             batch.forget_answered();
             if batch.acl_version < self.access.version() {
-                batch = self.admit_batch_again(&batch, bump);
+                batch = recheck::admit_batch(self, batch, bump);
             }
             self.outbox.send(from, Message::Hop(batch));
             return;
@@ -467,48 +493,6 @@ impl Plane {
         })
     }
 
-    /// Rechecks a batch after an ACL change, rejecting denied commands and returning the rest. Commands of closed clients are
-    /// dropped, because the ACL change may be the reason why those clients were closed.
-    #[cold]
-    fn admit_batch_again(&mut self, batch: &HopBatch, bump: &Bump) -> Box<HopBatch> {
-        let mut allowed = Box::<HopBatch>::default();
-        (allowed.is_remainder, allowed.acl_version, allowed.pass) = (true, self.access.version(), batch.pass.clone());
-        (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share.clone(), batch.stamp);
-        (allowed.has_begun, allowed.may_wake, allowed.is_special) = (batch.has_begun, batch.may_wake, true);
-        let args = batch.args(bump);
-        let mut first = 0;
-        for entry in &batch.commands {
-            let args = &args[first..first + entry.argc as usize];
-            first += args.len();
-            if self.clients.get(entry.client).is_none() {
-                continue;
-            }
-            let (at, command) = (entry.client.index, self.registry.by_id(entry.command));
-            let request = self.request(Some(command), args, bump);
-            // Check against the session state that the command was sent in: the client may have run SELECT or MULTI since.
-            let session = &mut self.clients[at].session;
-            let current = (std::mem::replace(&mut session.db, entry.db), session.multi.take());
-            let admitted = self.admit_again(at, &request);
-            let session = &mut self.clients[at].session;
-            (session.db, session.multi) = current;
-            match admitted {
-                Ok(()) => {
-                    allowed.push(*entry, args);
-                    allowed.grants.extend(self.acl_grant_if_blocking(entry));
-                    if matches!(command.run, Run::Script) {
-                        allowed.run_as = self.clients[at].run_as(self.now.unix_ms);
-                    }
-                }
-                Err(error) => {
-                    let reply = self.stats.rejection(entry.command, &error);
-                    self.output.replies.deliver(&mut self.clients[at], entry.number, &reply);
-                    self.resume_if_drained(entry.client, bump);
-                }
-            }
-        }
-        allowed
-    }
-
     /// Logs the commands of a batch that were slow or have large replies.
     #[cold]
     fn log_hops(&mut self, batch: &HopBatch, bump: &Bump) {
@@ -520,13 +504,13 @@ impl Plane {
             let bytes = bytes + batch.attachment_of(index).map_or(0, |string| string.len() + 2);
             let (client, call) = (self.clients.get(entry.client), (self.registry.by_id(entry.command), args));
             slow.into_iter().for_each(|(_, took)| self.stats.log_if_slow(client, call, *took, self.now));
-            self.stats.log_if_large(client, call, bytes, self.now);
+            self.stats.log_if_large(client.filter(|_| !entry.is_part()), call, bytes, self.now);
         }
     }
 
     /// If a forwarded command may block, returns its client and the record of its ACL check. The core that wakes the command uses
     /// the record to recheck permissions.
-    fn acl_grant_if_blocking(&self, entry: &HopCommand) -> Option<(ClientRef, Grant)> {
+    pub(super) fn acl_grant_if_blocking(&self, entry: &HopCommand) -> Option<(ClientRef, Grant)> {
         let may_block = self.registry.by_id(entry.command).spec.is(flag::BLOCKING);
         may_block.then(|| (entry.client, self.access.grant(&self.clients[entry.client.index].session)))
     }

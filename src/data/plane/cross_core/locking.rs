@@ -7,12 +7,12 @@
 //!
 //! The state is in [`ShardLock`](crate::shard_lock::ShardLock) and
 //! [`LockRequests`](crate::shard_lock::LockRequests). This file drives the requesting side, and `grant.rs` the
-//! granting side. `catch_up.rs` brings the locked shards to one consistent point in time, and `group.rs` runs many commands under
+//! granting side. `catch_up.rs` brings the locked shards to one consistent point in time, and `shared.rs` serves many clients under
 //! one request.
 
 mod catch_up;
 mod grant;
-mod group;
+mod shared;
 #[cfg(test)]
 mod tests;
 
@@ -55,12 +55,8 @@ impl Plane {
     }
 
     /// Executes a client's transaction on the shards of `cores`. The transaction may share a lock request with other clients (see
-    /// `group.rs`) if it needs another core's shard and none of its commands can continue in a later turn.
+    /// `shared.rs`) if it needs another core's shard and none of its commands can continue in a later turn.
     pub(crate) fn lock_for_exec(&mut self, at: ClientSlot, cores: Vec<CoreId>, bump: &Bump) -> Flow {
-        if let Some(held) = self.shards_of_pipeline(at) {
-            debug_assert!(cores.iter().all(|core| held.contains(core)), "a pipeline queues only what its shards cover");
-            return self.begin_transaction(at, &held, false, bump);
-        }
         let is_keyed = |queue: &Queue| queue.iter().all(|(command, _)| matches!(command.run, Run::Keyed(_)));
         let (client, is_remote) = (&self.clients[at], cores.iter().any(|core| *core != self.core()));
         match is_remote && client.session.multi.as_ref().is_some_and(|multi| is_keyed(&multi.commands)) {
@@ -139,8 +135,7 @@ impl Plane {
     /// Sends this turn's lock requests. Returns whether they need an ordered flush.
     pub(crate) fn send_lock_requests(&mut self) -> bool {
         let mut is_ordered = false;
-        for id in self.cross_core.requests.take_unsent(|host, other| group::merge(&mut host.0, &mut other.0)) {
-            self.seal_group(id);
+        for id in self.cross_core.requests.take_unsent(|host, other| shared::merge(&mut host.0, &mut other.0)) {
             let (cores, _) = self.cross_core.requests.get(id).expect("the request is pending");
             cores.iter().for_each(|core| self.outbox.send(*core, Message::Lock(id)));
             is_ordered |= cores.len() > 1;

@@ -10,8 +10,10 @@ pub mod locking;
 pub mod migrate;
 pub mod query;
 pub mod quiesce;
+mod recheck;
 pub mod round;
 mod slot_changes;
+pub mod split;
 mod suspension;
 pub mod transaction;
 
@@ -25,11 +27,10 @@ use crate::cross_core::migrate::Migrations;
 use crate::message::{Message, Stalled, ThreadId};
 use crate::{shard_lock, wakeups};
 use coreslot_base::gate::{Gate, Pass};
-use coreslot_base::ids::{ClientSlot, CoreId, QueryId};
+use coreslot_base::ids::QueryId;
 use coreslot_base::simulation::Threshold;
 use coreslot_command::spec::Spec;
 use coreslot_slot::Slot;
-use std::rc::Rc;
 
 /// One core's state for cross-core work.
 #[derive(Default)]
@@ -38,8 +39,6 @@ pub struct CrossCore {
     pub(crate) lock: shard_lock::ShardLock,
     /// This core's requests for shard locks.
     pub(crate) requests: shard_lock::LockRequests<(shard_lock::Purpose, Pass)>,
-    /// The client whose pipeline is running under shard locks, and those shards.
-    pipeline: Option<(ClientSlot, Rc<[CoreId]>)>,
     /// Tracks the batches, lock requests and scripts in flight, and the `Query::Drain` requests that wait for them to finish.
     pub(crate) gate: Gate<(ThreadId, QueryId)>,
     /// The order of this turn's hops.

@@ -245,6 +245,9 @@ impl Plane {
             self.cross_core.stall(from, Message::Ask(number, query));
             return;
         }
+        if query.stops_writes() && !self.role.state().replica && !self.splits.delays_change() {
+            self.splits.stop_writing(self.cross_core.lock.deferred());
+        }
         if self.must_defer_change(&query) {
             return self.cross_core.quiesce.defer(from, number, query);
         }
@@ -289,6 +292,10 @@ fn relay_reply(plane: &mut Plane, at: ClientSlot, answers: Vec<Answer>, is_alone
 }
 
 impl Query {
+    pub(crate) fn stops_writes(&self) -> bool {
+        matches!(self, Query::SetState(next) if next.replica || next.loading)
+    }
+
     /// Returns whether answering needs the store, which may be locked.
     pub fn is_for_store(&self) -> bool {
         matches!(self, Query::Store(_))

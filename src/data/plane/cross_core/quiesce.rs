@@ -68,6 +68,11 @@ impl DeferredChanges {
         self.is_running_group = is_running;
     }
 
+    /// Returns whether a deferred change makes the node a replica, or begins a load.
+    pub(crate) fn will_stop_writes(&self) -> bool {
+        self.changes.iter().any(|(.., query)| query.stops_writes())
+    }
+
     pub(crate) fn defer(&mut self, from: ThreadId, number: QueryId, query: Query) {
         RarePath::ChangeDeferred.reached();
         self.changes.push_back((from, number, query));
@@ -78,7 +83,10 @@ impl Plane {
     /// Returns whether a script or transaction has started and not finished.
     pub(crate) fn is_in_atomic_work(&self) -> bool {
         let state = &self.cross_core.quiesce;
-        self.scripts.has_store() || !state.transactions.is_empty() || state.is_running_group
+        self.scripts.has_store()
+            || !state.transactions.is_empty()
+            || state.is_running_group
+            || self.splits.delays_change()
     }
 
     /// Returns whether a query must wait because it would change state that a running script or transaction relies on.
@@ -89,7 +97,8 @@ impl Plane {
             // Defer changes to the role or to how writes are logged. Also defer the start of a load, because a load empties
             // shards that the running script may lock later.
             Query::SetState(next) => {
-                let differs = (next.replica, next.log) != (current.replica, current.log)
+                let differs = self.splits.delays_change()
+                    || (next.replica, next.log) != (current.replica, current.log)
                     || next.loading
                         && !current.loading
                         && self.scripts.job.as_ref().is_some_and(|job| !job.holds_all(self.options.cores));
@@ -111,6 +120,13 @@ impl Plane {
     pub(crate) fn uses_old_permissions(&self, changed_by: Option<ClientId>) -> bool {
         let mut running = self.cross_core.quiesce.transactions.iter().filter_map(|client| self.clients.get(*client));
         self.is_in_atomic_work() && running.all(|client| Some(client.session.id) != changed_by)
+    }
+
+    /// Applies a change that has waited for the parts of split writes, if they have run.
+    pub(crate) fn retry_delayed_change(&mut self) {
+        if self.splits.take_delay() {
+            self.apply_deferred_changes();
+        }
     }
 
     pub(crate) fn apply_deferred_changes(&mut self) {

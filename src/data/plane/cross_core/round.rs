@@ -36,7 +36,7 @@ use coreslot_contract::log::Share;
 #[derive(Default)]
 pub struct Round {
     turn: u64,
-    /// The number of commands forwarded in this turn.
+    /// The position of the last hop. It keeps rising while rounds are in flight, because a full queue can give them one stamp.
     commands: u32,
     /// Whether any client has sent hops to several cores in this turn. If so, the turn's batches form a round.
     is_needed: bool,
@@ -49,7 +49,7 @@ impl Round {
     /// Initializes `hops` for a hop to `core`, when the client has no other hops in flight.
     #[inline(always)]
     pub(super) fn begin(&self, hops: &mut Hops, core: CoreId) {
-        (hops.core, hops.turn) = (Some(core), self.turn);
+        (hops.core, hops.turn, hops.has_exec) = (Some(core), self.turn, false);
     }
 
     /// Adds a hop to `core`, and returns its position among this turn's hops. Returns `None` if the command must first wait for
@@ -84,11 +84,22 @@ impl Round {
         Some(order)
     }
 
+    /// Like `add`, for hops to the bit set `cores`. The next `more` positions are also theirs.
+    pub(super) fn add_parts(&mut self, client: &mut Client, cores: u128, more: u32) -> Option<u32> {
+        let order = self.add(client, CoreId(cores.trailing_zeros() as u8), false)?;
+        self.join(&mut client.hops, CoreId(cores.ilog2() as u8))?;
+        self.commands += more;
+        Some(order)
+    }
+
     /// Ends the turn. Returns whether its batches are a round, and marks them if so.
     #[inline]
     pub(crate) fn end(&mut self, outbox: &mut Outbox, sender: CoreId, logs: bool) -> bool {
         let (round, is_needed) = (self.turn, std::mem::take(&mut self.is_needed));
-        (self.turn, self.commands) = (round + 1, 0);
+        self.turn += 1;
+        if !is_needed && self.in_flight.is_empty() || self.commands > u32::MAX / 2 {
+            self.commands = 0;
+        }
         if is_needed {
             // If any batch may write, the log waits for all of them, including the read-only ones. This orders the round's writes
             // after the writes that its reads observed.

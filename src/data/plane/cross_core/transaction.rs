@@ -1,7 +1,7 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! Commands are queued on the client's core. EXEC locks the shards of all queued and watched keys (usually just the
-//! local one), checks the watched versions, runs the commands and unlocks. It is therefore atomic across cores.
+//! Commands are queued on the client's core. If possible, EXEC [sends them](super::split) to the owners of their keys. Otherwise it
+//! locks the shards of all queued and watched keys, checks the watched versions, runs the commands and unlocks.
 //!
 //! WATCH records the key's version, which the owning core increments on each change. A write therefore sends no messages to the
 //! watching clients.
@@ -73,21 +73,15 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.check_keys(service, plane.clients[at].session.db, named)?;
     let keys: Vec<Box<[u8]>> = named.iter().map(|key| Box::from(*key)).collect();
     let Some((owner, check)) = plane.remote_key_check(at, command, named) else {
-        return watch_keys(plane, at, plane.data_cores(), keys);
+        return watch_keys(plane, at, keys);
     };
     plane.on_shards(at, [owner], check, move |plane, mut results| {
         results.pop().transpose()?;
-        // Ask only the keys' owner. This core's own shard may be locked by now, and it is too late to retry the command.
-        watch_keys(plane, at, [owner], keys)
+        watch_keys(plane, at, keys)
     })
 }
 
-fn watch_keys(
-    plane: &mut Plane,
-    at: ClientSlot,
-    cores: impl IntoIterator<Item = ThreadId>,
-    named: Vec<Box<[u8]>>,
-) -> Done {
+fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Done {
     let session = &plane.clients[at].session;
     let db = session.db;
     let mut new: IndexSet<Box<[u8]>> = named.into_iter().collect();
@@ -98,16 +92,22 @@ fn watch_keys(
     }
     let keys: Arc<[Box<[u8]>]> = keys.into();
     let asked = keys.clone();
-    plane.ask(at, cores, Query::Store(StoreQuery::Watch(db, keys)), move |plane, answers| {
-        for answer in answers {
-            let Answer::Counts(versions) = answer else { continue };
-            // A core answers 0 for a key that is not its own; versions start at 1.
-            for (key, version) in asked.iter().zip(versions).filter(|(_, version)| *version > 0) {
-                plane.clients[at].session.watches.push(Watch { db, key: key.clone(), version });
+    let cores = plane.routes.owners().of_all(&Vec::from_iter(keys.iter().map(|key| Slot::of_key(key))));
+    plane.ask(
+        at,
+        cores.into_iter().map(ThreadId::from),
+        Query::Store(StoreQuery::Watch(db, keys)),
+        move |plane, answers| {
+            for answer in answers {
+                let Answer::Counts(versions) = answer else { continue };
+                // A core answers 0 for a key that is not its own; versions start at 1.
+                for (key, version) in asked.iter().zip(versions).filter(|(_, version)| *version > 0) {
+                    plane.clients[at].session.watches.push(Watch { db, key: key.clone(), version });
+                }
             }
-        }
-        plane.ok(at)
-    })
+            plane.ok(at)
+        },
+    )
 }
 
 fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -128,7 +128,7 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 /// Wraps `error` in EXECABORT, unless it is a redirect, which the client has to recognize.
-fn aborted(error: &Error) -> Error {
+pub(super) fn aborted(error: &Error) -> Error {
     if matches!(error, Error::Redirect(_)) {
         return error.clone();
     }
@@ -259,9 +259,10 @@ impl Plane {
         debug_assert!(self.holds_stores(cores), "a transaction begins with its shards locked");
         // Stop timing EXEC here, because the queued commands are timed separately.
         self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
+        let now = if cores == [self.core()] { self.key_time() } else { self.now.unix_ms };
         let changed = self.clients[at].session.watches.iter().any(|watch| {
             let key = self.options.hasher.key(&watch.key);
-            self.stores.of(key.slot).watch_version(watch.db, &key, self.now.unix_ms) + 1 != watch.version
+            self.stores.of(key.slot).watch_version(watch.db, &key, now) + 1 != watch.version
         });
         self.forget_watches(at);
         let flags = self.clients[at].transaction().flags;
@@ -271,7 +272,7 @@ impl Plane {
         let is_full = takes_memory && self.is_oom(flag::DENYOOM, cores);
         let is_oom = is_full && flags & flag::DENYOOM != 0;
         let served = self.check_transaction(at).and_then(|()| self.admit_exec_again(at));
-        let (now, user) = (self.now.unix_ms, self.clients[at].session.login.user.clone());
+        let user = self.clients[at].session.login.user.clone();
         let write_checks = self.role.write_checks(is_full);
         let transaction = self.clients[at].transaction();
         transaction.user = Some(user);

@@ -10,6 +10,7 @@ use super::trackers::Connected;
 use crate::Plane;
 use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
+use crate::cross_core::split::SharedSplits;
 use crate::holds::board::HoldBoard;
 use crate::subscribers::Subscribers;
 use coreslot_base::ids::CoreId;
@@ -51,6 +52,7 @@ pub struct SharedState {
     /// The state of the heap.
     pub heap: HeapGauge,
     pub(crate) scripts: Texts,
+    pub(crate) splits: SharedSplits,
     pub(super) trackers: Connected,
     /// Memory usage per core.
     usage: SharedStats<FIELDS>,
@@ -71,6 +73,7 @@ impl Default for SharedState {
             script_permit: Permit::default(),
             holds: HoldBoard::default(),
             busy: BusyCores::default(),
+            splits: SharedSplits::default(),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             admitted: Quota::default(),

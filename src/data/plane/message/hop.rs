@@ -1,5 +1,6 @@
 //! Batches of commands forwarded to the core that owns their keys, and their replies.
 
+use crate::message::part::Part;
 use crate::message::push::{Listeners, RoundId, RoundPosition};
 use bumpalo::Bump;
 use coreslot_base::hash::HashMap;
@@ -38,7 +39,7 @@ pub struct HopCommand {
     pub slot: Slot,
     /// The hash of its first key, as used by the store's hash tables.
     pub hash: u64,
-    /// The argument index of its first key.
+    /// The argument index of its first key, or 0 if this is a part of a split command or a transaction.
     pub key: u32,
     /// The reply protocol.
     pub proto: Proto,
@@ -46,6 +47,13 @@ pub struct HopCommand {
     pub tracks: bool,
     /// The properties of the command and its client that routing depends on, such as READONLY and ASKING.
     pub slot_access: SlotAccess,
+}
+
+impl HopCommand {
+    #[inline(always)]
+    pub(crate) fn is_part(&self) -> bool {
+        self.key == 0
+    }
 }
 
 /// Commands that one core forwards to another. The batch returns with their replies.
@@ -94,18 +102,27 @@ pub struct HopBatch {
     pub(crate) is_special: bool,
     /// Whether the start of `share` has been recorded in the log.
     pub(crate) has_begun: bool,
+    /// One for each command that [is a part](HopCommand::is_part).
+    pub(crate) parts: Vec<Part>,
+    /// Whether other cores have parts of the same commands, so that the batch must run at the time of its stamp.
+    pub(crate) shares_time: bool,
 }
 
 impl HopBatch {
     /// Adds a command.
     #[inline]
     pub fn push(&mut self, command: HopCommand, args: &[&[u8]]) {
+        self.push_args(args);
+        self.commands.push(command);
+        self.is_special = true;
+    }
+
+    #[inline]
+    pub(crate) fn push_args(&mut self, args: &[&[u8]]) {
         for arg in args {
             self.spans.push(Span { start: self.bytes.len(), len: arg.len() });
             self.bytes.extend_from_slice(arg);
         }
-        self.commands.push(command);
-        self.is_special = true;
     }
 
     /// Adds a command by copying its encoded `text` whole, instead of one argument at a time. `spans` locates the arguments in
@@ -162,6 +179,8 @@ impl HopBatch {
         self.clear_replies();
         self.bytes.shrink_to(MAX_RETAINED_BYTES);
         self.replies.shrink_to(MAX_RETAINED_BYTES);
+        self.spans.shrink_to(MAX_RETAINED_BYTES / size_of::<Span>());
+        self.parts.shrink_to(MAX_RETAINED_BYTES / size_of::<Part>());
         self.grants.clear();
         (self.run_as, self.share) = (None, None);
         (self.is_remainder, self.is_special, self.may_wake) = (false, false, false);
@@ -180,9 +199,9 @@ impl HopBatch {
         Some(RoundPosition { round: self.round?, stamp: self.stamp?, order: command.order })
     }
 
-    /// Returns whether any command in the batch was routed by a key in `slot`.
+    /// Returns whether any command in the batch may use `slot`.
     pub fn has_slot(&self, slot: Slot) -> bool {
-        self.commands.iter().any(|command| command.slot == slot)
+        !self.parts.is_empty() || self.commands.iter().any(|command| command.slot == slot)
     }
 
     /// Returns whether all commands have run.

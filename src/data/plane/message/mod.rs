@@ -4,6 +4,7 @@
 
 pub mod client_filter;
 pub mod hop;
+pub(crate) mod part;
 pub mod push;
 pub mod query;
 pub mod reassign;

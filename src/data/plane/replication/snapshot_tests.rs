@@ -41,7 +41,7 @@ fn late_cancellation_does_not_affect_next_snapshot() {
 fn keep_stores_busy(node: &mut Node) {
     for core in [1, 2] {
         let client = node.connect(core);
-        node.send(client, &encode("MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7").repeat(500));
+        node.send(client, &encode("MSETNX a 1 b 2 c 3 d 4 e 5 f 6 g 7").repeat(500));
     }
 }
 

@@ -194,10 +194,13 @@ impl Plane {
         }
     }
 
-    /// Replies with `error` to all unanswered commands of a batch.
+    /// Replies with `error` to all commands of a batch.
     pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error) {
-        for _ in batch.ends.len()..batch.commands.len() {
-            batch.replies.extend(self.stats.error_reply(error));
+        batch.parts.iter_mut().for_each(|part| part.refuse(error.clone()));
+        for entry in &batch.commands {
+            if !entry.is_part() {
+                batch.replies.extend(self.stats.error_reply(error));
+            }
             batch.ends.push(batch.replies.len());
         }
         self.send_back(from, batch);

@@ -92,6 +92,13 @@ impl Scripts {
         self.job.is_some() || self.busy.awaits_acks()
     }
 
+    /// Returns whether a script has run for a noticeable part of the time that the log would wait for it.
+    pub(crate) fn has_run_long(&self, now_ns: u64) -> bool {
+        self.job
+            .as_ref()
+            .is_some_and(|job| now_ns.saturating_sub(job.began_ns) / 1_000_000 > limits::SEQUENCER_WAIT_MS / 100)
+    }
+
     /// Returns the running script.
     #[inline]
     pub(crate) fn job(&self) -> &Job {

@@ -236,7 +236,7 @@ impl Plane {
         } else {
             Reach::Known
         };
-        let declares_keys = !keys.is_empty();
+        let (declares_keys, began_ms) = (!keys.is_empty(), time_for(self, &call, in_transaction));
         let job = Job {
             held: self.shards_of(&call),
             stores: Default::default(),
@@ -255,8 +255,7 @@ impl Plane {
             slot: keys.first().filter(|_| self.settings.cluster_enabled).map(|key| Slot::of_key(key)),
             command: call.command.id(),
             began_ns,
-            // Replicated commands run at time 0, so that nothing expires.
-            began_ms: if self.replication.applying { 0 } else { self.now.unix_ms },
+            began_ms,
             args: Vec::new(),
             unit: (!in_transaction).then(Unit::default),
             write_checks,
@@ -492,6 +491,15 @@ impl Plane {
             }
         }
         if ended.job.progress.busy { self.busy_script_done(ended, bump) } else { self.finish_script(ended, bump) }
+    }
+}
+
+/// Returns the time that all commands of a script see. Replicated commands run at time 0, so that nothing expires.
+fn time_for(plane: &mut Plane, call: &Call<'_>, in_transaction: bool) -> u64 {
+    match plane.replication.applying {
+        true => 0,
+        false if in_transaction || !call.shards.cores.is_empty() => plane.now.unix_ms,
+        false => plane.key_time(),
     }
 }
 

@@ -8,7 +8,6 @@ mod requests;
 
 pub(crate) use purpose::{GroupMember, Purpose};
 pub use requests::LockRequests;
-pub(crate) use requests::bits_of;
 
 use crate::message::script::LateLock;
 use crate::message::{Stalled, ThreadId};

@@ -11,9 +11,6 @@ pub(crate) struct GroupMember {
     pub client: ClientRef,
     /// The command to run, or `None` to run the client's transaction. A group member never runs a script.
     pub command: Option<Vec<Vec<u8>>>,
-    /// The number of the client's buffered input bytes that arrived before the locked shards were brought to a common point in
-    /// time (see `cross_core/locking/catch_up.rs`). Only the commands in these bytes may run under the locks.
-    pub input: usize,
 }
 
 /// The work to run once the locks are held.

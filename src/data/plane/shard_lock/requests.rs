@@ -49,7 +49,7 @@ impl<P> Default for LockRequests<P> {
 }
 
 /// Returns `cores` as a bit set.
-pub(crate) fn bits_of(cores: &[CoreId]) -> u128 {
+fn bits_of(cores: &[CoreId]) -> u128 {
     cores.iter().fold(0, |bits, core| bits | 1 << core.0)
 }
 
@@ -71,15 +71,6 @@ impl<P> LockRequests<P> {
     #[inline]
     pub fn has_unsent(&self) -> bool {
         !self.unsent.is_empty()
-    }
-
-    /// Adds shards to the last queued request, if `matches` accepts its purpose. `more` receives the bit set of the request's
-    /// current shards, and returns the shards to add.
-    pub fn widen_last(&mut self, matches: impl FnOnce(&P) -> bool, more: impl FnOnce(u128) -> u128) {
-        let request = self.unsent.last().and_then(|(id, _)| self.pending.get_mut(id));
-        let Some(request) = request.filter(|request| matches(&request.purpose)) else { return };
-        let bits = bits_of(&request.cores);
-        request.cores = cores_in(bits | more(bits)).collect();
     }
 
     /// Returns the queued requests to send, after using `merge` to combine them with earlier ones where possible.
@@ -113,11 +104,6 @@ impl<P> LockRequests<P> {
     /// Returns the shards and the purpose of a pending request.
     pub fn get(&self, id: BorrowId) -> Option<(&[CoreId], &P)> {
         self.pending.get(&id).map(|request| (&request.cores[..], &request.purpose))
-    }
-
-    /// Returns the purpose of a pending request.
-    pub fn purpose_mut(&mut self, id: BorrowId) -> Option<&mut P> {
-        self.pending.get_mut(&id).map(|request| &mut request.purpose)
     }
 
     /// Returns the purposes of all pending requests.

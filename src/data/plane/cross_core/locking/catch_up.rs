@@ -33,7 +33,6 @@ impl Plane {
     pub(super) fn catch_up_and_run(&mut self, cut: &Cut, bump: &Bump) {
         let home = self.core();
         while let Some((number, behind)) = self.cross_core.requests.start_catch_up(cut, home) {
-            self.seal_group(number);
             let holds_own = self.cross_core.lock.holder() == Some(Holder::Request(home.into(), number));
             if holds_own && !self.catch_up(cut, bump) {
                 self.restart_request(number, bump);

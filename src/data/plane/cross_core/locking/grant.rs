@@ -111,6 +111,7 @@ impl Plane {
         } else if !self.cross_core.lock.is_locked() {
             let deferred = self.cross_core.lock.take_deferred(|_| true);
             self.replay(deferred, bump);
+            self.retry_delayed_change();
             self.release_held(bump);
         }
     }

@@ -1,4 +1,4 @@
-//! Tests the number of turns that shard locking takes, and which client input may run under the locks.
+//! Tests the number of turns that multi-key commands take, and what input sees that arrives during a lock request.
 
 use crate::testing::{Node, count_replies, encode, replies};
 use coreslot_contract::settings::Settings;
@@ -16,7 +16,8 @@ fn a_pipeline_of_multi_key_commands_takes_one_round_trip() {
     let ([a, b, c, d], client) = (keys(&node), node.connect(0));
     let lines = format!("MSET {b} 1 {c} 2;GET {a};MULTI;INCR {d};INCR {a};EXEC;DEL {a} {b};EXISTS {c} {d}");
     node.send(client, &Vec::from_iter(lines.split(';').flat_map(encode)));
-    [3, 2, 1, 0].into_iter().for_each(|core| node.whole_turn(core));
+    // Core 0 takes one turn for its own parts, and one for the replies.
+    [0, 3, 2, 1, 0].into_iter().for_each(|core| node.whole_turn(core));
     assert_eq!(count_replies(&node.take_replies(client)), 8);
 }
 
@@ -24,7 +25,7 @@ fn a_pipeline_of_multi_key_commands_takes_one_round_trip() {
 fn input_that_arrives_during_the_catch_up_sees_later_writes() {
     let mut node = Node::new(4, 1, Settings::default());
     let ([_, b, c, d], reader, writer, observer) = (keys(&node), node.connect(0), node.connect(3), node.connect(3));
-    node.send(reader, &encode(&format!("MGET {b} {c}")));
+    node.send(reader, &encode(&format!("SUNION {b} {c}")));
     [1, 2].into_iter().for_each(|core| node.whole_turn(core));
     // This forwarded GET arrives after the locks were granted, which forces core 0 to send the shards back to catch up.
     let other = node.connect(3);
@@ -36,5 +37,5 @@ fn input_that_arrives_during_the_catch_up_sees_later_writes() {
     assert_eq!(node.take_replies(observer), b"$1\r\n1\r\n");
     node.send(reader, &encode(&format!("EXISTS {b} {c}")));
     node.settle();
-    assert_eq!(replies(&node.take_replies(reader)), replies(b"*2\r\n$-1\r\n$-1\r\n:1\r\n"));
+    assert_eq!(replies(&node.take_replies(reader)), replies(b"*0\r\n:1\r\n"));
 }

@@ -1,0 +1,167 @@
+//! Executes a part on the core that owns its keys.
+
+use crate::Plane;
+use crate::execute::Call;
+use crate::message::hop::HopCommand;
+use crate::message::part::{Part, Step};
+use crate::message::push::RoundPosition;
+use crate::push::tracking::reads;
+use crate::request::{Outcome, Request, Run};
+use crate::shard::check_other_database;
+use crate::write_log::Unit;
+use bumpalo::Bump;
+use coreslot_command::spec::flag;
+use coreslot_contract::log::{Joint, Place};
+use coreslot_resp::{Error, Reply};
+use coreslot_storage::key::Key;
+use coreslot_storage::origin::Origin;
+
+/// The number of steps whose keys are prefetched together.
+const PREFETCH_STEPS: usize = 16;
+
+/// The execution of one part. Evictions take its entry's position in the round, the steps of all parts take the next ones, and
+/// the commands that they unblock take the last.
+pub(crate) struct PartRun<'a> {
+    pub plane: &'a mut Plane,
+    pub entry: &'a HopCommand,
+    pub origin: Origin,
+    /// The entry's position, if the batch belongs to a round.
+    pub position: Option<RoundPosition>,
+    /// Whether the log waits for that round.
+    pub has_share: bool,
+    pub replies: &'a mut Vec<u8>,
+    pub bump: &'a Bump,
+}
+
+impl PartRun<'_> {
+    /// Executes the steps unless the part is refused. A whole transaction gets its final reply.
+    #[inline(never)]
+    pub fn run(mut self, part: &mut Part, mut args: &[&[u8]]) {
+        self.plane.stats.count_deferred(&mut self.plane.now);
+        if let Err(error) = self.admit(part, args) {
+            part.refuse(error);
+        }
+        let (now, is_whole) = (self.plane.key_time(), part.is_whole());
+        let began = match &part.verdict {
+            _ if part.refusal.is_some() => None,
+            Some(verdict) => verdict.propose(Some(self.plane.now.unix_ms)),
+            None => Some(if is_whole { self.plane.now.unix_ms } else { now }),
+        };
+        let Some(began) = began else { return };
+        self.plane.effects.ttl_base = began;
+        if !self.release_watches(part, now) {
+            return Reply::new(self.replies, self.entry.proto).null_array();
+        }
+        if is_whole {
+            Reply::new(self.replies, self.entry.proto).array(part.steps.len());
+            self.plane.replication.log.resume(Unit::default());
+        } else if self.has_share {
+            let joint = if part.is_transaction || part.verdict.is_none() { Joint::Transaction } else { Joint::Command };
+            self.plane.replication.log.set_joint(Some(joint(self.entry.order.into())));
+        }
+        for steps in part.steps.chunks_mut(PREFETCH_STEPS) {
+            if steps.len() > 1 {
+                let keys =
+                    steps.iter().map(|step| (self.entry.db, Key { bytes: &[], slot: step.slot, hash: step.hash }));
+                self.plane.stores.home().prefetch(keys);
+            }
+            for step in steps {
+                self.move_to(1 + step.index);
+                self.execute(step, args.split_off(..step.argc as usize).unwrap_or_default(), now, part.is_transaction);
+            }
+        }
+        if is_whole {
+            let unit = self.plane.replication.log.suspend();
+            self.plane.end_unit(unit, self.origin);
+        }
+        self.plane.replication.log.set_joint(None);
+        self.move_to(1 + part.total);
+        self.plane.stats.count_deferred(&mut self.plane.now);
+        part.nanoseconds = Some(if part.is_transaction { 0 } else { self.plane.stats.lap(&mut self.plane.now) });
+    }
+
+    /// Repeats the checks whose result may have changed since the part was sent, and evicts keys for it.
+    fn admit(&mut self, part: &Part, args: &[&[u8]]) -> Result<(), Error> {
+        let (plane, entry) = (&mut *self.plane, self.entry);
+        if plane.routes.core(entry.slot) != Some(plane.core()) {
+            let (service, mut keys) =
+                (plane.routes.service(entry.slot, entry.slot_access, &plane.topology)?, Vec::new());
+            for (step, args) in part.calls(args) {
+                let command = plane.registry.by_id(step.command);
+                check_other_database(&plane.settings, command, args)?;
+                keys.extend(command.spec.keys_in(args));
+            }
+            plane.check_keys(service, entry.db, &keys)?;
+        }
+        let is_demoted = || plane.role.state().replica || plane.cross_core.quiesce.will_stop_writes();
+        if part.flags & flag::WRITE != 0 && plane.role.is_read_only() || part.verdict.is_some() && is_demoted() {
+            return Err(Error::ReadOnly);
+        }
+        if plane.is_oom(part.flags, &[plane.core()]) {
+            if plane.stores.home().is_nearly_full() {
+                plane.splits.set_ready(false);
+            }
+            return Err(Error::OutOfMemory);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the watched keys are unchanged.
+    fn release_watches(&mut self, part: &mut Part, now: u64) -> bool {
+        let (store, mut is_unchanged) = (self.plane.stores.home_mut(), true);
+        while let Some(watch) = part.watches.pop() {
+            let key = self.plane.options.hasher.key(&watch.key);
+            is_unchanged &= store.watch_version(watch.db, &key, now) + 1 == watch.version;
+            store.unwatch(watch.db, &key);
+        }
+        is_unchanged
+    }
+
+    /// Places the next writes and messages this far after the entry.
+    #[inline]
+    fn move_to(&mut self, distance: u32) {
+        let Some(position) = self.position else { return };
+        let order = position.order + distance;
+        let place = if self.has_share {
+            Place { stamp: position.stamp, order: order.into() }
+        } else {
+            Place::behind(position.stamp)
+        };
+        self.plane.set_position(Some(place), Some(RoundPosition { order, ..position }));
+    }
+
+    #[inline]
+    fn execute(&mut self, step: &mut Step, args: &[&[u8]], now: u64, is_transaction: bool) {
+        let (plane, entry, start) = (&mut *self.plane, self.entry, self.replies.len());
+        let command = plane.registry.by_id(step.command);
+        let Run::Keyed(handler) = command.run else { unreachable!("a plan has only keyed commands") };
+        let began = (plane.stats.times_each_command() || is_transaction && !command.quick).then(plane.options.clock);
+        let key = Key { bytes: args[step.key as usize], slot: step.slot, hash: step.hash };
+        let call = Call::new(Some(command), entry.db, now, self.bump);
+        let call =
+            Call { proto: entry.proto, key: Some(&key), deletes_expired: plane.deletes_expired(command), ..call };
+        let request =
+            Request { command: Some(command), args, key: None, bump: self.bump, outcome: Outcome::Not.into() };
+        let result = plane.with_no_touch(entry.slot_access.no_touch, &request, |plane| {
+            plane.run_handler(handler, args, call, self.replies)
+        });
+        if let Some(string) = plane.effects.attachment.take() {
+            self.replies.extend(string.iter().chain(b"\r\n"));
+        }
+        plane.propagate_effects(entry.db, args, Some(self.origin));
+        if entry.tracks && reads(command) {
+            plane.remember_reader(self.origin, command.spec.keys_in(args).into_iter());
+        }
+        step.replied = self.replies.len() - start;
+        if is_transaction {
+            result.as_ref().err().into_iter().for_each(|error| plane.stats.count_error(error));
+            plane.stats.defer(step.command, if result.is_ok() { Outcome::Done } else { Outcome::Failed });
+        }
+        if let Some(began) = began {
+            let took = (plane.options.clock)().saturating_sub(began);
+            step.microseconds = Some(u32::try_from(took / 1000).unwrap_or(u32::MAX));
+            plane.stats.sampler.spend(took, || Some(step.slot));
+            plane.stats.note_cost(command, args, began, step.replied);
+        }
+    }
+}
