@@ -313,6 +313,8 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "busy_poll_usec", node.settings.busy_poll_us);
     field(out, "core_clients_moved", report.counters.relocations);
     field(out, "scripts_left_slot", report.counters.scripts_left_slot);
+    field(out, "shard_locks", report.counters.shard_locks);
+    field(out, "shard_lock_usec", report.counters.shard_lock_ns / 1000);
     field(out, "ack_policy", node.settings.ack_policy);
     field(out, "ack_foreign_nodes", node.topology.foreign_nodes);
     proxy_acks_and_migrations(out, node, report);

@@ -65,6 +65,10 @@ pub struct Counters {
     pub mesh_bytes: u64,
     /// Script executions that made a call which `cluster-confine-scripts` rejected, or would reject if it were enabled.
     pub scripts_left_slot: u64,
+    /// How often a shard was granted to a lock request.
+    pub shard_locks: u64,
+    /// The total duration of those grants.
+    pub shard_lock_ns: u64,
 }
 
 impl Counters {
@@ -94,6 +98,8 @@ impl Counters {
         self.mesh_overflows += other.mesh_overflows;
         self.mesh_bytes += other.mesh_bytes;
         self.scripts_left_slot += other.scripts_left_slot;
+        self.shard_locks += other.shard_locks;
+        self.shard_lock_ns += other.shard_lock_ns;
     }
 
     /// Records a turn's duration and, if measured, its CPU time.

@@ -37,6 +37,8 @@ pub struct ShardLock {
     /// Late lock requests, which come from running scripts. They take priority over `queue` and `deferred`.
     late: VecDeque<LateLock>,
     deferred: Vec<Stalled>,
+    /// When the shard was granted to a queued request, in monotonic nanoseconds.
+    granted_ns: Option<u64>,
 }
 
 impl ShardLock {
@@ -79,6 +81,16 @@ impl ShardLock {
     /// Temporarily unlocks the shard to run work on the holder's behalf. The caller must then call `acquire` or `release`.
     pub fn suspend(&mut self) -> Holder {
         self.holder.take().expect("only a holder suspends the lock")
+    }
+
+    /// Records the time of a grant, unless the same holder has only let the shard catch up.
+    pub(crate) fn start_timer(&mut self, now_ns: u64) {
+        self.granted_ns.get_or_insert(now_ns);
+    }
+
+    /// Returns the time of the grant that ends.
+    pub(crate) fn stop_timer(&mut self) -> Option<u64> {
+        self.granted_ns.take()
     }
 
     /// Queues a request.

@@ -21,6 +21,10 @@ impl Plane {
 
     /// Releases this core's shard.
     pub(crate) fn unlock(&mut self) {
+        if let Some(granted_ns) = self.cross_core.lock.stop_timer() {
+            self.stats.counters.shard_locks += 1;
+            self.stats.counters.shard_lock_ns += (self.options.clock)().saturating_sub(granted_ns);
+        }
         self.cross_core.lock.release();
         self.sync_store();
     }
@@ -73,6 +77,7 @@ impl Plane {
             // Skip an ID that is no longer pending. If its request has restarted, it is queued again under a new ID.
             if self.cross_core.requests.get(id).is_some() {
                 self.lock_own_shard(Holder::Request(peer, id));
+                self.cross_core.lock.start_timer(self.now.mono_ns);
                 if self.cross_core.requests.granted(id, self.core(), Some(cut.clone())) {
                     self.run_request(id, bump);
                 }
@@ -83,6 +88,7 @@ impl Plane {
 
     pub(crate) fn grant_shard(&mut self, to: ThreadId, id: BorrowId, cut: Option<Cut>) {
         self.lock_own_shard(Holder::Request(to, id));
+        self.cross_core.lock.start_timer(self.now.mono_ns);
         let store = self.stores.take(self.options.core).expect("an available shard has its store");
         self.outbox.send(to, Message::Granted(id, store, self.replication.log.reached(), cut));
     }
