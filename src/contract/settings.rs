@@ -303,7 +303,7 @@ impl Default for EncodingLimits {
 impl Settings {
     /// Returns whether `cluster-confine-scripts` is in effect.
     pub fn confines_scripts(&self) -> bool {
-        self.cluster_enabled && self.cluster_confine_scripts
+        self.cluster_confine_scripts
     }
 
     /// Returns whether this is a cluster node with one database, which rejects other database numbers as Redis Cluster does.

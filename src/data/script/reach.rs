@@ -3,6 +3,8 @@
 //! The analysis is conservative. Overestimating what a script accesses only makes it slower, whereas underestimating could make
 //! it fail after it has already written.
 
+mod library;
+
 use coreslot_base::simulation::Threshold;
 use coreslot_command::spec::{self, Spec, acl};
 use std::collections::{HashMap, HashSet};
@@ -21,11 +23,17 @@ const UNKNOWN: &[u8] = b"\\";
 /// Returns whether a script uses only its declared keys: every call has a literal command name, and every key argument is
 /// `KEYS[..]` or a variable that is never assigned anything else.
 pub fn keeps_to_keys(body: &[u8]) -> bool {
-    if body.len() > Threshold::JudgedScript.get() {
-        return false;
-    }
-    let tokens = split(body);
-    let variables = find_variables(&tokens);
+    body.len() <= Threshold::JudgedScript.get() && uses_only_keys(&split(body))
+}
+
+/// Like [`keeps_to_keys`], for all functions of a library.
+pub fn library_keeps_to_keys(code: &[u8]) -> bool {
+    code.len() <= Threshold::JudgedScript.get()
+        && library::as_script(split(code)).is_some_and(|tokens| uses_only_keys(&tokens))
+}
+
+fn uses_only_keys(tokens: &[Token<'_>]) -> bool {
+    let variables = find_variables(tokens);
     let is_builtin = |name: Token<'_>| !variables.contains_key(name);
     let only_reads_keys = |at: usize| match (&tokens[..at], &tokens[at + 1..]) {
         (_, [b"[", ..]) | ([.., b"#"], _) => true,
@@ -39,7 +47,7 @@ pub fn keeps_to_keys(body: &[u8]) -> bool {
     is_builtin(b"KEYS")
         && is_builtin(b"_VERSION")
         && (0..tokens.len()).filter(|at| tokens[*at] == b"KEYS").all(only_reads_keys)
-        && all_calls(&tokens, |call| arguments(call, &variables).is_some_and(|args| uses_declared_keys(&args)))
+        && all_calls(tokens, |call| arguments(call, &variables).is_some_and(|args| uses_declared_keys(&args)))
 }
 
 /// Returns whether a script or library calls no command that [`concerns_all_keys`].
@@ -137,7 +145,11 @@ fn uses_declared_keys(args: &[&[u8]]) -> bool {
         return !concerns_all_keys(spec);
     }
     let keys = spec.key_indexes(args);
-    !keys.is_empty() && keys.iter().all(|at| args[*at] == KEY) && !(spec.has_movable_keys() && args.contains(&UNKNOWN))
+    // Elsewhere, even the name of a declared key could be a count or a keyword that adds keys.
+    let is_open = |at: usize| args[at] == UNKNOWN || args[at] == KEY && !keys.contains(&at);
+    !keys.is_empty()
+        && keys.iter().all(|at| args[*at] == KEY)
+        && !(spec.has_movable_keys() && (0..args.len()).any(is_open))
 }
 
 /// Finds all assignments: by `=`, by a loop, or to a parameter. Scopes are ignored.
@@ -322,6 +334,10 @@ mod tests {
             "redis.call('mset', KEYS[1], unpack(ARGV))",
             "redis.call('zunionstore', KEYS[1], ARGV[1], KEYS[2], ARGV[2])",
             "redis.call(ARGV[1], KEYS[1])",
+            "redis.call('zunionstore', KEYS[1], KEYS[2], 'a')",
+            "redis.call('sort', KEYS[1], KEYS[2], 'a')",
+            "redis.call('sort_ro', KEYS[1], 'by', KEYS[2])",
+            "redis.call('sort_ro', KEYS[1], ARGV[1], 'a*')",
             "redis.call('dbsize')",
             "redis.call 'flushall'",
             "local call = redis.call call('get', 'a')",

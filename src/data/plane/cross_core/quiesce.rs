@@ -101,7 +101,7 @@ impl Plane {
                     || (next.replica, next.log) != (current.replica, current.log)
                     || next.loading
                         && !current.loading
-                        && self.scripts.job.as_ref().is_some_and(|job| !job.holds_all(self.options.cores));
+                        && self.scripts.job.as_ref().is_some_and(|job| job.may_lock_later(self.options.cores));
                 self.is_in_atomic_work() && state.changes_role.is_none() && (differs || has_earlier)
             }
             Query::Adopt(_, Some(_)) | Query::Pause(Some(_)) => self.is_in_atomic_work(),

@@ -194,7 +194,8 @@ impl Plane {
 
     /// Checks that the script may access the slots of a command's keys.
     fn admit_keys(&mut self, request: &Request<'_>, command: &Command, has_written: bool) -> Result<(), Error> {
-        if !self.settings.cluster_enabled || self.replication.applying {
+        let is_standalone = !self.settings.cluster_enabled;
+        if is_standalone && self.scripts.job().slot.is_none() || self.replication.applying {
             return Ok(());
         }
         if !command.spec.has_keys() {
@@ -212,8 +213,9 @@ impl Plane {
             self.admit_open_slot(request, command, slots[0], has_written)?;
         }
         let job = self.scripts.job_mut();
-        let crosses_slots = slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot);
-        if crosses_slots && !(job.may_cross_slots() && job.record_cross_slot_access()) {
+        let crosses_slots = slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot)
+            || is_standalone && command.spec.reaches_any_key(request.args);
+        if crosses_slots && !((is_standalone || job.may_cross_slots()) && job.record_cross_slot_access()) {
             return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
         }
         Ok(())

@@ -115,7 +115,7 @@ pub(crate) struct Job {
     pub(crate) origin: Origin,
     /// The declared keys, if the caller's reads are tracked for client-side caching.
     pub(crate) tracked: Option<Vec<Box<[u8]>>>,
-    /// In cluster mode, the slot of the first key that it declared or accessed.
+    /// The slot of its declared keys, if they have one. Without keys, in cluster mode: the first slot that it accessed.
     pub(crate) slot: Option<Slot>,
     /// The ID of the command that started the script, such as EVAL.
     pub(crate) command: u16,
@@ -196,6 +196,10 @@ impl Job {
     /// Returns whether the script holds every shard. `cores` is the number of data cores.
     pub(crate) fn holds_all(&self, cores: usize) -> bool {
         self.held.count_ones() as usize == cores
+    }
+
+    pub(crate) fn may_lock_later(&self, cores: usize) -> bool {
+        self.progress.reach != Reach::Known && !self.holds_all(cores)
     }
 
     /// Moves the script's stores into the job, so that other work cannot access them. Does nothing for a script from the primary

@@ -74,7 +74,8 @@ impl Plane {
 
     /// Returns whether a script's command needs a shard that the script does not hold.
     fn lacks_stores(&mut self, request: &Request<'_>, command: &Command) -> bool {
-        if matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
+        let has_pattern = !self.settings.cluster_enabled && command.spec.reaches_any_key(request.args);
+        if has_pattern || matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
             return !self.missing_shards().is_empty();
         }
         // `has_keys` excludes sharded pub/sub commands such as SPUBLISH, whose channels have a slot but need no store.

@@ -7,6 +7,7 @@ mod confinement;
 pub mod debugger;
 pub mod job;
 pub mod late_lock;
+mod proofs;
 pub mod run;
 pub mod runtime;
 mod verbatim;
@@ -24,7 +25,8 @@ use crate::message::ThreadId;
 use crate::message::query::Query;
 use crate::message::script::Change;
 use crate::request::CommandLine;
-use crate::scripts::job::Job;
+use crate::scripts::job::{Job, Reach};
+use crate::scripts::proofs::{Proof, Proofs};
 use crate::scripts::runtime::Attempt;
 use bumpalo::Bump;
 use coreslot_base::ids::QueryId;
@@ -34,12 +36,14 @@ use coreslot_resp::Error;
 use coreslot_script::known::Known;
 use coreslot_script::registration::Flags;
 use coreslot_script::texts::Texts;
+use coreslot_slot::Slot;
 
 /// One core's scripting state.
 pub struct Scripts {
     /// The interpreter, the script cache and the function libraries.
     pub runtime: runtime::Runtime,
     pub(crate) confinement: confinement::Confinement,
+    proofs: Proofs,
     busy: busy::BusyScripts,
     pub(crate) job: Option<Box<Job>>,
     /// The last library change and its reply, if another core made it.
@@ -63,6 +67,7 @@ impl Scripts {
         Scripts {
             runtime,
             confinement,
+            proofs: Proofs::default(),
             busy,
             job,
             last_remote_change,
@@ -117,25 +122,42 @@ impl Scripts {
 
     /// Returns whether a script must lock all shards before it runs.
     pub(crate) fn needs_all_shards(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
-        match self.is_confined_by_directive(call, settings) {
-            true => call.0.first_key(call.1).is_none(),
-            false => !settings.cluster_enabled || self.confinement.is_multi_core(call, &self.runtime.known),
+        let declares_keys = call.0.first_key(call.1).is_some();
+        match declares_keys {
+            true if self.is_confined_by_directive(call, settings) => false,
+            true if settings.cluster_enabled => self.confinement.is_multi_core(call, &self.runtime.known),
+            _ => self.proofs.of(call, &self.runtime) == Proof::None,
         }
     }
 
-    /// Returns whether a script is known to need only the shard that owns its declared keys.
+    /// Returns whether a script is known to need only the shards that own its declared keys.
     pub(crate) fn is_confined(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
-        self.is_confined_by_directive(call, settings) || self.confinement.is_confined(call, &self.runtime.known)
+        self.is_confined_by_directive(call, settings)
+            || match settings.cluster_enabled {
+                true => self.confinement.is_confined(call, &self.runtime.known),
+                false => self.proofs.of(call, &self.runtime) == Proof::Keys,
+            }
     }
 
     fn is_confined_by_directive(&self, (command, args): CommandLine<'_>, settings: &Settings) -> bool {
         settings.confines_scripts()
+            && (settings.cluster_enabled || only_slot(&command.spec.keys_in(args)).is_some())
             && !self.runtime.declared_flags(args, command).is_some_and(|flags| flags.any(Flags::ALLOW_CROSS_SLOT))
+    }
+
+    /// Returns what is known about the accesses of an unconfined script that starts. Its code may have changed since it was routed.
+    fn initial_reach(&self, call: CommandLine<'_>, name: &[u8], keys: &[&[u8]], settings: &Settings) -> Reach {
+        let is_routed_by_proof = !settings.cluster_enabled || keys.is_empty();
+        match settings.cluster_enabled {
+            _ if is_routed_by_proof && self.proofs.of(call, &self.runtime) == Proof::Keys => Reach::Known,
+            true => self.confinement.initial_reach(name, keys),
+            false => Reach::Further,
+        }
     }
 
     /// Frees this core's part of a flushed script cache. A running script is unaffected.
     pub(crate) fn flush(&mut self) {
-        self.confinement = Default::default();
+        (self.confinement, self.proofs) = Default::default();
         self.runtime.known.forget_compiled();
         self.runtime.release_engine();
     }
@@ -157,6 +179,7 @@ impl Scripts {
     ) -> Result<Vec<u8>, Error> {
         // Forget which scripts were proven to stay in their slot, because a function may be redefined under the same name.
         self.confinement.forget_analysis();
+        self.proofs = Proofs::default();
         self.last_remote_change = None;
         self.runtime.change(change, attempt, settings)
     }
@@ -175,4 +198,10 @@ impl Scripts {
     pub(crate) fn repeat(&mut self, change: &Change) -> Option<Vec<u8>> {
         self.last_remote_change.take_if(|(last, _)| last == change).map(|(_, answer)| answer)
     }
+}
+
+/// Returns the slot of these keys, if there is exactly one.
+fn only_slot(keys: &[&[u8]]) -> Option<Slot> {
+    let mut slots = keys.iter().map(|key| Slot::of_key(key));
+    slots.next().filter(|first| slots.all(|slot| slot == *first))
 }

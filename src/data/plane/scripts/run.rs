@@ -20,9 +20,9 @@ use crate::message::{Notice, ThreadId};
 use crate::request::{Command, Flow, Outcome, Request, StallReason, owned};
 use crate::scripts::debugger;
 use crate::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
-use crate::scripts::late_lock::restart_reply;
+use crate::scripts::late_lock::{restart_reply, slots_of};
 use crate::scripts::runtime::Prepared;
-use crate::scripts::verbatim;
+use crate::scripts::{only_slot, verbatim};
 use crate::shard_lock::Holder;
 use crate::shard_lock::Purpose;
 use crate::stats::Stats;
@@ -44,8 +44,8 @@ use coreslot_storage::origin::Origin;
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
 
 impl Plane {
-    /// Routes a script to the core that owns its keys. Instead runs it with all shards locked if the node is standalone, if the
-    /// script declares no keys, or if the script has needed another core's shard before.
+    /// Routes a script to the core that owns its keys. Instead runs it with all shards locked if it may need other keys, or
+    /// may wake a command that is blocked on several cores.
     pub(crate) fn script(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let (here, cores) = (self.core(), self.options.cores);
         let slot_access = self.script_slot_access(at, request.args, command);
@@ -53,8 +53,10 @@ impl Plane {
         if debugged && command.spec.full_name().starts_with("evalsha") {
             return self.refuse(at, request, Error::new("ERR Please use EVAL instead of EVALSHA for debugging"));
         }
+        let awaited = &self.options.common.awaited;
         let needs_all = || {
             debugged
+                || awaited.may_have(None) && slots_of(request, command).iter().any(|slot| awaited.may_have(Some(*slot)))
                 || self.is_import_source(at)
                 || self.scripts.needs_all_shards((command, request.args), &self.settings)
         };
@@ -70,15 +72,19 @@ impl Plane {
                 }
             }
             Route::Hop(core) => self.hop_script(at, request, slot_access, core),
-            Route::MultiCore(cores) => self.span(at, request, cores),
+            Route::MultiCore(mut cores) => {
+                // The script runs in this core's interpreter, which requires this core's shard.
+                cores.binary_search(&here).err().into_iter().for_each(|index| cores.insert(index, here));
+                self.span(at, request, cores)
+            }
         }
     }
 
     /// Forwards a script to the core that owns its keys. A script that is not known to be confined to its slot may lock all
-    /// shards or restart, so its client must have no other commands in flight.
+    /// shards or restart, so its client must have no other commands in flight. That also keeps MONITOR's lines in order.
     fn hop_script(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
         let command = request.admitted();
-        let is_known = self.scripts.is_confined((command, request.args), &self.settings);
+        let is_known = self.scripts.is_confined((command, request.args), &self.settings) && !self.push.monitors.is_on();
         if !is_known && self.clients[at].has_hops() {
             return Flow::Retry(StallReason::Drain);
         }
@@ -229,12 +235,12 @@ impl Plane {
         // `now` is current, because the clock was read after the previous command.
         let began_ns = self.now.mono_ns;
         let read_only = read_only || !flags.any(Flags::COMPATIBLE) && flags.any(Flags::NO_WRITES);
-        let may_lock_late = self.options.cores > 1 && self.settings.cluster_enabled && !self.replication.applying;
-        let is_confined = self.confines(&call.caller) && !flags.any(Flags::ALLOW_CROSS_SLOT);
-        let reach = if may_lock_late && !is_confined {
-            self.scripts.confinement.initial_reach(name.bytes(), keys)
-        } else {
-            Reach::Known
+        let (slot, is_cluster) = (only_slot(keys), self.settings.cluster_enabled);
+        let is_confined =
+            self.confines(&call.caller) && !flags.any(Flags::ALLOW_CROSS_SLOT) && (is_cluster || slot.is_some());
+        let reach = match self.options.cores > 1 && !self.replication.applying && !is_confined {
+            true => self.scripts.initial_reach((call.command, call.args), name.bytes(), keys, &self.settings),
+            false => Reach::Known,
         };
         let (declares_keys, began_ms) = (!keys.is_empty(), time_for(self, &call, in_transaction));
         let job = Job {
@@ -252,7 +258,7 @@ impl Plane {
             progress: Progress { reach, ..Progress::default() },
             origin,
             tracked: tracks.then(|| keys.iter().map(|key| Box::from(*key)).collect()),
-            slot: keys.first().filter(|_| self.settings.cluster_enabled).map(|key| Slot::of_key(key)),
+            slot,
             command: call.command.id(),
             began_ns,
             began_ms,
