@@ -201,8 +201,11 @@ rare_paths! {
     LateLock,
     /// A lock request gave up its shards to a running script that needed them.
     LockPreempted,
-    /// A pipeline continued under the shard locks of an earlier command.
+    /// A client's write was split among cores.
     WriteSplit,
+    /// A write of an applied stream was split among cores.
+    ReplicatedWriteSplit,
+    /// A core held back its time for a part of a split command.
     ClockHeldForPart,
     /// A core was asked to evict keys for another core.
     EvictionForOtherCore,

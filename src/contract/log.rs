@@ -106,6 +106,19 @@ pub enum Joint {
     Transaction(u64),
 }
 
+/// Marks a command of an applied stream as a step of a write that is split among cores. Offsets are within its frame.
+#[derive(Clone, Copy, Debug)]
+pub struct AppliedStep {
+    /// The command's index in its core's batch.
+    pub index: usize,
+    /// The offset of the whole write.
+    pub unit: usize,
+    /// Whether that write is a transaction.
+    pub in_transaction: bool,
+    /// The offset of the command that this step came from, if this is its first step.
+    pub command: Option<usize>,
+}
+
 /// A position in the node-wide order. Positions never decrease within a core's log, and a command never has a lower position
 /// than a command that causally precedes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -95,21 +95,25 @@ fn target(registry: &Registry, owners: &OwnerMap, args: &[&[u8]]) -> Target {
         None if matches!(command.run, Run::Keyed(_)) => Target::Core(CoreId(0)),
         // The cores share the script cache, and some clients load their scripts before every call.
         None if command.spec.full_name() == "script|load" => Target::Core(CoreId(0)),
-        // A command with keys on several cores locks all shards. So does a database-wide command, so that it gets a single log
-        // position.
-        _ => Target::Several,
+        // An inseparable command with keys on several cores locks all shards. So does a database-wide command, so that it gets a
+        // single log position.
+        _ => match command.spec.separable(args.len()) {
+            Some(layout) if layout.suffix == 0 => Target::Owners(layout.group as u8),
+            _ => Target::Several,
+        },
     }
 }
 
 /// Splits a window into one message for each core that executes a part of it.
 pub(crate) fn spread(number: u64, window: Window, from_valkey: bool) -> Vec<(ThreadId, Message)> {
-    let message = |(core, Part { spans, commands }): (CoreId, Part)| {
+    let message = |(core, Part { spans, commands, steps }): (CoreId, Part)| {
         let batch = Box::new(ApplyBatch {
             window: number,
             from_valkey,
             stream: window.frame.clone(),
             spans,
             commands,
+            steps,
             ..ApplyBatch::default()
         });
         match window.together {

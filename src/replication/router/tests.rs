@@ -10,6 +10,7 @@ fn router(cores: u8) -> Arc<Router> {
     let target = move |args: &[&[u8]]| match args {
         [b"PUBLISH"] => Target::All,
         [b"CONTROL"] => Target::Alone,
+        [b"DEL", _, _, ..] => Target::Owners(1),
         [_, key] | [_, key, _] => Target::Core(CoreId((key[0] - b'0') % cores)),
         _ => Target::Several,
     };
@@ -80,11 +81,17 @@ fn commands_go_to_their_cores_with_their_database() {
 
 #[test]
 fn cross_core_commands_share_a_window_with_a_short_run_between_them() {
-    let lines = ["SET 0a x", "MSET 0a 1 1b 2", "SET 2c z", "MULTI", "SET 0a 1", "SET 1b 2", "EXEC", "SET 1x y"];
-    let expected = ["SET 0a x@0", "!MSET 0a 1 1b 2@0, SET 2c z@0, SET 0a 1@0, SET 1b 2@0", "SET 1x y@0"];
+    let lines = ["SET 0a x", "MSET 0a 1 1b 2", "SET 2c z", "MULTI", "SET 0a 1", "PUBLISH", "EXEC", "SET 1x y"];
+    let expected = ["SET 0a x@0", "!MSET 0a 1 1b 2@0, SET 2c z@0, SET 0a 1@0, PUBLISH@0", "SET 1x y@0"];
     assert_eq!(shown(&lines, usize::MAX), expected);
     let long = [&["MSET 0a 1 1b 2"][..], &["SET 0a x", "SET 1a x"].repeat(100), &["MSET 0a 1 1b 2"]].concat();
     assert_eq!(Vec::from_iter(windows(&long, usize::MAX).iter().map(size)), [1, 200, 1]);
+}
+
+#[test]
+fn separable_writes_go_to_their_owners_in_one_window() {
+    let lines = ["DEL 1a 0b 1c", "MULTI", "SET 2a 1", "DEL 0d 2e", "EXEC"];
+    assert_eq!(shown(&lines, 1), ["DEL 0b@0 | DEL 1a@0, DEL 1c@0", "DEL 0d@0 | SET 2a 1@0, DEL 2e@0"]);
 }
 
 #[test]
@@ -104,9 +111,9 @@ fn windows_grow_with_the_cores_that_share_them() {
 
 #[test]
 fn window_keeps_transaction_and_selected_db() {
-    let lines = ["MULTI", "SET 0a 1", "SET 1b 2", "SELECT 5", "EXEC", "SELECT 6", "SET 1x y"];
+    let lines = ["MULTI", "SET 0a 1", "PUBLISH", "SELECT 5", "EXEC", "SELECT 6", "SET 1x y"];
     for step in [1, 7, usize::MAX] {
-        assert_eq!(shown(&lines, step), ["!SET 0a 1@0, SET 1b 2@0", "SET 1x y@6"]);
+        assert_eq!(shown(&lines, step), ["!SET 0a 1@0, PUBLISH@0", "SET 1x y@6"]);
     }
     let first = &windows(&lines, usize::MAX)[0];
     assert_eq!((first.end.db, &first.stream[..]), (Db(5), &encode(&lines[..5])[..]));

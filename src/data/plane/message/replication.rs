@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use coreslot_base::ids::{ClientId, CoreId, Db};
 use coreslot_command::acl::User;
-use coreslot_contract::log::Share;
+use coreslot_contract::log::{AppliedStep, Share};
 use coreslot_contract::replica_info::ReplicaInfo;
 use coreslot_resp::parse::Span;
 use coreslot_storage::store::Step;
@@ -24,6 +24,8 @@ pub struct ApplyBatch {
     pub spans: Vec<Span>,
     /// Each command's database, argument count, and whether it continues the previous command's transaction.
     pub commands: Vec<(Db, usize, bool)>,
+    /// The commands that are steps of a write with other cores.
+    pub steps: Vec<AppliedStep>,
     /// Identifies this batch's part of the window in the log. Set if the node keeps its own log and the window spans several
     /// cores.
     pub share: Option<Share>,

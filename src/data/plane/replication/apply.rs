@@ -21,9 +21,10 @@ use coreslot_command::exec::Handler;
 use coreslot_command::foreign::{self, Foreign};
 use coreslot_command::keyspace;
 use coreslot_command::spec::flag;
-use coreslot_contract::log::Place;
+use coreslot_contract::log::{AppliedStep, Joint, Place};
 use coreslot_contract::publications::Published;
 use coreslot_contract::replica_info::FOR_SLOTS;
+use coreslot_resp::parse::{self, Args, Limits, ParseState};
 use coreslot_resp::{Error, Proto};
 use coreslot_storage::rdb::shown;
 
@@ -32,6 +33,23 @@ const PREFETCH_COMMANDS: usize = 16;
 
 /// The initial size of the bump allocator that holds the requests of one group of `PREFETCH_COMMANDS` commands.
 const ARENA_BYTES: usize = 16 * 1024;
+
+fn joint_of(batch: &ApplyBatch, step: &AppliedStep) -> Joint {
+    let unit = batch.window << 32 | step.unit as u64;
+    if step.in_transaction { Joint::Transaction(unit) } else { Joint::Command(unit) }
+}
+
+/// Shows a command to monitors. A split command is shown whole, at its first step.
+#[cold]
+fn monitor(plane: &mut Plane, batch: &ApplyBatch, db: Db, request: &Request<'_>, step: Option<&AppliedStep>) {
+    let Some(step) = step else { return plane.monitor_replicated(db, request) };
+    if let Some(text) = step.command.map(|start| &batch.stream[start..]) {
+        let mut spans = Args::new();
+        _ = parse::parse(text, &mut ParseState::default(), &Limits::primary(), &mut spans);
+        let args = Vec::from_iter(spans.iter().map(|span| span.of(text)));
+        plane.monitor_replicated(db, &Request { args: &args, ..request.clone() });
+    }
+}
 
 impl Plane {
     /// Executes a batch of commands from the stream, and sends the batch back to `from` to report that it was applied.
@@ -85,6 +103,7 @@ impl Plane {
         self.effects.from_valkey = batch.from_valkey;
         self.effects.from_aof = self.role.state().disk.loading;
         let (mut spans, mut number, mut first) = (batch.spans.as_slice(), 0, 0);
+        let mut steps = batch.steps.iter().peekable();
         let mut arena = Bump::with_capacity(ARENA_BYTES);
         for commands in batch.commands.chunks(PREFETCH_COMMANDS) {
             arena.reset();
@@ -101,29 +120,37 @@ impl Plane {
             }
             let mut timed = 0;
             for (index, (request, (db, _, follows))) in requests.iter().zip(commands).enumerate() {
+                let step = steps.next_if(|step| step.index == number);
                 if self.replication.log.is_on() {
                     // The commit log orders commands by stamp, but windows that arrive together have the same stamp. Break the
                     // tie with the command's position in the stream.
-                    let order = batch.window << 32 | batch.spans[first].start as u64;
-                    self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
                     first += request.args.len();
+                    let order = batch.window << 32 | batch.spans[first - 1].start as u64;
+                    self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
+                    self.replication.log.set_joint(step.map(|step| joint_of(batch, step)));
                 }
                 number += 1;
                 let unit_continues = batch.commands.get(number).is_some_and(|(.., follows)| *follows);
                 if unit_continues && !follows {
                     self.replication.log.resume(Unit::default());
                 }
-                let is_timed_separately = !request.is_quick();
+                let is_timed_separately = !request.is_quick() && step.is_none_or(|step| step.in_transaction);
                 if is_timed_separately {
                     self.count(None, &requests[timed..index]);
                     timed = index;
                 }
+                if self.push.monitors.is_on() {
+                    monitor(self, batch, *db, request, step);
+                }
                 self.apply_or_report(batch.window, *db, request);
+                if step.is_some_and(|step| step.command.is_none()) {
+                    request.outcome.set(Outcome::Not);
+                }
                 if is_timed_separately {
                     self.count(None, &requests[timed..=index]);
                     timed = index + 1;
                 }
-                if !unit_continues {
+                if !unit_continues && step.is_none_or(|step| steps.peek().is_none_or(|next| next.unit != step.unit)) {
                     self.replication.log.end_unit();
                     self.serve_between_units(bump);
                 }
@@ -131,6 +158,7 @@ impl Plane {
             self.count(None, &requests[timed..]);
         }
         self.replication.log.set_place(None);
+        self.replication.log.set_joint(None);
         self.replication.applying = false;
     }
 
@@ -147,9 +175,6 @@ impl Plane {
 
     /// Executes a command, reporting any failure to the bus core.
     fn apply_or_report(&mut self, window: u64, db: Db, request: &Request<'_>) {
-        if self.push.monitors.is_on() {
-            self.monitor_replicated(db, request);
-        }
         let result = self.apply_command(db, request);
         request.outcome.set(if result.is_ok() { Outcome::Done } else { Outcome::Failed });
         if let Err(error) = result {

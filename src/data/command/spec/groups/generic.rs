@@ -4,7 +4,7 @@ use crate::spec::flags::access::{ACCESS, DELETE, INCOMPLETE, INSERT, OW, RM, RO,
 use crate::spec::flags::acl;
 use crate::spec::flags::flag::{DENYOOM, FAST, LOADING, READONLY, STALE, TOUCHES_ARBITRARY_KEYS, WRITE};
 use crate::spec::keys;
-use crate::spec::row::{Row, after, at, container, from, row, unknown};
+use crate::spec::row::{Combine, Row, after, at, container, from, row, unknown};
 
 pub(crate) const ROWS: &[Row] = &[
     row("copy", -3, WRITE | DENYOOM).acl(acl::KEYSPACE).keys(&[at(1, RO | ACCESS), at(2, OW | UPDATE)]),

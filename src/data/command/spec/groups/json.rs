@@ -4,7 +4,7 @@
 use crate::spec::flags::access::{ACCESS, DELETE, INSERT, RO, RW, UPDATE};
 use crate::spec::flags::acl;
 use crate::spec::flags::flag::{DENYOOM, LOADING, READONLY, STALE, WRITE};
-use crate::spec::row::{Row, at, container, range, row};
+use crate::spec::row::{Combine, Row, at, container, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("json.arrappend", -4, WRITE | DENYOOM).acl(acl::JSON).keys(&[at(1, RW | INSERT)]),

@@ -4,7 +4,7 @@ use crate::spec::flags::access::{ACCESS, DELETE, INSERT, OW, RM, RO, RW, UPDATE,
 use crate::spec::flags::acl;
 use crate::spec::flags::flag::{DENYOOM, FAST, READONLY, WRITE};
 use crate::spec::keys;
-use crate::spec::row::{Row, at, counted, from, range, row};
+use crate::spec::row::{Combine, Row, at, counted, from, range, row};
 
 pub(crate) const ROWS: &[Row] = &[
     row("append", 3, WRITE | DENYOOM | FAST).acl(acl::STRING).keys(&[at(1, RW | INSERT)]),
