@@ -437,7 +437,10 @@ impl<T: Send> Endpoint<T> {
     /// Polls for published messages. Until the next poll, [`take`](Endpoint::take) returns only the messages found by this call.
     #[inline]
     pub fn look(&mut self) {
-        self.spare.truncate(MAX_SPARE);
+        if self.spare.len() > MAX_SPARE {
+            self.spare.truncate(MAX_SPARE);
+            [&mut self.spare, &mut self.ready].into_iter().for_each(|list| list.shrink_to(2 * MAX_SPARE));
+        }
         if self.may_have_new() {
             self.poll();
         }
