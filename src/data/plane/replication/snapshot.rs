@@ -81,8 +81,8 @@ impl Snapshots {
                 }
             }
         }
+        self.functions.clear();
         if number & snapshot_kind::NO_FUNCTIONS == 0 {
-            self.functions.clear();
             libraries.libraries.values().for_each(|library| write::function(&mut self.functions, &library.code, style));
         }
     }
@@ -176,6 +176,17 @@ impl Snapshots {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_functions_of_an_abandoned_snapshot_stay_out_of_the_next() {
+        let mut node = crate::testing::Node::new(1, 1, Settings::default());
+        let (stores, settings) = (&mut node.planes[0].stores, Settings::default());
+        let mut snapshots = Snapshots { functions: b"left over".to_vec(), ..Snapshots::default() };
+        let number = snapshot_kind::NO_FUNCTIONS | snapshot_kind::NO_DATA;
+        snapshots.begin(stores, &Libraries::default(), &settings, 0, number, None);
+        snapshots.request(number);
+        assert_eq!(snapshots.step(stores, &settings, || 0).unwrap().bytes, b"");
+    }
 
     #[test]
     fn part_size_grows_only_with_client_time() {
