@@ -128,6 +128,9 @@ fn check_history(seed: u64) -> Result<(), String> {
     let mut generator = Generator(Xoshiro256PlusPlus::seed_from_u64(seed));
     let (cores, synchronous) = (2 + generator.below(7), generator.below(4) == 0);
     let mut node = Node::slow(cores, seed, Settings::default());
+    if seed.is_multiple_of(2) {
+        node.planes.iter_mut().for_each(|plane| plane.cross_core.max_reply_bytes = usize::MAX);
+    }
     let mut clients: Vec<Client> =
         (0..2 + generator.below(3)).map(|_| Client::new(node.connect(generator.below(cores)))).collect();
     // A dedicated client sends the pauses, so that its UNPAUSE is never stuck behind a paused write.

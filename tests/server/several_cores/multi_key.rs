@@ -1,4 +1,4 @@
-//! On a standalone node, the commands that follow a multi-key command in a pipeline can run under that command's shard locks.
+//! Multi-key commands and transactions on a standalone node with several cores.
 
 use crate::common::Node;
 use crate::common::client::{Client, encode};
@@ -56,6 +56,53 @@ fn concurrent_pipelines_stay_atomic_and_are_counted_and_logged_once() {
     assert!(node.terminate().success());
     node.restart(&args);
     assert_eq!(node.connect().run("MGET a b c d").strings(), ["1200"; 4]);
+}
+
+#[test]
+fn split_writes_reach_a_replica_and_its_aof_whole_and_without_locks() {
+    let args = ["--data-cores", "5", "--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
+    let nodes = [Node::start(&args), Node::start(&args)];
+    nodes[1].follow(&nodes[0]);
+    let mut client = nodes[0].connect();
+    let mut write = |lines: &[&str]| {
+        pipeline(&mut client, lines);
+        assert_eq!(client.run("WAITAOF 1 1 30000"), "*2\r\n:1\r\n:1\r\n");
+    };
+    write(&["SET e 1"]);
+    let locks = nodes.each_ref().map(|node| node.info("shard_locks"));
+    let lines = ["MSET a 1 b 2 c 3 a 4", "MULTI", "INCR d", "INCR a", "INCR b", "EXEC", "DEL c d b", "MSET b 1 c 1"];
+    write(&lines);
+    let text = Vec::from_iter(lines.iter().flat_map(|line| encode(&Vec::from_iter(line.split(' ')))));
+    for (node, locks) in nodes.iter().zip(locks) {
+        let files = std::fs::read_dir(node.folder().join("appendonlydir")).unwrap();
+        let bytes = Vec::from_iter(files.flat_map(|file| std::fs::read(file.unwrap().path()).unwrap_or_default()));
+        let logged = String::from_iter(
+            String::from_utf8_lossy(&bytes).split_inclusive('\n').filter(|line| !line.starts_with('#')),
+        );
+        assert!(logged.contains(str::from_utf8(&text).unwrap()), "{logged}");
+        assert!(node.connect().run("INFO commandstats").contains("mset:calls=2,"));
+        assert_eq!(node.info("shard_locks"), locks);
+    }
+}
+
+#[test]
+fn keys_with_one_deadline_expire_together_for_concurrent_readers() {
+    let node = Node::start(&["--data-cores", "5"]);
+    let mut readers = ["a", "b", "c d", "a b c d", "d a"].map(|keys| (node.connect(), keys));
+    let mut writer = node.connect();
+    for _ in 0..60 {
+        pipeline(&mut writer, &["MULTI", "SET a 1 PX 9", "SET b 1 PX 9", "SET c 1 PX 9", "SET d 1 PX 9", "EXEC"]);
+        std::thread::scope(|scope| {
+            for (client, keys) in &mut readers {
+                scope.spawn(move || {
+                    let counts = std::iter::repeat_with(|| client.run(&format!("EXISTS {keys}")).int());
+                    counts
+                        .take_while(|count| *count > 0)
+                        .for_each(|count| assert_eq!(count as usize, keys.split(' ').count()));
+                });
+            }
+        });
+    }
 }
 
 #[test]

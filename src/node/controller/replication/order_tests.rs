@@ -30,7 +30,9 @@ fn run_workload(seed: u64, plain: bool) -> (Node, [usize; CLIENTS]) {
     let cores = 2 + seed as usize % 7;
     let node = Node::slow(cores, seed, Settings { cluster_enabled: seed.is_multiple_of(3), ..settings() });
     let mut node = put_in_state(node, NodeState { log: true, ..NodeState::default() });
-    if plain || seed.is_multiple_of(2) {}
+    if seed.is_multiple_of(2) {
+        node.planes.iter_mut().for_each(|plane| plane.cross_core.max_reply_bytes = usize::MAX);
+    }
     let clients: Vec<_> = (0..=CLIENTS).map(|client| node.connect(client % cores)).collect();
     let mut sent = [0; CLIENTS];
     for _ in 0..16 {

@@ -1,1 +1,114 @@
-//! Tests.
+//! Split work on three cores, with chosen interleavings. The keys `b`, `c` and `a` are on cores 0, 1 and 2.
+
+use crate::message::query::Query;
+use crate::message::{Message, ThreadId};
+use crate::testing::{Connection, Node};
+use coreslot_base::ids::QueryId;
+use coreslot_contract::node_state::NodeState;
+use coreslot_contract::settings::Settings;
+use std::sync::Arc;
+
+fn start(seed: u64) -> (Node, Connection) {
+    let mut node = Node::slow(3, seed, Settings::default());
+    let client = node.connect(0);
+    (node, client)
+}
+
+fn replies(node: &mut Node, client: Connection) -> String {
+    node.settle();
+    String::from_utf8(node.take_replies(client)).unwrap().replace("\r\n", " ")
+}
+
+fn run(node: &mut Node, client: Connection, lines: &str) -> String {
+    node.send(client, (lines.replace("; ", "\r\n") + "\r\n").as_bytes());
+    replies(node, client)
+}
+
+fn locks(node: &Node) -> u64 {
+    node.planes.iter().map(|plane| plane.stats.counters.shard_locks).sum()
+}
+
+#[test]
+fn separable_work_takes_no_lock() {
+    let (mut node, client) = start(1);
+    for (lines, expected) in [
+        ("MSET a 1 b 2 c 3 a 4; MGET a x c b a", "+OK *5 $1 4 $-1 $1 3 $1 2 $1 4 "),
+        ("EXISTS a a b x; TOUCH a b x; DEL a a c; UNLINK a b", ":3 :2 :2 :1 "),
+        ("JSON.SET a $ 1; JSON.SET c $ 2; JSON.MGET c b a $; DEL a c", "+OK +OK *3 $3 [2] $-1 $3 [1] :2 "),
+        ("MULTI; INCR a; BLPOP c 0; INCR a; EXEC", "+OK +QUEUED +QUEUED +QUEUED *3 :1 *-1 :2 "),
+        ("WATCH a; MULTI; INCR a; EXEC", "+OK +OK +QUEUED *1 :3 "),
+        ("WATCH a; INCR a; MULTI; INCR a; EXEC", "+OK :4 +OK +QUEUED *-1 "),
+        ("EVAL \"return redis.call('incr', KEYS[1])\" 1 a; EVAL return(1) 0", ":5 :1 "),
+    ] {
+        assert_eq!((run(&mut node, client, lines).as_str(), locks(&node)), (expected, 0), "{lines}");
+    }
+    assert_eq!((run(&mut node, client, "RENAME a c").as_str(), locks(&node)), ("+OK ", 2));
+    node.assert_idle();
+}
+
+#[test]
+fn a_late_core_does_not_expire_a_key_before_its_part() {
+    let mut node = Node::new(3, 1, Settings::default());
+    let (client, other) = (node.connect(0), node.connect(1));
+    run(&mut node, client, "SET a 1 PX 100; SET c 1 PX 100");
+    node.send(other, b"GET a\r\n");
+    node.send(client, b"MGET c a\r\n");
+    node.whole_turn(1);
+    node.pass(200);
+    node.planes[2].idle_work();
+    assert_eq!(replies(&mut node, client), "*2 $1 1 $1 1 ");
+    assert_eq!(run(&mut node, client, "GET a"), "$-1 ");
+}
+
+#[test]
+fn the_first_core_decides_whether_memory_suffices() {
+    for (first, count) in [(1, ":2 "), (2, ":0 ")] {
+        let (mut node, client) = start(1);
+        node.planes[2].adopt(Some(Arc::new(Settings { maxmemory: 1, ..Settings::default() })), None);
+        node.send(client, b"MSET c 1 a 1\r\n");
+        node.whole_turn(first);
+        assert!(replies(&mut node, client).starts_with(if first == 1 { "+OK" } else { "-OOM" }));
+        assert_eq!(run(&mut node, client, "EXISTS a c"), count);
+    }
+}
+
+#[test]
+fn a_demotion_comes_before_or_after_all_parts() {
+    for has_started in [false, true] {
+        let (mut node, client) = start(1);
+        node.planes[2].hold_writes(true);
+        node.send(client, b"MSET c 1 a 1\r\n");
+        let state = Query::SetState(Arc::new(NodeState { replica: true, ..NodeState::default() }));
+        node.send_messages(3, (0..3).map(|core| (ThreadId(core), Message::Ask(QueryId(1), state.clone()))));
+        if has_started {
+            node.whole_turn(1);
+        }
+        node.whole_turn(2);
+        assert_eq!(node.planes[2].role.state().replica, !has_started);
+        node.planes[2].hold_writes(false);
+        assert!(replies(&mut node, client).starts_with(if has_started { "+OK" } else { "-READONLY" }));
+        assert!(node.planes[2].role.state().replica);
+        assert_eq!(run(&mut node, client, "EXISTS a c"), if has_started { ":2 " } else { ":0 " });
+    }
+}
+
+#[test]
+fn large_replies_do_not_let_a_write_between_the_parts() {
+    for seed in 0..100 {
+        let (mut node, reader) = start(seed);
+        node.planes.iter_mut().for_each(|plane| plane.cross_core.max_reply_bytes = 1);
+        let writer = node.connect(1);
+        node.send(reader, b"GET a\r\nEXISTS c a\r\n");
+        node.send(writer, b"MSET a 1 c 1\r\n");
+        assert_eq!(replies(&mut node, reader), "$-1 :0 ");
+    }
+}
+
+#[test]
+fn a_blocked_client_is_served_after_the_whole_transaction() {
+    let (mut node, client) = start(1);
+    let waiter = node.connect(1);
+    assert_eq!(run(&mut node, waiter, "BLPOP a 0"), "");
+    assert!(run(&mut node, client, "MULTI; LPUSH a 1; INCR c; LPUSH a 2; EXEC").ends_with("*3 :1 :1 :2 "));
+    assert_eq!(replies(&mut node, waiter), "*2 $1 a $1 2 ");
+}
