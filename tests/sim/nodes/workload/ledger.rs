@@ -14,7 +14,6 @@ use crate::nodes::operator::Operation;
 use crate::nodes::plan::{AckPolicy, Persistence};
 use crate::nodes::round::TAGS;
 use crate::nodes::value::Value;
-use coreslot::base::simulation::Threshold;
 
 /// Each hash tag has `KEYS_PER_TAG` keys. The key with this index is a list, and the others are strings.
 const LIST: usize = 2;
@@ -94,8 +93,7 @@ fn run(session: &mut Session<'_>, protection: Protection, is_read_only: bool) ->
     let waits = !is_read_only && !session.is_proxied && session.chance.once_in(4);
     while session.next_request() {
         let count = session.chance.within(1..=longest);
-        // A pipeline across cores is isolated only if its replies from one core stay below this limit.
-        let uses_one_core = count > 1 && (Threshold::HopReplies.get() < 1 << 20 || session.chance.once_in(4));
+        let uses_one_core = count > 1 && session.chance.once_in(3);
         let only_tag = uses_one_core.then(|| session.tag());
         let units: Vec<Unit> =
             (0..count).map(|_| generate(session, only_tag, is_read_only, plain_share, count == 1)).collect();
@@ -153,11 +151,19 @@ fn generate(
         };
         let accesses: Vec<Access> = (0..count).map(access).collect();
         let mut commands: Vec<Args> = accesses.iter().map(|access| command(round, *access)).collect();
-        let command = match form {
+        let mut command = match form {
             0 => commands.remove(0),
             1 => [args("MGET"), accesses.iter().map(|(key, _)| name(round, *key)).collect()].concat(),
             _ => script::eval(&commands, |arg| arg.starts_with('{'), style, "call", &mut session.chance),
         };
+        if form == 2
+            && style == Style::Undeclared
+            && !is_read_only
+            && accesses.iter().any(|it| it.0.tag != accesses[0].0.tag)
+        {
+            // `cluster-confine-scripts` would stop it after its first write.
+            command[1].insert_str(0, "#!lua flags=allow-cross-slot-keys\n");
+        }
         Step { command, accesses, is_plain: form == 0 }
     };
     let count = if is_multi { session.chance.within(1..=4) } else { 1 };
