@@ -47,6 +47,7 @@ pub struct Stats {
     times_each_command: bool,
     /// Forwarded commands that have run, and are not counted yet.
     deferred: Vec<(u16, Outcome)>,
+    mean_deferred_ns: u64,
     is_profiling: bool,
     notable_reply: usize,
     slot_costs: Vec<[u64; 3]>,
@@ -79,6 +80,7 @@ impl Stats {
             wall_clock: || 0,
             times_each_command: false,
             deferred: Vec::new(),
+            mean_deferred_ns: 0,
             is_profiling: false,
             notable_reply: 0,
             slot_costs: Vec::new(),
@@ -198,9 +200,15 @@ impl Stats {
     #[inline(never)]
     fn drain_deferred(&mut self, now: &mut Now) {
         let mut deferred = std::mem::take(&mut self.deferred);
-        self.count_all(&deferred, |(command, outcome)| (Some(*command), *outcome), now);
+        let elapsed = self.count_all(&deferred, |(command, outcome)| (Some(*command), *outcome), now);
+        self.mean_deferred_ns = elapsed / deferred.len().max(1) as u64;
         deferred.clear();
         self.deferred = deferred;
+    }
+
+    /// Returns the mean duration of the deferred commands that were recorded last.
+    pub(crate) fn mean_deferred_ns(&self) -> u64 {
+        self.mean_deferred_ns
     }
 
     /// Counts an error reply.

@@ -274,6 +274,7 @@ impl Plane {
         debug_assert!(batch.share.is_none() || batch.has_begun, "a share begins in the log before its writes");
         self.run_commands::<false>(from, &mut batch, held, bump);
         self.stats.count_deferred(&mut self.now);
+        batch.steps.mean_ns = self.stats.mean_deferred_ns();
         self.send_back(from, batch);
     }
 
@@ -281,7 +282,7 @@ impl Plane {
     #[inline(always)]
     fn run_commands<const PLAIN: bool>(&mut self, from: ThreadId, batch: &mut HopBatch, held: &[CoreId], bump: &Bump) {
         debug_assert!(batch.ends.is_empty(), "the sender removes the commands that were answered");
-        if batch.commands.len() > 1 {
+        if batch.commands.len() > 1 && (PLAIN || batch.parts.len() < batch.commands.len()) {
             self.stores.home().prefetch(batch.key_hashes());
         }
         let (mut spans, mut room, mut few) = (batch.spans.as_slice(), self.cross_core.max_reply_bytes, [&[][..]; 3]);
@@ -309,8 +310,11 @@ impl Plane {
                 let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
                 let (position, has_share, replies) =
                     (batch.position_of(entry), batch.share.is_some(), &mut batch.replies);
-                PartRun { plane: self, entry, origin, position, has_share, replies, bump }
-                    .run(&mut batch.parts[parts], args);
+                PartRun { plane: self, entry, origin, position, has_share, replies, bump }.run(
+                    &mut batch.parts[parts],
+                    &mut batch.steps,
+                    args,
+                );
                 parts += 1;
             } else {
                 let outcome = self.execute_hop(from, entry, command, args, &mut batch.replies, bump);

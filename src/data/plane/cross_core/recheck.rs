@@ -14,13 +14,15 @@ pub(super) fn admit_batch(plane: &mut Plane, mut batch: Box<HopBatch>, bump: &Bu
     (allowed.is_remainder, allowed.acl_version, allowed.pass) = (true, plane.access.version(), batch.pass.clone());
     (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share.clone(), batch.stamp);
     (allowed.has_begun, allowed.may_wake, allowed.is_special) = (batch.has_begun, batch.may_wake, true);
-    allowed.shares_time = batch.shares_time;
+    (allowed.shares_time, allowed.steps) = (batch.shares_time, std::mem::take(&mut batch.steps));
     let (mut parts, mut rest) = (std::mem::take(&mut batch.parts).into_iter(), batch.args(bump));
     for entry in &batch.commands {
         let (at, args) = (entry.client.index, rest.split_off(..entry.argc as usize).unwrap_or_default());
         if entry.is_part() {
             let mut part = parts.next().expect("the entry has a part");
-            let admitted = part.calls(args).try_for_each(|(step, args)| admit(plane, entry, step.command, args, bump));
+            let admitted = part
+                .calls(&allowed.steps.list, args)
+                .try_for_each(|(step, args)| admit(plane, entry, step.command, args, bump));
             admitted.unwrap_or_else(|error| part.refuse(error));
             allowed.push(*entry, args);
             allowed.parts.push(part);

@@ -1,6 +1,6 @@
 //! Batches of commands forwarded to the core that owns their keys, and their replies.
 
-use crate::message::part::Part;
+use crate::message::part::{Part, Step, Steps};
 use crate::message::push::{Listeners, RoundId, RoundPosition};
 use bumpalo::Bump;
 use coreslot_base::hash::HashMap;
@@ -104,6 +104,7 @@ pub struct HopBatch {
     pub(crate) has_begun: bool,
     /// One for each command that [is a part](HopCommand::is_part).
     pub(crate) parts: Vec<Part>,
+    pub(crate) steps: Steps,
     /// Whether other cores have parts of the same commands, so that the batch must run at the time of its stamp.
     pub(crate) shares_time: bool,
 }
@@ -181,6 +182,11 @@ impl HopBatch {
         self.replies.shrink_to(MAX_RETAINED_BYTES);
         self.spans.shrink_to(MAX_RETAINED_BYTES / size_of::<Span>());
         self.parts.shrink_to(MAX_RETAINED_BYTES / size_of::<Part>());
+        if self.steps.list.capacity() > MAX_RETAINED_BYTES / size_of::<Step>() {
+            self.steps = Steps::default();
+        }
+        self.steps.list.clear();
+        self.steps.replied.clear();
         self.grants.clear();
         (self.run_as, self.share) = (None, None);
         (self.is_remainder, self.is_special, self.may_wake) = (false, false, false);

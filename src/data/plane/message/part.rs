@@ -1,10 +1,12 @@
 //! The part of a [split](crate::cross_core::split) command or transaction that one core executes.
+//!
+//! Moving cache lines between cores is most of a part's cost, so the types are small, and the owner rarely writes them.
 
 use coreslot_base::ids::Db;
 use coreslot_mesh::shared_stats::Verdict;
 use coreslot_resp::Error;
 use coreslot_slot::Slot;
-use smallvec::SmallVec;
+use std::ops::Range;
 
 /// One key of a command, or one command of a transaction.
 #[derive(Clone, Copy)]
@@ -17,16 +19,13 @@ pub(crate) struct Step {
     pub key: u32,
     pub slot: Slot,
     pub hash: u64,
-    /// The length of its reply.
-    pub replied: usize,
-    /// Its duration, if it was timed alone.
-    pub microseconds: Option<u32>,
 }
 
-/// Accompanies one entry of a hop batch. The entry's arguments and reply are those of the steps, concatenated.
-#[derive(Default)]
+/// Accompanies one entry of a hop batch. The entry's arguments and reply are those of the steps, concatenated. Its reply
+/// is empty if it has not run.
 pub(crate) struct Part {
-    pub steps: SmallVec<[Step; 2]>,
+    /// Its range in [`Steps::list`].
+    pub steps: Range<u32>,
     /// The number of steps in all parts.
     pub total: u32,
     /// The combined flags of those steps.
@@ -34,15 +33,42 @@ pub(crate) struct Part {
     pub is_transaction: bool,
     /// For a write with several parts: whether they all run, and the time from which their TTLs count.
     pub verdict: Option<Verdict>,
+    /// Where the sender collects the replies, if there are several parts.
+    pub gather: u32,
+    /// How long it ran, if it was timed alone, or else 0.
+    pub nanoseconds: u64,
+    pub extras: Option<Box<Extras>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Extras {
     /// The watches to check and release.
     pub watches: Vec<Watch>,
     /// Why the part must not run, or has not run.
-    pub refusal: Option<Box<Error>>,
-    /// How long it ran, if it did.
-    pub nanoseconds: Option<u64>,
+    pub refusal: Option<Error>,
+    /// The index and microseconds of each slow step of a transaction.
+    pub slow: Vec<(u32, u64)>,
+}
+
+/// The steps of a batch's parts.
+#[derive(Default)]
+pub(crate) struct Steps {
+    pub list: Vec<Step>,
+    /// The length of each one's reply, as far as they have run.
+    pub replied: Vec<usize>,
+    /// The duration of a part that was not timed alone.
+    pub mean_ns: u64,
 }
 
 impl Part {
+    pub fn range(&self) -> Range<usize> {
+        self.steps.start as usize..self.steps.end as usize
+    }
+
+    pub fn refusal(&self) -> Option<&Error> {
+        self.extras.as_ref()?.refusal.as_ref()
+    }
+
     /// Returns whether there are no other parts.
     pub fn is_whole(&self) -> bool {
         self.steps.len() == self.total as usize
@@ -56,13 +82,17 @@ impl Part {
     /// Like `try_cancel`, and sets the error for the client.
     pub fn refuse(&mut self, error: Error) {
         if self.try_cancel() {
-            self.refusal.get_or_insert_with(|| error.into());
+            self.extras.get_or_insert_default().refusal.get_or_insert(error);
         }
     }
 
     /// Pairs each step with its share of the entry's arguments.
-    pub fn calls<'a, 'b>(&self, mut args: &'a [&'b [u8]]) -> impl Iterator<Item = (&Step, &'a [&'b [u8]])> {
-        self.steps.iter().map(move |step| (step, args.split_off(..step.argc as usize).unwrap_or_default()))
+    pub fn calls<'a, 'b>(
+        &self,
+        all: &'a [Step],
+        mut args: &'a [&'b [u8]],
+    ) -> impl Iterator<Item = (&'a Step, &'a [&'b [u8]])> + use<'a, 'b> {
+        all[self.range()].iter().map(move |step| (step, args.split_off(..step.argc as usize).unwrap_or_default()))
     }
 }
 

@@ -26,10 +26,9 @@ pub(crate) use plan::Plan;
 pub(crate) use run::PartRun;
 
 use crate::message::{Message, Stalled};
-use coreslot_base::hash::HashMap;
-use coreslot_base::ids::{ClientRef, CoreId};
+use coreslot_base::ids::CoreId;
 use coreslot_mesh::shared_stats::Counts;
-use gather::Gather;
+use gather::Gathers;
 
 /// The node-wide state of split work.
 #[derive(Clone)]
@@ -49,8 +48,8 @@ impl Default for SharedSplits {
 pub struct Splits {
     /// The time at which this core's keys expire.
     pub(crate) clock: KeyClock,
-    /// The unanswered commands of this core's clients, by reply number.
-    gathers: HashMap<(ClientRef, u32), Gather>,
+    /// The unanswered commands of this core's clients.
+    gathers: Gathers,
     unready: Counts,
     is_ready: bool,
     /// Whether a change of the node's state waits for admitted parts.
@@ -60,7 +59,7 @@ pub struct Splits {
 impl Splits {
     pub(crate) fn new(core: CoreId, shared: &SharedSplits, clocks: [fn() -> u64; 2]) -> Splits {
         let (clock, unready) = (KeyClock::new(core, shared.time.clone(), clocks), shared.unready.clone());
-        Splits { clock, gathers: HashMap::default(), unready, is_ready: true, delays_change: false }
+        Splits { clock, gathers: Gathers::default(), unready, is_ready: true, delays_change: false }
     }
 
     /// Begins a turn at this Unix time. Returns whether the caller must [fence](coreslot_mesh::Endpoint::fence) the mesh before it

@@ -1,9 +1,8 @@
 //! Divides a command or transaction into parts, and sends them.
 
-use super::gather::Gather;
 use crate::Plane;
 use crate::message::hop::HopCommand;
-use crate::message::part::{Part, Step};
+use crate::message::part::{Extras, Part, Step};
 use crate::request::{Command, Flow, Outcome, Request, Run, StallReason};
 use bumpalo::Bump;
 use bumpalo::collections::Vec as BumpVec;
@@ -88,8 +87,6 @@ impl<'a> Plan<'a> {
             key: key as u32,
             slot: hashed.slot,
             hash: hashed.hash,
-            replied: 0,
-            microseconds: None,
         };
         self.steps.push((core, step, args));
         (self.cores, self.flags) = (self.cores | 1 << core.0, self.flags | command.spec.flags());
@@ -146,6 +143,8 @@ impl<'a> Plan<'a> {
         let (verdict, mut lacking) = (self.needs_verdict().then(Verdict::default), self.cores);
         let mut slot_access = if is_transaction { session.exec_slot_access() } else { Default::default() };
         slot_access.no_touch = session.library().no_touch;
+        let gather =
+            if self.is_whole() { 0 } else { plane.splits.gathers.start(request.args, self.combine, self.steps.len()) };
         for (core, step, args) in &self.steps {
             let batch = plane.outbox.batch_for(*core, plane.access.version(), &plane.cross_core.gate);
             if lacking & 1 << core.0 != 0 {
@@ -165,14 +164,18 @@ impl<'a> Plan<'a> {
                     slot_access,
                 };
                 batch.push(entry, &[]);
-                let watches = if is_transaction { std::mem::take(&mut session.watches) } else { Vec::new() };
+                let extras = (is_transaction && !session.watches.is_empty())
+                    .then(|| Box::new(Extras { watches: std::mem::take(&mut session.watches), ..Extras::default() }));
+                let (next, flags, verdict) = (batch.steps.list.len() as u32, self.flags, verdict.clone());
                 batch.parts.push(Part {
+                    steps: next..next,
                     total,
-                    flags: self.flags,
+                    flags,
                     is_transaction,
-                    verdict: verdict.clone(),
-                    watches,
-                    ..Part::default()
+                    verdict,
+                    gather,
+                    nanoseconds: 0,
+                    extras,
                 });
                 batch.flags |= self.flags;
                 if !self.is_whole() && !std::mem::replace(&mut batch.shares_time, true) {
@@ -181,13 +184,8 @@ impl<'a> Plan<'a> {
             }
             batch.push_args(args);
             batch.commands.last_mut().expect("added above").argc += step.argc;
-            batch.parts.last_mut().expect("added above").steps.push(*step);
-        }
-        if !self.is_whole() {
-            plane
-                .splits
-                .gathers
-                .insert((client.reference, number), Gather::new(request.args, self.combine, self.steps.len()));
+            batch.parts.last_mut().expect("added above").steps.end += 1;
+            batch.steps.list.push(*step);
         }
         Flow::Done
     }

@@ -3,7 +3,7 @@
 use crate::Plane;
 use crate::execute::Call;
 use crate::message::hop::HopCommand;
-use crate::message::part::{Part, Step};
+use crate::message::part::{Part, Step, Steps};
 use crate::message::push::RoundPosition;
 use crate::push::tracking::reads;
 use crate::request::{Outcome, Request, Run};
@@ -17,7 +17,11 @@ use coreslot_storage::key::Key;
 use coreslot_storage::origin::Origin;
 
 /// The number of steps whose keys are prefetched together.
-const PREFETCH_STEPS: usize = 16;
+const PREFETCH_STEPS: usize = 32;
+
+/// A part with more steps, or more bytes in its arguments or reply, is timed alone.
+const QUICK_STEPS: usize = 16;
+const QUICK_BYTES: usize = 16 * 1024;
 
 /// The execution of one part. Evictions take its entry's position in the round, the steps of all parts take the next ones, and
 /// the commands that they unblock take the last.
@@ -36,14 +40,39 @@ pub(crate) struct PartRun<'a> {
 impl PartRun<'_> {
     /// Executes the steps unless the part is refused. A whole transaction gets its final reply.
     #[inline(never)]
-    pub fn run(mut self, part: &mut Part, mut args: &[&[u8]]) {
-        self.plane.stats.count_deferred(&mut self.plane.now);
-        if let Err(error) = self.admit(part, args) {
+    pub fn run(mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) {
+        let (is_quick, start) = (self.is_quick(part, args), self.replies.len());
+        if !is_quick {
+            self.plane.stats.count_deferred(&mut self.plane.now);
+        }
+        self.run_steps(part, steps, args);
+        steps.replied.resize(part.range().end, 0);
+        let Plane { stats, now, .. } = self.plane;
+        match is_quick && self.replies.len() - start <= QUICK_BYTES {
+            true if part.is_transaction => {}
+            true => stats.defer(self.entry.command, Outcome::Not),
+            false if part.is_transaction => stats.count_deferred(now),
+            false => part.nanoseconds = stats.lap(now),
+        }
+    }
+
+    /// MSET counts as quick, like SET. A transaction times its slow steps.
+    #[inline]
+    fn is_quick(&self, part: &Part, args: &[&[u8]]) -> bool {
+        part.steps.len() <= QUICK_STEPS
+            && (part.is_transaction || part.flags & (flag::FAST | flag::DENYOOM) != 0)
+            && args.iter().map(|arg| arg.len()).sum::<usize>() <= QUICK_BYTES
+            && !self.plane.stats.times_each_command()
+    }
+
+    #[inline]
+    fn run_steps(&mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) {
+        if let Err(error) = self.admit(part, &steps.list, args) {
             part.refuse(error);
         }
         let (now, is_whole) = (self.plane.key_time(), part.is_whole());
         let began = match &part.verdict {
-            _ if part.refusal.is_some() => None,
+            _ if part.refusal().is_some() => None,
             Some(verdict) => verdict.propose(Some(self.plane.now.unix_ms)),
             None => Some(if is_whole { self.plane.now.unix_ms } else { now }),
         };
@@ -59,16 +88,14 @@ impl PartRun<'_> {
             let joint = if part.is_transaction || part.verdict.is_none() { Joint::Transaction } else { Joint::Command };
             self.plane.replication.log.set_joint(Some(joint(self.entry.order.into())));
         }
-        for steps in part.steps.chunks_mut(PREFETCH_STEPS) {
-            if steps.len() > 1 {
-                let keys =
-                    steps.iter().map(|step| (self.entry.db, Key { bytes: &[], slot: step.slot, hash: step.hash }));
-                self.plane.stores.home().prefetch(keys);
+        for (at, (step, args)) in part.range().zip(part.calls(&steps.list, args)) {
+            if at.is_multiple_of(PREFETCH_STEPS) && at + 1 < steps.list.len() {
+                // Later parts may use another database, which only wastes the hint.
+                let key = |step: &Step| (self.entry.db, Key { bytes: &[], slot: step.slot, hash: step.hash });
+                self.plane.stores.home().prefetch(steps.list[at..].iter().take(PREFETCH_STEPS).map(key));
             }
-            for step in steps {
-                self.move_to(1 + step.index);
-                self.execute(step, args.split_off(..step.argc as usize).unwrap_or_default(), now, part.is_transaction);
-            }
+            self.move_to(1 + step.index);
+            steps.replied.push(self.execute(step, args, now, part));
         }
         if is_whole {
             let unit = self.plane.replication.log.suspend();
@@ -76,17 +103,15 @@ impl PartRun<'_> {
         }
         self.plane.replication.log.set_joint(None);
         self.move_to(1 + part.total);
-        self.plane.stats.count_deferred(&mut self.plane.now);
-        part.nanoseconds = Some(if part.is_transaction { 0 } else { self.plane.stats.lap(&mut self.plane.now) });
     }
 
     /// Repeats the checks whose result may have changed since the part was sent, and evicts keys for it.
-    fn admit(&mut self, part: &Part, args: &[&[u8]]) -> Result<(), Error> {
+    fn admit(&mut self, part: &Part, steps: &[Step], args: &[&[u8]]) -> Result<(), Error> {
         let (plane, entry) = (&mut *self.plane, self.entry);
         if plane.routes.core(entry.slot) != Some(plane.core()) {
             let (service, mut keys) =
                 (plane.routes.service(entry.slot, entry.slot_access, &plane.topology)?, Vec::new());
-            for (step, args) in part.calls(args) {
+            for (step, args) in part.calls(steps, args) {
                 let command = plane.registry.by_id(step.command);
                 check_other_database(&plane.settings, command, args)?;
                 keys.extend(command.spec.keys_in(args));
@@ -109,7 +134,7 @@ impl PartRun<'_> {
     /// Returns whether the watched keys are unchanged.
     fn release_watches(&mut self, part: &mut Part, now: u64) -> bool {
         let (store, mut is_unchanged) = (self.plane.stores.home_mut(), true);
-        while let Some(watch) = part.watches.pop() {
+        while let Some(watch) = part.extras.as_mut().and_then(|extras| extras.watches.pop()) {
             let key = self.plane.options.hasher.key(&watch.key);
             is_unchanged &= store.watch_version(watch.db, &key, now) + 1 == watch.version;
             store.unwatch(watch.db, &key);
@@ -130,8 +155,10 @@ impl PartRun<'_> {
         self.plane.set_position(Some(place), Some(RoundPosition { order, ..position }));
     }
 
+    /// Returns the length of the step's reply.
     #[inline]
-    fn execute(&mut self, step: &mut Step, args: &[&[u8]], now: u64, is_transaction: bool) {
+    fn execute(&mut self, step: &Step, args: &[&[u8]], now: u64, part: &mut Part) -> usize {
+        let is_transaction = part.is_transaction;
         let (plane, entry, start) = (&mut *self.plane, self.entry, self.replies.len());
         let command = plane.registry.by_id(step.command);
         let Run::Keyed(handler) = command.run else { unreachable!("a plan has only keyed commands") };
@@ -152,16 +179,20 @@ impl PartRun<'_> {
         if entry.tracks && reads(command) {
             plane.remember_reader(self.origin, command.spec.keys_in(args).into_iter());
         }
-        step.replied = self.replies.len() - start;
+        let replied = self.replies.len() - start;
         if is_transaction {
             result.as_ref().err().into_iter().for_each(|error| plane.stats.count_error(error));
             plane.stats.defer(step.command, if result.is_ok() { Outcome::Done } else { Outcome::Failed });
         }
         if let Some(began) = began {
             let took = (plane.options.clock)().saturating_sub(began);
-            step.microseconds = Some(u32::try_from(took / 1000).unwrap_or(u32::MAX));
+            plane.now.unix_ms = plane.stats.unix_time_at(began + took, plane.now);
+            if is_transaction && plane.stats.is_slow(took / 1000) {
+                part.extras.get_or_insert_default().slow.push((step.index, took / 1000));
+            }
             plane.stats.sampler.spend(took, || Some(step.slot));
-            plane.stats.note_cost(command, args, began, step.replied);
+            plane.stats.note_cost(command, args, began, replied);
         }
+        replied
     }
 }
