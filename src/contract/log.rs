@@ -152,7 +152,14 @@ pub type Round = Arc<Tally<Content>>;
 impl Share {
     /// Starts a round, and returns its shares.
     pub fn of_new_round(count: usize) -> impl Iterator<Item = Share> {
-        std::iter::repeat_n(Arc::new(Tally::new(count)), count).enumerate().map(|(index, round)| Share { round, index })
+        Share::of_round(count, false)
+    }
+
+    /// Like `of_new_round`. A round that `has_split_write` must not enter the log in parts.
+    pub fn of_round(count: usize, has_split_write: bool) -> impl Iterator<Item = Share> {
+        std::iter::repeat_n(Arc::new(Tally::new(count).indivisible(has_split_write)), count)
+            .enumerate()
+            .map(|(index, round)| Share { round, index })
     }
 }
 

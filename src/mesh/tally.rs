@@ -29,6 +29,7 @@ pub struct Tally<T> {
     spread: [AtomicU64; 2],
     bytes: AtomicU64,
     stage: AtomicU64,
+    is_indivisible: bool,
     /// `None` is the seal of an abandoned place.
     deposits: Box<[OnceLock<Option<T>>]>,
 }
@@ -38,7 +39,18 @@ impl<T> Tally<T> {
     pub fn new(shares: usize) -> Tally<T> {
         let [missing, stamp, ticket, bytes, stage] = [shares as u64, u64::MAX, 0, 0, 0].map(AtomicU64::new);
         let (spread, deposits) = ([u64::MAX, 0].map(AtomicU64::new), (0..shares).map(|_| OnceLock::new()).collect());
-        Tally { missing, stamp, ticket, spread, bytes, stage, deposits }
+        Tally { missing, stamp, ticket, spread, bytes, stage, is_indivisible: false, deposits }
+    }
+
+    /// Sets whether some shares are wrong without the others.
+    #[must_use]
+    pub fn indivisible(self, is_indivisible: bool) -> Tally<T> {
+        Tally { is_indivisible, ..self }
+    }
+
+    /// Returns whether the reader should wait for all shares, however long they take.
+    pub fn is_indivisible(&self) -> bool {
+        self.is_indivisible
     }
 
     /// Begins a share. Calls `announce`, which tells the reader and returns a ticket, unless another share has already done so for

@@ -160,7 +160,7 @@ impl CommitLog {
         if self.take_submissions() {
             self.queue_job();
             if self.sequencer.is_full() {
-                self.give_up();
+                self.give_up(true);
             }
             self.advance();
         }
@@ -208,32 +208,45 @@ impl CommitLog {
     /// Stops waiting for rounds that have timed out. `now` is in milliseconds.
     pub fn tick(&mut self, now: u64) {
         if self.sequencer.tick(now) {
-            log::warn!(
-                "A data core has delayed its part of a pipeline for {} ms. Replicas and the AOF will receive later \
+            if self.give_up(false) {
+                log::warn!(
+                    "A data core has delayed its part of a pipeline for {} ms. Replicas and the AOF will receive later \
                  commands of that pipeline first.",
-                limits::SEQUENCER_WAIT_MS
-            );
-            self.give_up();
+                    limits::SEQUENCER_WAIT_MS
+                );
+            }
             self.advance();
         }
     }
 
-    /// Releases all batches without waiting for missing shares.
+    /// Releases all batches without waiting for missing shares. Returns whether any were missing.
     #[cold]
-    fn give_up(&mut self) {
+    fn give_up(&mut self, even_indivisible: bool) -> bool {
         self.take_submissions();
+        let has_abandoned = self.sequencer.abandon_rounds(even_indivisible);
         for _ in 0..MAX_ABANDONS {
-            if !self.sequencer.abandon_rounds() || !self.take_submissions() {
+            if !self.take_submissions() || !self.sequencer.abandon_rounds(even_indivisible) {
                 break;
             }
         }
         self.queue_job();
+        has_abandoned
     }
 
     /// Sequences every batch up to the next cut, even if rounds are incomplete. If another core has claimed a job but not
     /// finished it, runs the job again on this thread instead of waiting.
     pub fn drain(&mut self) {
-        self.give_up();
+        self.give_up(true);
+        self.finish_jobs();
+    }
+
+    /// Like [`drain`](Self::drain), but stops before an incomplete split write. No client has had a reply that depends on the rest.
+    pub(crate) fn drain_for_exit(&mut self) {
+        self.give_up(false);
+        self.finish_jobs();
+    }
+
+    fn finish_jobs(&mut self) {
         self.unclaimed.clear();
         self.jobs.iter_mut().for_each(|(job, pieces)| _ = pieces.get_or_insert_with(|| job.run()));
         self.advance();

@@ -368,6 +368,13 @@ impl Replication {
         self.poll_log();
     }
 
+    /// Like `drain_log`, but leaves out a write that only some of its cores have executed.
+    #[doc(hidden)]
+    pub fn drain_log_for_exit(&mut self) {
+        self.log().drain_for_exit();
+        self.poll_log();
+    }
+
     /// Handles the snapshot cut at which the commit log has stopped, if any.
     pub fn poll_log(&mut self) {
         let Some(number) = self.log().take_cut() else { return };

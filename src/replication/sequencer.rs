@@ -25,7 +25,7 @@
 //!
 //! **Limits.** The sequencer stops waiting for a round after [`limits::SEQUENCER_WAIT_MS`], when it buffers more than
 //! [`limits::SEQUENCER_BYTES`], or when the node changes its role or closes its log. It then releases the round's shares as they
-//! arrive.
+//! arrive. A round with a split write has no time limit, and a log that closes leaves it out, with all that follows it.
 
 pub mod assembly;
 pub(crate) mod batch;
@@ -196,8 +196,9 @@ impl Sequencer {
 
     /// Stops waiting for missing shares, and returns whether any were missing. A core may have deposited a share just before, so
     /// the caller must add what has been submitted meanwhile before the next release.
-    pub fn abandon_rounds(&mut self) -> bool {
-        self.pending.iter().filter_map(Pending::open_round).inspect(|round| round.abandon()).count() > 0
+    pub fn abandon_rounds(&mut self, even_indivisible: bool) -> bool {
+        let open = self.pending.iter().filter_map(Pending::open_round);
+        open.filter(|round| even_indivisible || !round.is_indivisible()).inspect(|round| round.abandon()).count() > 0
     }
 
     /// Releases what no open round holds back.

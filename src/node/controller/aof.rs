@@ -66,7 +66,7 @@ impl Controller {
 
     /// Writes everything that the cores have logged, and closes the AOF for shutdown.
     pub(super) fn close_aof(&mut self, outgoing: &mut Outgoing) {
-        self.with_replication(outgoing, |replication| replication.drain_log());
+        self.with_replication(outgoing, |replication| replication.drain_log_for_exit());
         self.annotate_aof();
         self.aof.close();
     }

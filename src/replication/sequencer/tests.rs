@@ -35,6 +35,17 @@ fn round_is_sorted_and_takes_one_position() {
 }
 
 #[test]
+fn half_a_split_write_outlasts_the_timeout_and_the_exit() {
+    let (mut log, mut shares) = (log_with_sinks().0, Share::of_round(2, true));
+    log.submit(LogEntry::Whole(shares.next().unwrap(), 7, Some(batch(&[("b", 7, 2)]))));
+    (0..2 * limits::SEQUENCER_WAIT_MS).step_by(10).for_each(|now| log.tick(now));
+    log.drain_for_exit();
+    assert_eq!(log.output(), "");
+    log.submit(LogEntry::Whole(shares.next().unwrap(), 7, Some(batch(&[("a", 7, 1)]))));
+    assert_eq!(log.output(), "a b");
+}
+
+#[test]
 fn tangled_round_becomes_one_transaction() {
     let (mut log, share) = half_a_round();
     log.submit(LogEntry::Batch(batch(&[

@@ -1,7 +1,7 @@
 //! Multi-key commands and transactions on a standalone node with several cores.
 
-use crate::common::Node;
 use crate::common::client::{Client, encode};
+use crate::common::{Node, eventually};
 
 fn pipeline(client: &mut Client, lines: &[impl AsRef<str>]) -> Vec<String> {
     client.send(&Vec::from_iter(lines.iter().flat_map(|line| encode(&Vec::from_iter(line.as_ref().split(' '))))));
@@ -102,6 +102,32 @@ fn keys_with_one_deadline_expire_together_for_concurrent_readers() {
                 });
             }
         });
+    }
+}
+
+#[test]
+fn an_endless_script_leaves_no_write_half_done() {
+    let args = ["--data-cores", "3", "--appendonly", "yes", "--busy-reply-threshold", "2000"];
+    for (first, is_killable) in [("get", true), ("incr", false)] {
+        let mut node = Node::start(&args);
+        let (mut clients, script) =
+            ([(); 6].map(|()| node.connect()), format!("redis.call('{first}',KEYS[1]) while ARGV[1] do end"));
+        let (callers, admins) = clients.split_at_mut(3);
+        // The first client is on another core than `a`, so its script and MSET form one round.
+        callers.iter_mut().for_each(|client| _ = client.call(&["EVAL", &script, "1", "{a}n"]));
+        let pipeline =
+            [encode(&["EVAL", &script, "1", "{a}n", "loop"]), encode(&["MSET", "a", "1", "b", "1", "c", "1"])];
+        callers[0].send(&pipeline.concat());
+        eventually("the script is busy", || node.log().contains("Slow script detected"));
+        if is_killable {
+            assert_eq!(admins[0].run("SCRIPT KILL"), "+OK\r\n");
+            assert!(callers[0].reply().contains("killed"));
+            assert_eq!(callers[0].reply(), "+OK\r\n");
+        }
+        admins[1].send(&encode(&["SHUTDOWN", "NOSAVE"]));
+        node.wait();
+        node.restart(&args);
+        assert_eq!(node.connect().run("EXISTS a b c").int(), if is_killable { 3 } else { 0 });
     }
 }
 

@@ -377,7 +377,7 @@ impl Plane {
         }
         if batch.shares_time && is_done {
             batch.shares_time = false;
-            self.splits.clock.leave();
+            self.splits.clock.leave(batch.stamp);
         }
         self.outbox.send_back(from, batch);
         if !is_done {

@@ -114,9 +114,10 @@ impl KeyClock {
         self.reached = self.time_of(stamp).max(self.reached);
     }
 
-    /// Records that the oldest batch is finished.
-    pub fn leave(&mut self) {
-        self.arrived.pop_front();
+    /// Records that a batch is finished or refused.
+    pub fn leave(&mut self, stamp: Option<u64>) {
+        self.arrived
+            .remove(self.arrived.iter().position(|other| Some(*other) == stamp).expect("the batch has arrived"));
         self.shared.expected.add(self.core.index() * STRIDE, -1);
     }
 
