@@ -112,7 +112,7 @@ impl<'t> Exec<'t> {
 
     /// Returns whether setting this expiry time deletes the key or field immediately. In `import-mode` it never does.
     pub fn expires_at_once(&self, time: u64) -> bool {
-        time <= self.now && !self.settings.server.import_mode
+        time <= if self.is_applying() { 0 } else { self.unix_ms() } && !self.settings.server.import_mode
     }
 
     /// Returns the maximum length to which this command can grow a string.

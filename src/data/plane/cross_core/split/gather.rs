@@ -1,6 +1,7 @@
 //! Combines the replies of a command's parts on its client's core.
 
 use crate::Plane;
+use crate::client::{Client, PendingReply};
 use crate::cross_core::transaction::aborted;
 use crate::message::hop::{HopBatch, HopCommand};
 use crate::message::part::{Extras, Part, Steps};
@@ -74,11 +75,14 @@ impl Gathers {
 }
 
 impl Gather {
-    /// Returns whether this was the last part.
+    /// Returns whether this was the last part. Keeps no reply for a client that is gone.
     #[inline]
-    fn add(&mut self, part: &Part, steps: &Steps, replies: &[u8]) -> bool {
+    fn add(&mut self, part: &Part, steps: &Steps, replies: &[u8], is_wanted: bool) -> bool {
         if replies.is_empty() {
             (self.nanoseconds, self.refusal) = (None, self.refusal.take().or(part.refusal().cloned()));
+        } else if !is_wanted {
+            (self.combine, self.bytes) = (Some(Combine::Ok), Vec::new());
+            self.spans.fill(Span { start: 0, len: 0 });
         } else {
             let mut start = self.bytes.len();
             self.bytes.extend_from_slice(replies);
@@ -109,7 +113,7 @@ impl Gather {
     }
 }
 
-/// Writes the final reply, and records a command in the statistics. The owners have recorded the steps of a transaction.
+/// Appends the final reply, and records a command in the statistics. The owners have recorded the steps of a transaction.
 fn finish(plane: &mut Plane, entry: &HopCommand, part: &Part, reply: &mut Vec<u8>) {
     let (gather, stats) = (&mut plane.splits.gathers.all[part.gather as usize], &mut plane.stats);
     let Some(nanoseconds) = gather.nanoseconds else {
@@ -117,7 +121,10 @@ fn finish(plane: &mut Plane, entry: &HopCommand, part: &Part, reply: &mut Vec<u8
         let error = gather.refusal.take().unwrap_or(Error::ReadOnly);
         return reply.extend(refusal(plane, entry, &error, part.is_transaction));
     };
+    let start = reply.len();
+    reply.reserve(if gather.combine == Some(Combine::Ok) { 0 } else { gather.bytes.len() });
     gather.write(&mut Reply::new(reply, entry.proto));
+    let reply = &reply[start..];
     if !part.is_transaction {
         let error = reply.strip_prefix(b"-").inspect(|text| stats.errors.replied(text));
         stats.count(entry.command, 1, nanoseconds, error.is_some());
@@ -158,13 +165,23 @@ pub(crate) fn collect(plane: &mut Plane, batch: &mut HopBatch, bump: &Bump) {
             );
         }
         if !part.is_whole() {
-            let gather = &mut plane.splits.gathers.all[part.gather as usize];
-            if !gather.add(part, &batch.steps, reply) {
+            let (gather, client) =
+                (&mut plane.splits.gathers.all[part.gather as usize], plane.clients.get_mut(entry.client));
+            if !gather.add(part, &batch.steps, reply, client.is_some()) {
                 continue;
             }
             combined.clear();
-            combined.reserve(gather.bytes.len());
-            finish(plane, entry, part, &mut combined);
+            let is_next = |client: &&mut Client| {
+                client.front == entry.number && matches!(client.queue.front(), Some(PendingReply::Waiting))
+            };
+            if let Some(client) = client.filter(is_next) {
+                plane.output.replies.open(client);
+                let mut output = std::mem::take(&mut plane.output.replies.bytes);
+                finish(plane, entry, part, &mut output);
+                plane.output.replies.bytes = output;
+            } else {
+                finish(plane, entry, part, &mut combined);
+            }
             plane.splits.gathers.release(part.gather);
             reply = &combined;
         } else if let Some(Extras { refusal: Some(error), watches, .. }) = part.extras.as_deref_mut() {

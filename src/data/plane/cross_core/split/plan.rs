@@ -12,6 +12,10 @@ use coreslot_command::spec::{Combine, flag};
 use coreslot_mesh::shared_stats::Verdict;
 use coreslot_slot::Slot;
 
+/// Larger work takes shard locks, which need no copy of each step.
+const MAX_STEPS: usize = 1 << 16;
+const MAX_SUFFIX_BYTES: usize = 1 << 20;
+
 /// The steps of a command or transaction that needs no shard locks.
 pub(crate) struct Plan<'a> {
     steps: BumpVec<'a, (CoreId, Step, &'a [&'a [u8]])>,
@@ -29,7 +33,10 @@ impl<'a> Plan<'a> {
         let (command, args) = (request.admitted(), request.args);
         let layout = command.spec.separable(args.len())?;
         let (groups, suffix) = args[1..].split_at(args.len() - 1 - layout.suffix);
-        let count = Some(groups.len() / layout.group).filter(|count| *count > 1)?;
+        let count = Some(groups.len() / layout.group).filter(|count| (2..=MAX_STEPS).contains(count))?;
+        if suffix.iter().any(|arg| arg.len() * count > MAX_SUFFIX_BYTES) {
+            return None;
+        }
         let mut plan = Plan::new(count, Some(layout.combine), request.bump);
         for group in groups.chunks_exact(layout.group) {
             let mut own = args[..1].iter().chain(group).chain(suffix).copied();
@@ -43,7 +50,8 @@ impl<'a> Plan<'a> {
     /// Sends the client's transaction to the owners of its keys. Returns `None` if EXEC has to handle it on this core.
     #[inline(never)]
     pub fn send_transaction(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Option<Flow> {
-        let transaction = plane.clients[at].session.multi.as_mut().filter(|it| !it.broken)?;
+        let transaction =
+            plane.clients[at].session.multi.as_mut().filter(|it| !it.broken && it.commands.len() <= MAX_STEPS)?;
         let queue = std::mem::take(&mut transaction.commands);
         let mut plan = Plan::new(queue.len(), None, request.bump);
         let fits = queue.iter().all(|(command, args)| {

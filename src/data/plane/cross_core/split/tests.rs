@@ -61,6 +61,17 @@ fn a_late_core_does_not_expire_a_key_before_its_part() {
 }
 
 #[test]
+fn new_ttls_count_from_the_wall_clock_while_expiry_waits() {
+    let mut node = Node::new(3, 1, Settings::default());
+    let client = node.connect(0);
+    run(&mut node, client, "HSET a f 1");
+    node.send(client, b"HEXPIRE a 0 FIELDS 1 f\r\nSET c 1 PX 100\r\nEXISTS a c\r\n");
+    node.pass(200);
+    assert_eq!(replies(&mut node, client), "*1 :2 +OK :1 ");
+    assert_eq!(run(&mut node, client, "PTTL c"), ":100 ");
+}
+
+#[test]
 fn the_first_core_decides_whether_memory_suffices() {
     for (first, count) in [(1, ":2 "), (2, ":0 ")] {
         let (mut node, client) = start(1);
