@@ -253,7 +253,8 @@ fn split(mut text: &[u8]) -> Vec<Token<'_>> {
         text = &text[memchr::memchr(b'\n', text).unwrap_or(text.len())..];
     }
     loop {
-        text = text.trim_ascii_start();
+        // Unlike Rust, Lua counts the vertical tab as white space.
+        text = &text[text.iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == 0x0b).count()..];
         let len = match text {
             [] => return tokens,
             [b'-', b'-', rest @ ..] => {
@@ -350,6 +351,7 @@ mod tests {
             "KEYS[2] = 'a' redis.call('get', KEYS[2])",
             "table.insert(KEYS, 'a') redis.call('get', KEYS[2])",
             "loadstring(ARGV[1])()",
+            "local k,x=KEYS[1] k,\x0bx=ARGV[1],1 redis.call('incr',k)",
             "local k=KEYS[1] local x=1. k=ARGV[1] redis.call('get', k)",
             "local k = KEYS[1] local x = ... k = ARGV[1] redis.call('get', k)",
             "local k = KEYS[1] k, t:f().x = ARGV[1], 1 redis.call('get', k)",

@@ -3,7 +3,7 @@
 //! A function gets its keys as its first parameter, which is renamed to `KEYS`. That is sound if only the server calls the
 //! function, and no key name outlives the call. A variable of the library or a closure could keep one.
 
-use super::{Token, find_variables};
+use super::{Token, enclosed, find_variables};
 
 /// Returns the rewritten tokens, or `None` if the library could pass other keys to a function.
 pub(super) fn as_script(mut tokens: Vec<Token<'_>>) -> Option<Vec<Token<'_>>> {
@@ -51,9 +51,8 @@ fn length(tokens: &[Token<'_>]) -> Option<usize> {
 
 /// Returns whether the function that begins at `at` is used only to register it.
 fn is_callback(tokens: &[Token<'_>], at: usize) -> bool {
-    let is_passed = |start: usize, end: usize| {
-        is_registration(&tokens[..start]) && matches!(tokens[end..], [b")" | b"," | b"}", ..])
-    };
+    let is_passed =
+        |start: usize, end: usize| is_registration(tokens, start) && matches!(tokens[end..], [b")" | b"," | b"}", ..]);
     match (&tokens[..at], &tokens[at + 1..]) {
         ([.., b"local"], [name, b"(", ..]) if tokens[at + 2..].contains(name) => {
             (0..tokens.len()).all(|other| tokens[other] != *name || other == at + 1 || is_passed(other, other + 1))
@@ -63,9 +62,9 @@ fn is_callback(tokens: &[Token<'_>], at: usize) -> bool {
     }
 }
 
-/// Returns whether the expression after these tokens is the callback of `redis.register_function`.
-fn is_registration(before: &[Token<'_>]) -> bool {
-    let rest = match before {
+/// Returns whether the expression at `start` is the callback of `redis.register_function`.
+fn is_registration(tokens: &[Token<'_>], start: usize) -> bool {
+    let rest = match &tokens[..start] {
         [rest @ .., b"(", _, b","] => rest,
         [fields @ .., b"callback", b"="] => {
             let mut depth = 0;
@@ -73,7 +72,9 @@ fn is_registration(before: &[Token<'_>]) -> bool {
                 depth += super::nesting(token);
                 depth > 0
             });
-            &fields[..open.unwrap_or(0)]
+            match (&fields[..open.unwrap_or(0)], enclosed(&tokens[open.unwrap_or(0)..])) {
+                ([rest @ .., b"("], Some((_, [b")", ..]))) | (rest, _) => rest,
+            }
         }
         _ => return false,
     };
@@ -93,6 +94,7 @@ mod tests {
             ("local function f BODY redis.register_function{flags={'no-writes'}, callback=f, function_name='f'}", true),
             ("local function twice(n) return 2 * n end redis.register_function('f', function BODY)", true),
             ("local function f BODY redis.register_function('g', function(_, args) f(args) end)", false),
+            ("redis.register_function({function_name='f', callback=function BODY})", true),
             ("local t = {callback = function BODY} redis.register_function(t)", false),
             ("local key redis.register_function('f', function(keys) redis.call('get', key) key = keys[1] end)", false),
             (
