@@ -150,14 +150,14 @@ impl Controller {
     }
 
     /// Restarts a save whose snapshot has stalled or was aborted by a data core. The save fails after too many restarts.
-    fn restart_save(&mut self, outgoing: &mut Outgoing) {
+    fn restart_save(&mut self, reason: &str, outgoing: &mut Outgoing) {
         if self.rdb.is_rewriting() {
-            return self.postpone_rewrite("the data was replaced, or the disk has stalled", outgoing);
+            return self.postpone_rewrite(reason, outgoing);
         }
         if !self.rdb.may_restart() {
             return self.end_save(Err("the data changes faster than it can be written".to_owned()), outgoing);
         }
-        log::info!("Restarting the snapshot: the data was replaced, or the disk has stalled");
+        log::info!("Restarting the snapshot: {reason}");
         self.cancel_save(outgoing).into_iter().for_each(|save| self.queue_save(save.purpose, outgoing));
     }
 
@@ -204,7 +204,7 @@ impl Controller {
                     }
                 });
             } else if self.rdb.write(chunk) == Some(Progress::Lost) {
-                self.restart_save(outgoing);
+                self.restart_save("the data was replaced, or its memory was needed", outgoing);
             }
         }
     }

@@ -74,7 +74,7 @@ impl Controller {
     pub(super) fn preempt_snapshot(&mut self, cause: Preemption, outgoing: &mut Outgoing) {
         let Some(owner) = self.snapshot_owner() else { return };
         match (owner, cause) {
-            (Owner::File(_), Preemption::Stalled) => self.restart_save(outgoing),
+            (Owner::File(_), Preemption::Stalled) => self.restart_save("the disk has stalled", outgoing),
             (Owner::File(Purpose::Rewrite), Preemption::Shutdown) => self.postpone_rewrite("shutting down", outgoing),
             (Owner::File(purpose), Preemption::Shutdown) => {
                 self.cancel_save(outgoing);
