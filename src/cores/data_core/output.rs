@@ -13,7 +13,7 @@ use std::ops::Range;
 
 impl DataCore {
     /// Sends all releasable replies, then waits according to `wait`. Completions are queued for the next turn.
-    pub(super) fn flush(&mut self, wait: Wait) -> io::Result<()> {
+    pub(super) fn flush(&mut self, mut wait: Wait) -> io::Result<()> {
         let awaited = self.awaited();
         // A reply must not overtake its command's mesh messages, or the client could next read stale state on another core.
         let mesh_is_full = !self.backlog.is_empty();
@@ -24,8 +24,15 @@ impl DataCore {
             let newer = std::mem::replace(&mut self.plane.output.replies, out);
             self.send(Wait::Poll)?;
             self.plane.output.replies = newer;
+            if self.has_finished_clients() {
+                wait = Wait::Poll;
+            }
         }
-        self.send(wait)
+        self.send(wait)?;
+        // Only now is every reply either sent or in the gate.
+        self.close_finished();
+        self.begin_relocations();
+        Ok(())
     }
 
     /// Withholds the replies so far until position `awaited` is committed.
@@ -63,8 +70,6 @@ impl DataCore {
         }
         self.reaped = reaped;
         self.send_buffer.clear_sends();
-        self.close_finished();
-        self.begin_relocations();
         Ok(())
     }
 
