@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 /// The time after which a write is durable under `appendfsync everysec`.
 const FSYNC_DELAY: u64 = 1300 * MS;
+const SLOWEST_DISK_CALL: u64 = 4000 * MS;
 
 /// The time in which each core has a tick, and thus shows its data to the oracle.
 const TICK: u64 = 300 * MS;
@@ -205,10 +206,12 @@ impl Checkpoints {
         assert!(!round.faults.is_empty() || round.time_since_healed() < CALM_RECOVERY, "the nodes converged late");
         let values = ledger::read_values(fleet, &layout, round.number);
         let risks = round.risks();
+        let has_bad_disk = fleet.nodes().any(|node| risks.has_bad_disk(node));
         let may_lose = |tag, time, protection| risks.may_lose(tag, Some(time), protection, plan);
         // Reads may be stale after a standalone failover, because the demoted primary keeps answering them as a replica.
         let has_demotion = !plan.is_cluster && round.has_operation(Operation::Failover);
-        let is_single_history = !plan.is_cluster && plan.replicas == 0 || risks.is_lossless() && !has_demotion;
+        let is_single_history = !plan.is_cluster && plan.replicas == 0
+            || risks.is_lossless() && !has_demotion && !risks.may_hide_handover();
         let is_leased = plan.has_lease_reads && !may_lose(usize::MAX, u64::MAX, Protection::FULL);
         let guarantees = Guarantees {
             may_lose: &may_lose,
@@ -229,6 +232,10 @@ impl Checkpoints {
         self.settled.push(values);
         fleet.nodes().for_each(|node| check_clients_are_freed(fleet, node));
         check_call_counts(fleet);
+        if has_bad_disk {
+            // A slow fsync can outlast its fault.
+            kernel::sleep(SLOWEST_DISK_CALL.saturating_sub(round.time_since_healed()));
+        }
         check_files(fleet);
         load_files(fleet, round.target(chance));
         layout

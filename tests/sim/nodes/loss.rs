@@ -119,6 +119,11 @@ impl Risks {
         self.moved.contains(&tag)
     }
 
+    /// Returns whether a migration's source may not have heard that its target took the slots. It then still answers reads.
+    pub fn may_hide_handover(&self) -> bool {
+        self.has_bus_trouble && !self.moved.is_empty()
+    }
+
     pub fn is_lossless(&self) -> bool {
         self.exposures.is_empty()
     }
