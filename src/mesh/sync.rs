@@ -23,7 +23,8 @@ pub fn model(check: impl Fn() + Send + Sync + 'static) {
     #[cfg(loom)]
     {
         let mut builder = loom::model::Builder::new();
-        builder.preemption_bound = Some(3);
+        // LOOM_MAX_PREEMPTIONS=2 gives a quick run.
+        builder.preemption_bound.get_or_insert(3);
         builder.check(check);
     }
     #[cfg(not(loom))]
