@@ -42,7 +42,7 @@
 //! # Invariants
 //!
 //! - One thread at a time holds a store. Cores share only statistics, the directories of subscribers and tracking clients, script
-//!   texts, the script permit, the commit log and the allocator.
+//!   texts, the script permit, the verdicts and time of split commands, the commit log and the allocator.
 //! - A command that needs another core suspends its client, not its core. It waits neither for the [`mesh`] nor for the commit log's
 //!   lock. It blocks only for the directories and script texts, a writer's queue, or a small write to an AOF that was recently fast.
 //! - Each client gets its replies in order.

@@ -4,8 +4,9 @@
 //! Within a window, each core runs its commands in order, concurrently with the other cores. Clients see all of a window or
 //! none, so MSET, DEL and transactions are divided into *steps* for the owners of their keys.
 //!
-//! A window with any other cross-core command is marked [together](Window::together): it runs exclusively, on one core that has locked all shards. Locking
-//! costs as much as hundreds of commands, so nearby cross-core commands share a window, along with the commands between them.
+//! A window with any other cross-core command is marked [together](Window::together): it runs exclusively, on one core that has
+//! locked all shards. Locking costs as much as hundreds of commands, so nearby cross-core commands share a window, along with the
+//! commands between them.
 
 use super::framer::{Context, Frame};
 use bytes::Bytes;

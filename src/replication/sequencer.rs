@@ -6,10 +6,10 @@
 //!            one round, with stamp 7   core 1 logs: b (7, 2)
 //! ```
 //!
-//! **The rule.** Each command has a [`Place`](coreslot_contract::log::Place), which consists of a *stamp* (a node-wide sequence number) and an index that orders
-//! the commands with that stamp. The diagram shows places in parentheses. Commands are released to the log in order of their
-//! places, with ties in arrival order. A *round* is a sequence of commands sent to several cores at once. Each core's part is a
-//! *share*. While any share of a round is missing, nothing at or after the round's stamp is released.
+//! **The rule.** Each command has a [`Place`](coreslot_contract::log::Place), which consists of a *stamp* (a node-wide sequence
+//! number) and an index that orders the commands with that stamp. The diagram shows places in parentheses. Commands are released
+//! to the log in order of their places, with ties in arrival order. A *round* is a sequence of commands sent to several cores at
+//! once. Each core's part is a *share*. While any share of a round is missing, nothing at or after the round's stamp is released.
 //!
 //! **Why it holds.** Batches arrive in causal order, and a command never has a later place than a command that depends on it.
 //! Sorting therefore preserves the order of commands on one key, and of two commands of which a client sent the second after

@@ -89,7 +89,8 @@ impl DataCore {
         );
     }
 
-    /// Assigns a new connection to a core: in turn to those that are not busy if it arrived on a shared port, and otherwise to this core.
+    /// Assigns a new connection to a core: in turn to those that are not busy if it arrived on a shared port, and otherwise to
+    /// this core.
     fn accepted(&mut self, kind: ListenerKind, fd: OwnedFd) {
         let (new, options) = (describe(fd, kind), &self.plane.options);
         if !kind.is_shared {

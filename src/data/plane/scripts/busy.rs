@@ -73,9 +73,8 @@ impl Scripts {
     }
 
     /// Returns whether a hop batch must be rejected with BUSY. A batch that belongs to a round waits instead, because other cores
-    /// may already have executed their part of the round, unless it has only parts that are safe to refuse.
-    /// A batch also waits if it contains commands pipelined by the script's
-    /// own client.
+    /// may already have executed their part of the round, unless it has only parts that are safe to refuse. A batch also waits if
+    /// it contains commands pipelined by the script's own client.
     pub(crate) fn refuses(&self, from: ThreadId, batch: &HopBatch) -> bool {
         let has_same_client = |job: &Job| {
             from == job.origin.core.into() && batch.commands.iter().any(|entry| entry.client == job.origin.client)
