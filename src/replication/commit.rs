@@ -565,10 +565,10 @@ impl CommitLog {
         self.followers.mark_reported();
     }
 
-    /// Asks the replicas for acknowledgements now.
+    /// Asks the replicas for acknowledgements now, or as soon as a cut is handled.
     pub fn ask_for_acks(&mut self) {
         debug_assert!(!self.is_copy);
-        self.acks.append_getack(&mut self.stream);
+        if self.cut.is_some() { self.acks.schedule_getack() } else { self.acks.append_getack(&mut self.stream) }
     }
 
     /// Queues a data core's request to be notified once all batches submitted so far satisfy an `ack-policy`. Schedules a GETACK

@@ -75,6 +75,10 @@ impl AckRequests {
         (self.last_getack, self.is_due) = (start..stream.end(), false);
     }
 
+    pub fn schedule_getack(&mut self) {
+        self.is_due = true;
+    }
+
     /// Clears the GETACK state when the replication history changes.
     pub fn reset(&mut self) {
         (self.last_getack, self.is_due) = (0..0, false);
