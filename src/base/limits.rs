@@ -319,13 +319,13 @@ pub const SENT_AT_ONCE: usize = 64 * 1024;
 pub const TIMELINE: usize = 4096;
 
 /// The layout of the core ports stays while the mean core has at most this many thousandths fewer slots than the fullest.
-pub(crate) const LAYOUT_SLACK: usize = 80;
+pub const LAYOUT_SLACK: usize = 80;
 
 /// The lead in samples at which a connection moves to the core that it uses most. Reaching it takes about 1,000 commands.
-pub(crate) const RELOCATION_LEAD: usize = 32;
+pub const RELOCATION_LEAD: usize = 32;
 
 /// The commands per second above which a core is busy. Below it, the core has spare capacity and an imbalance may be noise.
-pub(crate) const BUSY_CORE: usize = 10_000;
+pub const BUSY_CORE: usize = 10_000;
 
 /// Maximum bytes of pub/sub messages that a core sends without confirmation. Above this limit, publishing clients wait until
 /// the receiving threads have processed the messages.
