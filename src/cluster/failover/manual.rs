@@ -31,6 +31,8 @@ enum Side {
     Replica { primary_offset: Option<u64> },
     /// This replica may be elected though its primary has not failed.
     MayStart,
+    /// Like `MayStart`, after it has reached the offset of its paused primary.
+    CaughtUp,
 }
 
 /// The variants of CLUSTER FAILOVER.
@@ -47,7 +49,7 @@ pub enum Mode {
 impl ManualFailover {
     fn set(&mut self, view: &mut View, state: Option<(Side, u64)>) {
         view.own.in_manual_failover = state.is_some();
-        view.own.force_ack = matches!(state, Some((Side::MayStart, _)));
+        view.own.force_ack = matches!(state, Some((Side::MayStart | Side::CaughtUp, _)));
         self.0 = state;
     }
 
@@ -78,10 +80,15 @@ impl ManualFailover {
     pub fn catch_up(&mut self, view: &mut View) -> bool {
         let Some((Side::Replica { primary_offset: Some(offset) }, deadline)) = self.0 else { return false };
         if view.replication.offset >= offset {
-            self.set(view, Some((Side::MayStart, deadline)));
+            self.set(view, Some((Side::CaughtUp, deadline)));
             log::warn!("All master replication stream processed, manual failover can start.");
         }
         view.own.force_ack
+    }
+
+    /// Returns whether this replica has flushed its data for a full sync since it caught up. It must not win before it has loaded.
+    pub fn has_lost_data(&self, view: &View) -> bool {
+        matches!(self.0, Some((Side::CaughtUp, _))) && view.replication.data_missing
     }
 
     pub fn expire(&mut self, view: &mut View, now: Now) {

@@ -31,7 +31,7 @@ use super::view::View;
 use super::wire::{Body, GossipKind, Header};
 use coreslot_base::simulation::RarePath;
 use coreslot_contract::topology::NodeId;
-use election::Step;
+use election::{Blocker, Step};
 use eligibility::Evidence;
 use rand_xoshiro::rand_core::Rng;
 
@@ -88,6 +88,7 @@ impl Failover {
         };
         let step = match self.link.must_wait(view, primary, now) {
             true => Err(election.await_sync()),
+            false if self.manual.has_lost_data(view) => Err(Blocker::NotInSync),
             false => election.poll(view, primary, now),
         };
         match step {
