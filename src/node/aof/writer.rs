@@ -31,14 +31,13 @@ use coreslot_replication::commit::SharedLog;
 use coreslot_replication::commit::disk::DiskSink;
 use shared::Shared;
 use std::cell::RefCell;
-use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use thread::Thread;
+use thread::{SyncJob, Thread};
 
 /// The ticket number for a `Task::Sync` whose answer is ignored.
 pub const UNANSWERED: u64 = u64::MAX - 1;
@@ -155,13 +154,13 @@ impl LogWriter {
     pub fn start(directory: Directory, commit: Arc<GroupCommit>) -> io::Result<LogWriter> {
         let sizes = Arc::<Mutex<Sizes>>::default();
         let (outgoing, events) = channel();
-        let (files, to_sync) = channel::<(Arc<File>, Vec<u64>)>();
+        let (files, to_sync) = channel::<SyncJob>();
         let shared =
             Arc::new(Shared::new(Thread::new(directory, files, outgoing, sizes.clone(), commit.clone()), commit));
         let (synced, worker) = (Arc::downgrade(&shared), shared.clone());
         unpinned::spawn_light("aof-sync", move || {
-            for (file, tickets) in to_sync {
-                let result = file.sync_data();
+            for (files, tickets) in to_sync {
+                let result = files.iter().try_for_each(|file| file.sync_data());
                 let Some(shared) = synced.upgrade() else { break };
                 shared.enqueue(Task::Synced(result, tickets));
             }

@@ -160,3 +160,22 @@ fn old_aof_stays_complete_during_move() {
     assert_eq!(std::fs::read(new.path().join("logs/a.1.incr.aof")).unwrap(), b"twothree");
     assert_eq!(std::fs::read(old.path().join("logs/a.1.incr.aof")).unwrap(), b"onetwo");
 }
+
+#[test]
+fn only_a_rewrite_that_begins_after_a_failed_fsync_confirms_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (writer, base) = (writer(dir.path()), dir.path().join("temp"));
+    writer.give(Task::Configure(Fsync::Always, false));
+    writer.give(Task::Start(true, b"empty".to_vec()));
+    let answers = [Err(io::Error::other("I/O error")), Ok(())].map(|result| {
+        std::fs::write(&base, "base").unwrap();
+        writer.give(Task::Cut(1, Incr::Listed, names(dir.path())));
+        writer.give(Task::Synced(result, Vec::new()));
+        writer.give(Task::Rewritten(base.clone(), true));
+        writer.give(Task::Synced(Ok(()), vec![7]));
+        writer.give(Task::Flush);
+        let events = std::iter::repeat_with(|| next(&writer)).take_while(|event| !matches!(event, Event::Flushed));
+        events.filter(|event| matches!(event, Event::Synced(_, true))).count() > 0
+    });
+    assert_eq!(answers, [false, true]);
+}

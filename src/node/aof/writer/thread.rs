@@ -16,13 +16,16 @@ use coreslot_cores::commit::GroupCommit;
 use std::fs::File;
 use std::io;
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How long a write may be postponed while an fsync is in flight. Source: Redis 7.0 `flushAppendOnlyFile`.
 const MAX_DELAY: Duration = Duration::from_secs(2);
 /// The minimum interval between logged errors. Source: Redis 7.0 `AOF_WRITE_LOG_ERROR_RATE`.
 const ERROR_LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The files to fsync in the background, oldest first, and the tickets that wait for them.
+pub(super) type SyncJob = (Vec<Arc<File>>, Vec<u64>);
 
 /// What to do with the base of the current rewrite.
 #[derive(Default)]
@@ -39,7 +42,7 @@ enum Rewrite {
 /// The writer's state. It is used by the AOF thread, or by a data core that writes an append directly.
 pub(super) struct Thread {
     directory: Directory,
-    to_sync: Sender<(Arc<File>, Vec<u64>)>,
+    to_sync: Sender<SyncJob>,
     events: Sender<Event>,
     commit: Arc<GroupCommit>,
     policy: Fsync,
@@ -48,8 +51,10 @@ pub(super) struct Thread {
     auto_gc: bool,
     /// The current incremental file. Shared with the fsync thread, so that an fsync needs no additional file descriptor.
     file: Option<Arc<File>>,
-    /// The earlier incremental files. Each stays open until the fsync thread has synced it.
-    previous: Vec<Weak<File>>,
+    /// The earlier incremental files. Each stays open until it is fsynced, or a rewrite has replaced it.
+    previous: Vec<Arc<File>>,
+    /// Whether an fsync has failed since the last cut. The base of that cut may not repair the damage.
+    is_damaged_after_cut: bool,
     /// Whether the file is not yet listed in the manifest.
     temporary: bool,
     rewrite: Rewrite,
@@ -80,7 +85,7 @@ pub(super) struct Thread {
 impl Thread {
     pub(super) fn new(
         directory: Directory,
-        to_sync: Sender<(Arc<File>, Vec<u64>)>,
+        to_sync: Sender<SyncJob>,
         events: Sender<Event>,
         published: Arc<Mutex<Sizes>>,
         commit: Arc<GroupCommit>,
@@ -95,6 +100,7 @@ impl Thread {
             auto_gc: true,
             file: None,
             previous: Vec::new(),
+            is_damaged_after_cut: false,
             temporary: false,
             rewrite: Rewrite::default(),
             base: 0,
@@ -209,7 +215,7 @@ impl Thread {
             }
             Task::Cut(number, incr, names) => {
                 // Drop any abandoned move first, which deletes its file.
-                self.rewrite = Rewrite::default();
+                (self.rewrite, self.is_damaged_after_cut) = (Rewrite::default(), false);
                 self.rewrite = self.cut(incr, names).unwrap_or_else(|error| {
                     self.notify(Event::Uncut(number, error.clone()));
                     Rewrite::Failed(error)
@@ -241,6 +247,9 @@ impl Thread {
             Task::Sync(ticket) => self.tickets.requested.push(ticket),
             Task::Synced(result, tickets) => {
                 self.syncing = self.syncing.saturating_sub(1);
+                if result.is_ok() && self.syncing == 0 {
+                    self.previous.clear();
+                }
                 match &result {
                     Err(error) if !self.deferred.is_empty() => exit_after_failed_sync(error),
                     _ => self.releasable = self.deferred.end_sync().max(self.releasable),
@@ -261,6 +270,7 @@ impl Thread {
         }
         if let Err(error) = result {
             RarePath::AofFsyncFailed.reached();
+            self.is_damaged_after_cut = true;
             self.log_error(&format!("Fail to fsync the AOF file: {error}"));
             self.set_error(Some(error.to_string()));
             self.notify(Event::Damaged);
@@ -307,10 +317,9 @@ impl Thread {
         }
         let temporary = incr == Incr::Temporary;
         if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?.into()) {
-            self.previous.retain(|file| file.strong_count() > 0);
-            self.previous.push(Arc::downgrade(&before));
+            self.previous.extend((self.size > 0).then_some(before));
             // Fsync the previous file one last time, in the background.
-            let _ = self.to_sync.send((before, Vec::new())).map(|()| self.syncing += 1);
+            let _ = self.to_sync.send((self.previous.clone(), Vec::new())).map(|()| self.syncing += 1);
         }
         (self.size, self.synced, self.temporary) = (0, 0, temporary);
         self.synced_at = Instant::now();
@@ -330,7 +339,8 @@ impl Thread {
         };
         if result.is_ok() {
             self.temporary = false;
-            self.tickets.damaged = false;
+            self.tickets.damaged = self.is_damaged_after_cut;
+            self.previous.clear();
             self.base = self.directory.base_size();
             self.delete_history_if_enabled();
             result = self.recover();
@@ -347,6 +357,7 @@ impl Thread {
             return Ok(());
         }
         if let Err(error) = self.sync_files() {
+            self.tickets.damaged = true;
             self.notify(Event::Damaged);
             return Err(format!("Fail to fsync the AOF file: {error}"));
         }
@@ -437,9 +448,13 @@ impl Thread {
         self.buffer.advance(bytes);
     }
 
-    /// Fsyncs the current file on this thread. Earlier files come first, so that a power loss cannot leave a gap before it.
+    /// Returns the files that an fsync must cover. Earlier files come first, so that a power loss cannot leave a gap.
+    fn files(&self) -> impl Iterator<Item = &Arc<File>> {
+        self.previous.iter().chain(&self.file)
+    }
+
     fn sync_files(&self) -> io::Result<()> {
-        self.previous.iter().filter_map(Weak::upgrade).chain(self.file.clone()).try_for_each(|file| file.sync_data())
+        self.files().try_for_each(|file| file.sync_data())
     }
 
     fn sync_now(&mut self) {
@@ -467,12 +482,12 @@ impl Thread {
     /// Starts a background fsync, whose completion answers the tickets that it covers.
     fn begin_sync(&mut self) {
         self.deferred.begin_sync();
-        if let Some(file) = self.file.clone() {
+        if self.file.is_some() {
             (self.synced, self.synced_at) = (self.size, Instant::now());
             self.syncing += 1;
             let tickets = if self.is_complete() { std::mem::take(&mut self.tickets.waiting) } else { Vec::new() };
             // The send cannot fail, because the fsync thread runs until this sender is dropped.
-            let _ = self.to_sync.send((file, tickets));
+            let _ = self.to_sync.send((self.files().cloned().collect(), tickets));
         } else {
             // The file was fsynced when it was closed, so the deferred appends need no further fsync.
             self.releasable = self.deferred.end_sync().max(self.releasable);
@@ -513,7 +528,7 @@ impl Thread {
     }
 
     fn forget_file(&mut self) {
-        self.file = None;
+        (self.file, self.previous) = (None, Vec::new());
         self.buffer.clear();
         (self.size, self.synced, self.temporary, self.postponed_since) = (0, 0, false, None);
         self.set_error(None);
