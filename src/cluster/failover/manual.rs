@@ -29,10 +29,8 @@ enum Side {
     Primary(NodeId),
     /// This replica waits for the paused primary to report its offset, and then replicates up to that offset.
     Replica { primary_offset: Option<u64> },
-    /// This replica may be elected though its primary has not failed.
-    MayStart,
-    /// Like `MayStart`, after it has reached the offset of its paused primary.
-    CaughtUp,
+    /// This replica may be elected though its primary has not failed. It needs no data if it was forced while it had none.
+    MayStart { needs_data: bool },
 }
 
 /// The variants of CLUSTER FAILOVER.
@@ -49,12 +47,16 @@ pub enum Mode {
 impl ManualFailover {
     fn set(&mut self, view: &mut View, state: Option<(Side, u64)>) {
         view.own.in_manual_failover = state.is_some();
-        view.own.force_ack = matches!(state, Some((Side::MayStart | Side::CaughtUp, _)));
+        view.own.force_ack = matches!(state, Some((Side::MayStart { .. }, _)));
         self.0 = state;
     }
 
     pub fn start(&mut self, view: &mut View, mode: Mode, now: Now) {
-        let side = if mode == Mode::Coordinated { Side::Replica { primary_offset: None } } else { Side::MayStart };
+        let side = if mode == Mode::Coordinated {
+            Side::Replica { primary_offset: None }
+        } else {
+            Side::MayStart { needs_data: !view.replication.data_missing }
+        };
         self.set(view, Some((side, now.mono_ms + view.options().manual_failover_timeout_ms)));
     }
 
@@ -80,15 +82,15 @@ impl ManualFailover {
     pub fn catch_up(&mut self, view: &mut View) -> bool {
         let Some((Side::Replica { primary_offset: Some(offset) }, deadline)) = self.0 else { return false };
         if view.replication.offset >= offset {
-            self.set(view, Some((Side::CaughtUp, deadline)));
+            self.set(view, Some((Side::MayStart { needs_data: true }, deadline)));
             log::warn!("All master replication stream processed, manual failover can start.");
         }
         view.own.force_ack
     }
 
-    /// Returns whether this replica has flushed its data for a full sync since it caught up. It must not win before it has loaded.
+    /// Returns whether this replica has flushed its data for a full sync during the election. It must not win before it has loaded.
     pub fn has_lost_data(&self, view: &View) -> bool {
-        matches!(self.0, Some((Side::CaughtUp, _))) && view.replication.data_missing
+        matches!(self.0, Some((Side::MayStart { needs_data: true }, _))) && view.replication.data_missing
     }
 
     pub fn expire(&mut self, view: &mut View, now: Now) {
@@ -126,6 +128,19 @@ impl ManualFailover {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replica_that_flushes_during_the_election_must_not_win() {
+        for (mode, had_data) in [(Mode::Coordinated, true), (Mode::Forced, true), (Mode::Forced, false)] {
+            let (mut manual, view) = (ManualFailover::default(), &mut crate::testing::view_of(3));
+            view.replication.data_missing = !had_data;
+            manual.start(view, mode, Now::default());
+            manual.primary_paused(view, 0);
+            assert!(view.own.force_ack && !manual.has_lost_data(view));
+            view.replication.data_missing = true;
+            assert_eq!(manual.has_lost_data(view), had_data);
+        }
+    }
 
     #[test]
     fn the_election_starts_once_at_the_first_paused_offset() {

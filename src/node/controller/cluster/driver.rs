@@ -116,7 +116,18 @@ impl ClusterDriver {
         Ok((actions, bytes))
     }
 
-    pub(crate) fn add(&mut self, actions: Vec<Action>, then: Then) {
+    pub(crate) fn add(&mut self, mut actions: Vec<Action>, then: Then) {
+        // A promotion must not wait behind earlier saves, because a full sync could flush the data meanwhile.
+        if matches!(actions.first(), Some(Action::StopReplication))
+            && !self
+                .lists
+                .iter()
+                .flat_map(|list| &list.actions)
+                .any(|action| matches!(action, Action::Replicate { .. }))
+            && let Some(oldest) = self.lists.front_mut()
+        {
+            oldest.actions.push_front(actions.remove(0));
+        }
         self.last += 1;
         let wanted = actions.iter().filter_map(|action| match action {
             Action::SaveConfig => Some(Outlives::Machine),
@@ -152,7 +163,8 @@ impl ClusterDriver {
         let failed = failed?;
         self.cluster.save_failed();
         let list = self.lists.front_mut().filter(|list| list.number <= failed)?;
-        list.actions.retain(|action| self.cluster.survives_failed_save(action));
+        list.actions
+            .retain(|action| matches!(action, Action::StopReplication) || self.cluster.survives_failed_save(action));
         Some(std::mem::replace(&mut list.then, Then::Nothing))
     }
 
