@@ -292,6 +292,18 @@ impl Cluster {
         self.view.target_of(slots, target)
     }
 
+    /// Returns the slots that this primary has kept although it was replaced, and its successor. That happens if it gained them
+    /// during the election.
+    #[doc(hidden)]
+    pub fn leftover_slots(&self) -> Option<(SlotSet, NodeId)> {
+        let successor = self.view.successor.filter(|_| self.is_voting_primary() && !self.is_down())?;
+        self.view
+            .nodes
+            .find(successor)
+            .filter(|node| self.view.is_voter(*node) && !self.view.nodes[*node].is_foreign())?;
+        Some((crate::slots::slots_in(self.view.slots.bits(self.view.me())).collect(), successor))
+    }
+
     /// Returns a node's address for migration traffic.
     pub fn address_of(&self, id: NodeId) -> Option<(String, u16)> {
         let node = &self.view.nodes[self.view.nodes.find(id)?];

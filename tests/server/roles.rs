@@ -62,6 +62,17 @@ fn wait_ends_when_its_cluster_primary_is_replaced() {
     assert_eq!(waiting.read_to_end(), UNBLOCKED);
 }
 
+#[test]
+fn a_replaced_primary_gives_its_successor_the_slots_that_it_missed() {
+    let [primary, _second, _third, replica] = cluster(&[]);
+    assert_eq!(primary.connect().run("SET bar 1"), "+OK\r\n");
+    let mut client = replica.connect();
+    client.begin("CLUSTER DELSLOTS 5061");
+    assert_eq!(client.run("CLUSTER FAILOVER TAKEOVER"), "+OK\r\n");
+    eventually("the old primary replicates the new one", || role(&primary) == "slave" && is_in_sync(&primary));
+    eventually("the new primary has the slot", || replica.connect().run("GET bar") == "$1\r\n1\r\n");
+}
+
 /// Kills the first primary once its replica has caught up, and restarts it immediately.
 fn crash(nodes: &mut [Node; 4], extra: &[&str]) {
     let [primary, .., replica] = nodes;

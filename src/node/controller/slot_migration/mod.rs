@@ -48,6 +48,7 @@ pub(crate) use import::{ImportStep, interrupted_imports};
 /// The size limit of an argument in a control message.
 const MAX_ARG_BYTES: u64 = 1024;
 const HEARTBEAT_MS: u64 = 1000;
+const LEFTOVER_ATTEMPTS: u32 = 8;
 const CANCELLED: &str = "cancelled by an operator";
 
 #[derive(Default)]
@@ -63,6 +64,8 @@ pub struct SlotMigrations {
     /// The serial number of the latest export.
     last: u64,
     was_replica: bool,
+    /// The attempts of `export_leftovers`, and when it began to wait for the next.
+    leftovers: (u32, u64),
     stats: MigrationStats,
 }
 
@@ -147,12 +150,28 @@ impl SlotMigrations {
             wanted.push((slots, target));
             args = rest;
         }
-        for (slots, target) in wanted {
-            self.last += 1;
-            let job = Job::new(replication.new_name(), true, slots, cluster.my_id(), target);
-            self.exports.push_back(Export::new(job, self.last));
-        }
+        wanted.into_iter().for_each(|(slots, target)| self.queue_export(slots, target, cluster, replication));
         Ok(())
+    }
+
+    fn queue_export(&mut self, slots: SlotSet, target: NodeId, cluster: &Cluster, replication: &mut Replication) {
+        self.last += 1;
+        let job = Job::new(replication.new_name(), true, slots, cluster.my_id(), target);
+        self.exports.push_back(Export::new(job, self.last));
+    }
+
+    /// Moves the last slots of a replaced primary to its successor. It then becomes a replica, so the shard is redundant again.
+    fn export_leftovers(&mut self, cluster: &Cluster, replication: &mut Replication, now: u64) {
+        let Some((slots, successor)) = cluster.leftover_slots() else { return self.leftovers = (0, now) };
+        let (attempts, since) = self.leftovers;
+        let is_due = attempts < LEFTOVER_ATTEMPTS && now >= since + (HEARTBEAT_MS << attempts);
+        if is_due && self.is_idle() && cluster.target_of(&slots, successor).is_ok() {
+            log::warn!(
+                "This node was replaced in a failover, but still owns slots {slots}. Moving them to {successor}."
+            );
+            self.leftovers = (attempts + 1, now);
+            self.queue_export(slots, successor, cluster, replication);
+        }
     }
 
     /// Checks a source's ESTABLISH command, and returns the job for its import.

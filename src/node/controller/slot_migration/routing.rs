@@ -130,6 +130,9 @@ impl Controller {
             self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::FindUnownedKeys, outgoing);
         }
         let (now, timeout) = (now().mono_ms, self.config.number::<u64>(key!("repl-timeout")) * 1000);
+        if let Some(driver) = &self.cluster {
+            self.migrations.export_leftovers(&driver.cluster, &mut self.replication, now);
+        }
         let max_pause_ms = self.config.number(key!("cluster-slot-migration-write-pause-timeout"));
         self.take_exported(outgoing);
         self.with_export(outgoing, |export, _, outgoing| export.tick(now, timeout, max_pause_ms, outgoing));
