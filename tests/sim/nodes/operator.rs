@@ -166,6 +166,10 @@ fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String
         _ = fleet.connect(node).and_then(|mut client| lines.iter().try_for_each(|line| client.run(line).map(drop)));
     };
     mark(old);
+    if chance.once_in(5) {
+        // The replica then rejects the promotion, after the primary has demoted itself.
+        _ = fleet.run(new, "DEBUG CHANGE-REPL-ID");
+    }
     let timeout = chance.pick(&[1, 2000, 2000]);
     let result = fleet.run(old, &format!("FAILOVER TO {} {PORT} TIMEOUT {timeout}", fleet.address(new).ip()));
     if chance.once_in(6) {

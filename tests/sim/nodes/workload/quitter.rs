@@ -28,6 +28,9 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
     let [key, other] = [0, 1].map(|index| format!("{{{}}}absent{index}", TAGS[session.tag_with(tag)]));
     let pipeline = session.chance.pick(&PIPELINES).replace('@', &key).replace('&', &other);
     let pipeline = Vec::from_iter(pipeline.split('|').map(args));
+    if session.chance.once_in(12) {
+        return leave_crowd(session, &format!("RENAME {key} {other}"));
+    }
     if session.chance.once_in(2) {
         let mut killer = Session::connect(session.round, session.node, false, session.chance.split())?;
         let id = session.pipeline(&[args("CLIENT ID")])?.remove(0);
@@ -44,4 +47,16 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         kernel::sleep(session.chance.below(50 * US));
     }
     Ok(())
+}
+
+/// Several clients send a command at once, so that they share its locks. Some vanish, and the others must get their replies.
+fn leave_crowd(session: &mut Session<'_>, line: &str) -> Result<(), Lost> {
+    let connect = |_| Session::connect(session.round, session.node, false, session.chance.split());
+    let mut crowd = (0..12).map(connect).collect::<Result<Vec<_>, _>>()?;
+    for (line, pause) in [("PING", MS), (line, session.chance.below(30 * US))] {
+        crowd.iter_mut().try_for_each(|member| member.client.send(&[args(line)]))?;
+        kernel::sleep(pause);
+    }
+    crowd.retain(|_| session.chance.once_in(2));
+    crowd.iter_mut().try_for_each(|member| member.reply().and_then(|_| member.reply()).map(drop))
 }

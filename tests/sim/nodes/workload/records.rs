@@ -28,7 +28,8 @@ const TYPES: [(&str, &str); 10] = [
     ("ZADD @ 1 a... % #~", "ZINCRBY @ # m%|ZADD @ % #~|ZPOPMIN @|ZREMRANGEBYRANK @ 1 1"),
     (
         "HSET @ a 1 b 2... # ~1",
-        "HINCRBY @ a #|HSET @ f% #~ b %|HDEL @ b f%|HPEXPIRE @ 9#000 FIELDS 2 a f%|HPERSIST @ FIELDS 1 a|HPEXPIRE @ 1% FIELDS 1 b",
+        "HINCRBY @ a #|HSET @ f% #~ b %|HDEL @ b f%|HPEXPIRE @ 9#000 FIELDS 2 a f%|HPERSIST @ FIELDS 1 a|\
+         HPEXPIRE @ 1% FIELDS 1 b|HSETEX @ PX % FIELDS 3 x 1 y 2 z 3|HINCRBY @ y #",
     ),
     (
         "XADD @ 1-* a #... b ~1|XADD @ 1-* a #|XADD @ 1-* a #|XGROUP CREATE @ g 0|XREADGROUP GROUP g a COUNT 2 STREAMS @ >",
@@ -46,6 +47,9 @@ const TYPES: [(&str, &str); 10] = [
 /// Changes that apply to any type.
 const GENERIC: &str = "PEXPIRE @ 9#000|PEXPIRE @ 9#000|PERSIST @|PEXPIRE @ 1%|DEL @|UNLINK @|RENAME @ &|COPY @ & REPLACE|\
     COPY @ @ DB 2 REPLACE|MOVE @ 1";
+
+/// Commands for which a transaction waits for other threads.
+const NODE_WIDE: [&str; 4] = ["CONFIG GET hz", "SLOWLOG LEN", "LASTSAVE", "PUBSUB NUMPAT"];
 
 /// The pauses between the bursts after a snapshot's cut. They span a fast save as well as a slow transfer.
 const PAUSES: [u64; 10] = [0, 0, 500 * US, 2 * MS, 10 * MS, 40 * MS, 100 * MS, 200 * MS, 400 * MS, 800 * MS];
@@ -163,6 +167,7 @@ fn burst(session: &mut Session<'_>, longest: u64) -> Vec<Args> {
         commands.extend(match chance.below(20) {
             0 => transaction(vec![first, select, second]),
             1 => vec![select, first],
+            4 if chance.once_in(2) => transaction(vec![first, args(chance.pick(&NODE_WIDE)), second]),
             2 | 3 => vec![first, second],
             _ => vec![first],
         });
