@@ -73,15 +73,15 @@ fn a_replaced_primary_gives_its_successor_the_slots_that_it_missed() {
     eventually("the new primary has the slot", || replica.connect().run("GET bar") == "$1\r\n1\r\n");
 }
 
+/// A link is up as soon as a partial resync is accepted, before the missed writes are applied.
+fn await_offset(replica: &Node, primary: &Node) {
+    eventually("the replica catches up", || replica.info("master_repl_offset") == primary.info("master_repl_offset"));
+}
+
 /// Kills the first primary once its replica has caught up, and restarts it immediately.
 fn crash(nodes: &mut [Node; 4], extra: &[&str]) {
     let [primary, .., replica] = nodes;
-    let mut client = replica.connect();
-    let offset =
-        |text: String| text.lines().find_map(|line| line.strip_prefix("master_repl_offset:").map(str::to_owned));
-    eventually("the replica catches up", || {
-        offset(client.run("INFO replication").text()) == offset(primary.connect().run("INFO replication").text())
-    });
+    await_offset(replica, primary);
     primary.signal("KILL");
     primary.wait();
     primary.restart(&[&CLUSTER[..], extra].concat());
@@ -101,6 +101,7 @@ fn primary_restarted_with_stale_data_yields_to_replica() {
         let [primary, .., replica] = &nodes;
         eventually("the replica serves", || replica.connect().run("GET bar").strings() == ["new"]);
         eventually("the old primary replicates the new one", || role(primary) == "slave" && is_in_sync(primary));
+        await_offset(primary, replica);
         let mut follower = primary.connect();
         follower.run("READONLY");
         assert_eq!(follower.run("GET bar").strings(), ["new"]);
