@@ -20,20 +20,28 @@ const BATCH: usize = 16;
 /// `MGET key [key ...]`
 pub fn mget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.reply.array(args.len() - 1);
-    for batch in args[1..].chunks(BATCH) {
-        for key in prefetch_keys(exec, batch.iter().copied()) {
-            let store = exec.stores.of(key.slot);
-            match store.find(exec.db, key, exec.now) {
-                // A key of another type yields null instead of an error.
-                Some(entry) => exec.reply.bulk_or_null(store.string(entry)),
-                None => {
-                    exec.reply.null();
-                    missed(exec, key);
-                }
-            }
+    // A split command runs key by key.
+    if let [_, key] = args {
+        get_one(exec, &exec.key(key));
+    } else {
+        for batch in args[1..].chunks(BATCH) {
+            prefetch_keys(exec, batch.iter().copied()).iter().for_each(|key| get_one(exec, key));
         }
     }
     Ok(())
+}
+
+#[inline(always)]
+fn get_one(exec: &mut Exec<'_>, key: &Key<'_>) {
+    let store = exec.stores.of(key.slot);
+    match store.find(exec.db, key, exec.now) {
+        // A key of another type yields null instead of an error.
+        Some(entry) => exec.reply.bulk_or_null(store.string(entry)),
+        None => {
+            exec.reply.null();
+            missed(exec, key);
+        }
+    }
 }
 
 /// `MSET key value [key value ...]`
@@ -123,6 +131,10 @@ fn pairs<'a, 'b>(args: &'a [&'b [u8]], command: &'static str) -> Result<&'a [[&'
 }
 
 fn write_all(exec: &mut Exec<'_>, pairs: &[[&[u8]; 2]]) {
+    if let [[key, value]] = pairs {
+        replace(exec, &exec.key(key), value, Deadline::Clear);
+        return;
+    }
     for batch in pairs.chunks(BATCH) {
         let keys = prefetch_keys(exec, batch.iter().map(|pair| pair[0]));
         for (key, [_, value]) in keys.iter().zip(batch) {

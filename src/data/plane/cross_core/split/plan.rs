@@ -39,9 +39,11 @@ impl<'a> Plan<'a> {
         }
         let mut plan = Plan::new(count, Some(layout.combine), request.bump);
         for group in groups.chunks_exact(layout.group) {
-            let mut own = args[..1].iter().chain(group).chain(suffix).copied();
-            let own =
-                request.bump.alloc_slice_fill_with(1 + group.len() + suffix.len(), |_| own.next().unwrap_or_default());
+            let own: &[&[u8]] = match (group, suffix) {
+                ([key], []) => request.bump.alloc([args[0], key]),
+                ([key, other], []) | ([key], [other]) => request.bump.alloc([args[0], key, other]),
+                _ => request.bump.alloc_slice_copy(&[&args[..1], group, suffix].concat()),
+            };
             plan.add(plane, command, own, 1)?;
         }
         (!plan.is_whole() && plan.is_allowed(plane, at)).then(|| plan.send(plane, at, request))
@@ -77,14 +79,14 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the core for a key of `command`. Fails if its slot is not simply served, or it may wake a multi-core waiter.
-    #[inline]
+    #[inline(always)]
     fn core_for(&self, plane: &Plane, command: &Command, slot: Slot) -> Option<CoreId> {
         let crosses_slots = plane.settings.cluster_enabled && self.steps.first().is_some_and(|it| it.1.slot != slot);
         let may_wake = command.spec.is(flag::WRITE) && plane.options.common.awaited.may_have(Some(slot));
         plane.routes.core(slot).filter(|_| !crosses_slots && !may_wake)
     }
 
-    #[inline]
+    #[inline(always)]
     fn add(&mut self, plane: &Plane, command: &Command, args: &'a [&'a [u8]], key: usize) -> Option<CoreId> {
         let hashed = plane.options.hasher.key(args[key]);
         let core = self.core_for(plane, command, hashed.slot)?;

@@ -10,6 +10,7 @@ use crate::request::{Outcome, Request, Run};
 use crate::shard::check_other_database;
 use crate::write_log::Unit;
 use bumpalo::Bump;
+use coreslot_base::notify::Class;
 use coreslot_command::spec::flag;
 use coreslot_contract::log::{Joint, Place};
 use coreslot_resp::{Error, Reply};
@@ -78,7 +79,7 @@ impl PartRun<'_> {
         };
         let Some(began) = began else { return };
         self.plane.effects.ttl_base = began;
-        if !self.release_watches(part, now) {
+        if part.extras.is_some() && !self.release_watches(part, now) {
             return Reply::new(self.replies, self.entry.proto).null_array();
         }
         if is_whole {
@@ -88,14 +89,18 @@ impl PartRun<'_> {
             let joint = if part.is_transaction || part.verdict.is_none() { Joint::Transaction } else { Joint::Command };
             self.plane.replication.log.set_joint(Some(joint(self.entry.order.into())));
         }
-        for (at, (step, args)) in part.range().zip(part.calls(&steps.list, args)) {
-            if at.is_multiple_of(PREFETCH_STEPS) && at + 1 < steps.list.len() {
-                // Later parts may use another database, which only wastes the hint.
-                let key = |step: &Step| (self.entry.db, Key { bytes: &[], slot: step.slot, hash: step.hash });
-                self.plane.stores.home().prefetch(steps.list[at..].iter().take(PREFETCH_STEPS).map(key));
+        let is_plain = !part.is_transaction
+            && !self.entry.tracks
+            && !self.entry.slot_access.no_touch
+            && !self.plane.stats.times_each_command();
+        if is_plain {
+            self.execute_plain(part, steps, args, now);
+        } else {
+            for (at, (step, args)) in part.range().zip(part.calls(&steps.list, args)) {
+                self.prefetch(&steps.list, at);
+                self.move_to(1 + step.index);
+                steps.replied.push(self.execute(step, args, now, part));
             }
-            self.move_to(1 + step.index);
-            steps.replied.push(self.execute(step, args, now, part));
         }
         if is_whole {
             let unit = self.plane.replication.log.suspend();
@@ -103,6 +108,42 @@ impl PartRun<'_> {
         }
         self.plane.replication.log.set_joint(None);
         self.move_to(1 + part.total);
+    }
+
+    #[inline(always)]
+    fn prefetch(&self, steps: &[Step], at: usize) {
+        if at.is_multiple_of(PREFETCH_STEPS) && at + 1 < steps.len() {
+            // Later parts may use another database, which only wastes the hint.
+            let key = |step: &Step| (self.entry.db, Key { bytes: &[], slot: step.slot, hash: step.hash });
+            self.plane.stores.home().prefetch(steps[at..].iter().take(PREFETCH_STEPS).map(key));
+        }
+    }
+
+    /// Executes the steps of one command, if none is timed or tracked. A step's position is set only if it has an effect to order.
+    #[inline(never)]
+    fn execute_plain(&mut self, part: &Part, steps: &mut Steps, args: &[&[u8]], now: u64) {
+        let (entry, command) = (self.entry, self.plane.registry.by_id(self.entry.command));
+        let Run::Keyed(handler) = command.run else { unreachable!("a plan has only keyed commands") };
+        let deletes_expired = self.plane.deletes_expired(command);
+        let is_ordered = self.plane.settings.notify != Class::default()
+            || part.verdict.is_some() && self.plane.replication.log.is_on();
+        for (at, (step, args)) in part.range().zip(part.calls(&steps.list, args)) {
+            self.prefetch(&steps.list, at);
+            let (start, key) = (self.replies.len(), Key { bytes: args[1], slot: step.slot, hash: step.hash });
+            let call = Call {
+                proto: entry.proto,
+                key: Some(&key),
+                deletes_expired,
+                ..Call::new(Some(command), entry.db, now, self.bump)
+            };
+            _ = self.plane.run_handler(handler, args, call, self.replies);
+            debug_assert!(self.plane.effects.attachment.is_none(), "a separable command writes its whole reply");
+            if is_ordered || self.plane.stores.has_pending_events() {
+                self.move_to(1 + step.index);
+            }
+            self.plane.propagate_effects(entry.db, args, Some(self.origin));
+            steps.replied.push(self.replies.len() - start);
+        }
     }
 
     /// Repeats the checks whose result may have changed since the part was sent, and evicts keys for it.
