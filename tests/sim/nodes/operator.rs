@@ -166,7 +166,8 @@ fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String
         _ = fleet.connect(node).and_then(|mut client| lines.iter().try_for_each(|line| client.run(line).map(drop)));
     };
     mark(old);
-    if chance.once_in(5) {
+    let is_rejected = chance.once_in(5);
+    if is_rejected {
         // The replica then rejects the promotion, after the primary has demoted itself.
         _ = fleet.run(new, "DEBUG CHANGE-REPL-ID");
     }
@@ -180,6 +181,9 @@ fn fail_over_standalone(fleet: &Fleet, chance: &mut Chance) -> Result<(), String
         let state = info.get("master_failover_state");
         if state == "no-failover" { Ok(info.get("role") == "slave") } else { Err(state.into()) }
     });
+    if is_rejected {
+        fleet.run_until_ok(new, "CLIENT KILL TYPE master");
+    }
     if has_failed_over {
         mark(new);
         fleet.set_standalone_primary(new);
