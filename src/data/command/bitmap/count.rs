@@ -124,7 +124,7 @@ fn find(bytes: &[u8], bits: RangeInclusive<u64>, wanted: bool) -> Option<u64> {
     }
     let last = (end >> 3) as usize + 1;
     let mut byte = (boundary >> 3) as usize;
-    while byte + STRIDE <= last && bytes[byte..byte + STRIDE].iter().all(|byte| *byte == skipped_byte) {
+    while byte + STRIDE <= last && bytes[byte..byte + STRIDE] == [skipped_byte; STRIDE] {
         byte += STRIDE;
     }
     byte += bytes[byte.min(last)..last].iter().position(|byte| *byte != skipped_byte).unwrap_or(last);

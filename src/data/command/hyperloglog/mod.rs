@@ -112,10 +112,11 @@ pub fn pfmerge(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (db, now, sparse_max) = (exec.db, exec.now, exec.settings.encodings.hll_sparse_bytes);
     let mut bytes = current(exec.stores, db, &key, now)?.map_or_else(hll::new, <[u8]>::to_vec);
     if merged.any_dense {
-        hll::make_dense(&mut bytes)?;
-    }
-    for (index, &value) in merged.registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-        hll::raise(&mut bytes, index, value, sparse_max)?;
+        hll::set_dense(&mut bytes, &merged.registers);
+    } else {
+        for (index, &value) in merged.registers.iter().enumerate().filter(|(_, value)| **value > 0) {
+            hll::raise(&mut bytes, index, value, sparse_max)?;
+        }
     }
     hll::forget_cached_count(&mut bytes);
     announce_new(exec, &key);

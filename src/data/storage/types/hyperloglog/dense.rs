@@ -33,3 +33,28 @@ pub fn raise(registers: &mut [u8], index: usize, value: u8) -> bool {
 fn pair(registers: &[u8], byte: usize) -> u16 {
     u16::from_le_bytes([registers[byte], registers.get(byte + 1).copied().unwrap_or(0)])
 }
+
+/// Raises each byte of `merged` to its register. Eight registers are spread to bytes at a time.
+pub(super) fn merge_into(merged: &mut [u8; REGISTERS], registers: &[u8]) {
+    for (merged, packed) in merged.as_chunks_mut::<64>().0.iter_mut().zip(registers.as_chunks::<48>().0) {
+        let spread: [[u8; 8]; 8] = std::array::from_fn(|index| {
+            let mut bytes = [0; 8];
+            bytes[..6].copy_from_slice(&packed[6 * index..][..6]);
+            let word = u64::from_le_bytes(bytes);
+            STAGES.iter().fold(word, |word, (low, shift)| word & low | (word & !low) << shift).to_le_bytes()
+        });
+        merged.iter_mut().zip(spread.as_flattened()).for_each(|(max, value)| *max = (*max).max(*value));
+    }
+}
+
+/// Overwrites all registers.
+pub(super) fn pack(values: &[u8; REGISTERS], registers: &mut [u8]) {
+    for (values, packed) in values.as_chunks().0.iter().zip(registers.as_chunks_mut::<6>().0) {
+        let word =
+            STAGES.iter().rfold(u64::from_le_bytes(*values), |word, (low, shift)| word & low | (word & !low) >> shift);
+        packed.copy_from_slice(&word.to_le_bytes()[..6]);
+    }
+}
+
+/// The steps from eight packed registers to eight bytes: the bits that stay, and how far the others move.
+const STAGES: [(u64, u32); 3] = [(0xff_ffff, 8), (0x0000_0fff_0000_0fff, 4), (0x003f_003f_003f_003f, 2)];

@@ -149,8 +149,7 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
 /// Merges `bytes` into `merged` by taking the maximum of each register. `bytes` must have a valid header.
 pub fn merge_into(merged: &mut [u8; REGISTERS], bytes: &[u8]) -> Result<(), Corrupt> {
     if bytes[4] == DENSE {
-        let registers = registers(bytes);
-        merged.iter_mut().enumerate().for_each(|(index, max)| *max = (*max).max(dense::get(registers, index)));
+        dense::merge_into(merged, registers(bytes));
         return Ok(());
     }
     // Validate all runs before modifying anything.
@@ -167,21 +166,33 @@ pub fn merge_into(merged: &mut [u8; REGISTERS], bytes: &[u8]) -> Result<(), Corr
 pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = [0; 64];
     if bytes[4] == DENSE {
-        (0..REGISTERS).for_each(|index| histogram[usize::from(dense::get(registers(bytes), index))] += 1);
-    } else {
-        for run in sparse::runs(registers(bytes)) {
-            let run = run?;
-            histogram[usize::from(run.value)] += run.length as u32;
-        }
+        let mut values = [0; REGISTERS];
+        dense::merge_into(&mut values, registers(bytes));
+        return Ok(count_registers(&values));
+    }
+    for run in sparse::runs(registers(bytes)) {
+        let run = run?;
+        histogram[usize::from(run.value)] += run.length as u32;
     }
     Ok(estimate(&histogram))
 }
 
+/// Converts a HyperLogLog to the dense encoding, and replaces its registers.
+#[doc(hidden)]
+pub fn set_dense(bytes: &mut Vec<u8>, values: &[u8; REGISTERS]) {
+    bytes.resize(DENSE_SIZE, 0);
+    bytes[4] = DENSE;
+    dense::pack(values, &mut bytes[HEADER..]);
+}
+
 /// Estimates the cardinality from unpacked, one-byte registers.
 pub fn count_registers(registers: &[u8; REGISTERS]) -> u64 {
-    let mut histogram = [0; 64];
-    registers.iter().for_each(|register| histogram[usize::from(register & 63)] += 1);
-    estimate(&histogram)
+    // Most registers have the same few values, so increments of one histogram would wait for each other.
+    let mut histograms = [[0; 64]; 8];
+    for values in registers.as_chunks::<8>().0 {
+        histograms.iter_mut().zip(values).for_each(|(histogram, value)| histogram[usize::from(value & 63)] += 1);
+    }
+    estimate(&std::array::from_fn(|value| histograms.iter().map(|histogram| histogram[value]).sum()))
 }
 
 /// Returns an element's register index, and the length of its run of zeroes plus one.
