@@ -5,12 +5,15 @@
 
 use crate::types::segments::Segments;
 use coreslot_base::heap::{Defrag, Relocator, touched};
+use std::sync::Arc;
 
 /// An element's index in the storage.
 pub type Id = u32;
 
 /// Maximum length of a member that is stored inline.
 const SHORT: usize = 22;
+/// Maximum length of a member that is copied with its segment.
+const LONG: usize = 256;
 
 /// A member and its score.
 #[derive(Clone, Debug)]
@@ -25,6 +28,7 @@ pub struct Element {
 enum Member {
     Short { length: u8, bytes: [u8; SHORT] },
     Long(Box<[u8]>),
+    Shared(Arc<[u8]>),
 }
 
 const _: () = assert!(size_of::<Element>() == 32);
@@ -41,8 +45,10 @@ impl Element {
             let mut bytes = [0; SHORT];
             bytes[..member.len()].copy_from_slice(member);
             Member::Short { length: member.len() as u8, bytes }
-        } else {
+        } else if member.len() <= LONG {
             Member::Long(member.into())
+        } else {
+            Member::Shared(member.into())
         };
         Element { score, member }
     }
@@ -52,6 +58,7 @@ impl Element {
         match &self.member {
             Member::Short { length, bytes } => &bytes[..usize::from(*length)],
             Member::Long(bytes) => bytes,
+            Member::Shared(bytes) => bytes,
         }
     }
 
@@ -60,6 +67,7 @@ impl Element {
         match &self.member {
             Member::Short { .. } => 0,
             Member::Long(bytes) => touched(bytes.len()),
+            Member::Shared(bytes) => touched(bytes.len() + 2 * size_of::<usize>()),
         }
     }
 }
@@ -136,6 +144,10 @@ impl Defrag for Element {
         match &mut self.member {
             Member::Short { .. } => false,
             Member::Long(bytes) => bytes.defrag(part, relocator),
+            Member::Shared(bytes) => {
+                relocator.arc_slice(bytes);
+                false
+            }
         }
     }
 }

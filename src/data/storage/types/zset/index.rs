@@ -95,6 +95,20 @@ impl Index {
         }
     }
 
+    /// Replaces each ID by its entry in `new_ids`, or removes it if that is `Id::MAX`.
+    pub fn renumber_all(&mut self, new_ids: &[Id], elements: &Elements) {
+        for shard in 0..self.shards.len() {
+            self.shards[shard].retain(|id| {
+                *id = new_ids[*id as usize];
+                *id != Id::MAX
+            });
+        }
+        self.length = elements.len();
+        while self.shards.len() > 1 && self.length < self.shards.len() * (TARGET / 4) {
+            self.merge(elements);
+        }
+    }
+
     fn insert_into(&mut self, shard: usize, hash: u64, id: Id, elements: &Elements) {
         let state = self.state.clone();
         let table = &mut self.shards[shard];

@@ -10,6 +10,9 @@ use super::tree::Tree;
 use coreslot_base::heap::{Defrag, Relocator};
 use std::ops::Range;
 
+/// Removing more than one in this many elements is faster in bulk.
+const BULK_SHARE: usize = 32;
+
 /// An element array, with a hash index by member and a B+ tree by score.
 #[derive(Clone, Debug, Default)]
 pub struct Large {
@@ -78,31 +81,33 @@ impl Large {
 
     /// Removes the elements at these ranks.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) {
-        if ranks.len() > self.len() / 3 {
-            return *self = self.without(ranks);
+        let mut ids = self.tree.remove_ranks(ranks.start..ranks.end.min(self.len()), &self.elements);
+        if ids.len() > self.len() / BULK_SHARE && ids.len() > BULK_SHARE {
+            return self.free_many(&ids);
         }
-        for _ in ranks.clone() {
-            let Some(element) = self.walk(ranks.start, 1, false).next() else { return };
-            let member = element.member().to_vec();
-            self.remove(&member);
+        // In this order, the last element is never one that is yet to be freed.
+        ids.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
+        for id in ids {
+            self.index.remove(self.index.hash(self.elements.get(id).member()), id, &self.elements);
+            self.free_element(id);
         }
     }
 
-    /// Returns a copy without the elements at `ranks`. Copying an element is much cheaper than removing one. No element gets a
-    /// higher ID, because a ZSCAN in progress walks the IDs downwards and could miss it.
-    fn without(&self, ranks: Range<usize>) -> Large {
-        let kept = [0..ranks.start, ranks.end..self.len()].into_iter().filter(|kept| !kept.is_empty());
-        let elements = kept.flat_map(|kept| self.walk(kept.start, kept.len(), false));
-        let by_rank: Vec<Id> = elements.filter_map(|element| self.find(element.member())).collect();
-        let (mut copy, mut numbers) = (Large::default(), vec![Id::MAX; self.len()]);
-        by_rank.iter().for_each(|id| numbers[*id as usize] = *id);
-        for number in numbers.iter_mut().filter(|number| **number != Id::MAX) {
-            let element = self.elements.get(*number);
-            *number = copy.elements.push(Element::new(element.member(), element.score));
-            copy.index.insert(copy.index.hash(element.member()), *number, &copy.elements);
+    /// Frees elements that were removed from the tree, with one pass over the tree and the index instead of a search for each. No
+    /// element gets a higher ID, because a ZSCAN in progress walks the IDs downwards and could miss it.
+    fn free_many(&mut self, ids: &[Id]) {
+        let (mut new_ids, remaining) = (Vec::from_iter(0..self.len() as Id), self.len() - ids.len());
+        ids.iter().for_each(|id| new_ids[*id as usize] = Id::MAX);
+        let (head, tail) = new_ids.split_at_mut(remaining);
+        let mut gaps = (0..).zip(head).filter(|(_, new)| **new == Id::MAX).map(|(id, _)| id);
+        for (index, new) in tail.iter_mut().enumerate().rev() {
+            if *new != Id::MAX {
+                *new = gaps.next().expect("each element that must move has a gap");
+            }
+            self.elements.remove((*new).min((remaining + index) as Id));
         }
-        by_rank.iter().for_each(|id| copy.tree.insert(numbers[*id as usize], &copy.elements));
-        copy
+        self.tree.renumber_all(&new_ids);
+        self.index.renumber_all(&new_ids, &self.elements);
     }
 
     /// Frees an element that was already removed from the index and the tree. The last element takes over its ID.

@@ -16,6 +16,7 @@ use super::search::{Cut, Prefix};
 use arrayvec::ArrayVec;
 use coreslot_base::heap::{Defrag, Relocator, rounded};
 use coreslot_base::prefetch::prefetch;
+use std::ops::Range;
 
 /// The maximum number of keys per leaf, chosen so that a leaf takes 768 bytes.
 const LEAF: usize = 63;
@@ -101,20 +102,36 @@ impl Tree {
         if !root.remove((id, elements.get(id)), new, elements, &mut freed) {
             return false;
         }
-        match root {
-            Node::Leaf(leaf) if leaf.ids.is_empty() => {
-                self.root = None;
-                freed.leaves += 1;
-            }
-            Node::Inner(inner) if inner.children.len() == 1 => {
-                self.root = inner.children.pop().map(|child| child.node);
-                freed.inners += 1;
-            }
-            _ => {}
-        }
-        self.leaves -= freed.leaves;
-        self.inners -= freed.inners;
+        self.shrink_root(freed);
         true
+    }
+
+    /// Removes the keys at `ranks`, one leaf at a time, and returns their IDs.
+    pub fn remove_ranks(&mut self, ranks: Range<usize>, elements: &Elements) -> Vec<Id> {
+        let mut ids = Vec::with_capacity(ranks.len());
+        while let Some(root) = self.root.as_mut().filter(|_| ids.len() < ranks.len()) {
+            let mut freed = NodeCounts::default();
+            root.drain_leaf(ranks.start..ranks.end - ids.len(), elements, &mut ids, &mut freed);
+            self.shrink_root(freed);
+        }
+        ids
+    }
+
+    fn shrink_root(&mut self, freed: NodeCounts) {
+        (self.leaves, self.inners) = (self.leaves - freed.leaves, self.inners - freed.inners);
+        while let Some(Node::Inner(inner)) = &mut self.root
+            && inner.children.len() == 1
+        {
+            self.root = inner.children.pop().map(|child| child.node);
+            self.inners -= 1;
+        }
+        self.leaves -=
+            usize::from(self.root.take_if(|root| matches!(root, Node::Leaf(leaf) if leaf.ids.is_empty())).is_some());
+    }
+
+    /// Replaces each ID by its entry in `new_ids`.
+    pub fn renumber_all(&mut self, new_ids: &[Id]) {
+        self.root.iter_mut().for_each(|root| root.renumber_all(new_ids));
     }
 
     /// Changes the ID in an element's key. `elements` must still have the element under its old ID.
@@ -222,6 +239,42 @@ impl Node {
             }
         }
         true
+    }
+
+    /// Moves those IDs at `ranks` to `ids` that are in the same leaf as the first.
+    fn drain_leaf(&mut self, mut ranks: Range<usize>, elements: &Elements, ids: &mut Vec<Id>, freed: &mut NodeCounts) {
+        match self {
+            Node::Leaf(leaf) => {
+                ranks.end = ranks.end.min(leaf.ids.len());
+                leaf.scores.drain(ranks.clone());
+                ids.extend(leaf.ids.drain(ranks));
+            }
+            Node::Inner(inner) => {
+                let (mut at, before) = (0, ids.len());
+                while let Some(start) = ranks.start.checked_sub(inner.children[at].count as usize) {
+                    (ranks, at) = (start..start + ranks.len(), at + 1);
+                }
+                let child = &mut inner.children[at];
+                child.node.drain_leaf(ranks, elements, ids, freed);
+                child.count -= (ids.len() - before) as u32;
+                if child.count > 0 {
+                    child.refresh_key(elements);
+                }
+                inner.rebalance(at, freed);
+            }
+        }
+    }
+
+    fn renumber_all(&mut self, new_ids: &[Id]) {
+        match self {
+            Node::Leaf(leaf) => leaf.ids.iter_mut().for_each(|id| *id = new_ids[*id as usize]),
+            Node::Inner(inner) => {
+                for child in &mut inner.children {
+                    child.id = new_ids[child.id as usize];
+                    child.node.renumber_all(new_ids);
+                }
+            }
+        }
     }
 
     /// Changes a key's ID.
