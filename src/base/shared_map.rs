@@ -28,12 +28,12 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
 
     /// Returns the entry with the smallest key.
     pub fn first(&self) -> Option<&(K, V)> {
-        self.0.get(0)
+        self.0.first()
     }
 
     /// Returns the entry with the largest key.
     pub fn last(&self) -> Option<&(K, V)> {
-        self.0.get(self.len().checked_sub(1)?)
+        self.0.last()
     }
 
     /// Returns the value of `key`.
@@ -41,7 +41,37 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        Some(&self.0.get(self.search(key).ok()?)?.1)
+        self.0
+            .last_before(|entry| entry.0.borrow() <= key)
+            .filter(|entry| entry.0.borrow() == key)
+            .map(|entry| &entry.1)
+    }
+
+    /// Returns whether `key` exists.
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// Iterates over the entries in key order.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&K, &V)> {
+        self.range(..)
+    }
+
+    /// Iterates over the keys in a range.
+    pub fn keys(&self, range: impl RangeBounds<K>) -> impl DoubleEndedIterator<Item = &K> {
+        self.range(range).map(|(key, _)| key)
+    }
+
+    /// Works like [`SharedVec::release`].
+    pub fn release(&mut self, budget: &mut usize, shrink: impl Fn(&mut V, &mut usize) -> bool) -> bool {
+        self.0.release(budget, &|(_, value), budget| shrink(value, budget))
+    }
+
+    /// Relocates all unshared nodes at once, and passes their values to `relocate`.
+    pub fn defrag_all(&mut self, relocator: &mut Relocator, relocate: impl Fn(&mut V, &mut Relocator)) {
+        for index in 0..self.len() {
+            self.0.defrag_path(index, relocator).into_iter().for_each(|(_, value)| relocate(value, relocator));
+        }
     }
 
     /// Returns the value of `key` for modification.
@@ -61,10 +91,16 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
 
     /// Adds or replaces an entry.
     pub fn insert(&mut self, key: K, value: V) {
+        self.replace(key, value);
+    }
+
+    /// Like `insert`, and returns the previous value.
+    pub fn replace(&mut self, key: K, value: V) -> Option<V> {
         match self.search(&key) {
-            Ok(index) => *self.0.get_mut(index).expect("search returned a valid index") = (key, value),
+            Ok(index) => return self.0.get_mut(index).map(|entry| std::mem::replace(entry, (key, value)).1),
             Err(index) => self.0.insert(index, (key, value)),
         }
+        None
     }
 
     /// Removes an entry.
@@ -100,6 +136,10 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        // Queues mostly remove their oldest entry.
+        if self.first().is_some_and(|first| first.0.borrow() == key) {
+            return Ok(0);
+        }
         let after = self.upper_bound(key);
         after
             .checked_sub(1)
@@ -114,6 +154,16 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         let is_before = |entry: &(K, V)| entry.0.borrow() <= key;
         // Check the last entry before searching, because the stream data type mostly accesses its newest entry.
         if self.last().is_none_or(is_before) { self.len() } else { self.0.partition_point(is_before) }
+    }
+}
+
+impl<K: Eq, V: Eq> Eq for SharedMap<K, V> {}
+
+impl<K: Clone + Ord, V: Clone> std::ops::Index<&K> for SharedMap<K, V> {
+    type Output = V;
+
+    fn index(&self, key: &K) -> &V {
+        self.get(key).expect("the key exists")
     }
 }
 

@@ -51,7 +51,8 @@ fn insert_or_split<E>(entries: &mut Vec<E>, index: usize, entry: E) -> Option<Ve
         return None;
     }
     let middle = if index == fanout { fanout } else { fanout / 2 };
-    let mut upper = entries.split_off(middle);
+    let mut upper = Vec::with_capacity(fanout);
+    upper.extend(entries.drain(middle..));
     match index.checked_sub(middle) {
         Some(index) => upper.insert(index, entry),
         None => entries.insert(index, entry),
@@ -84,6 +85,67 @@ impl<T> SharedVec<T> {
         leaf.get(inside)
     }
 
+    /// Returns the first element.
+    #[inline]
+    pub fn first(&self) -> Option<&T> {
+        let mut node = &*self.node;
+        loop {
+            match node {
+                Node::Leaf(items) => return items.first(),
+                Node::Branch(children) => node = &children[0].node,
+            }
+        }
+    }
+
+    /// Returns the last element.
+    #[inline]
+    pub fn last(&self) -> Option<&T> {
+        let mut node = &*self.node;
+        loop {
+            match node {
+                Node::Leaf(items) => return items.last(),
+                Node::Branch(children) => node = &children.last()?.node,
+            }
+        }
+    }
+
+    /// Returns the element before the [partition point](Self::partition_point), without computing its index.
+    #[inline]
+    pub fn last_before(&self, is_before: impl Fn(&T) -> bool) -> Option<&T> {
+        let mut node = &*self.node;
+        loop {
+            match node {
+                Node::Leaf(items) => return items[..items.partition_point(is_before)].last(),
+                Node::Branch(children) => {
+                    node = &children[children[1..].partition_point(|child| child.first().is_some_and(&is_before))].node
+                }
+            }
+        }
+    }
+
+    /// Drops elements from the end until `budget` is spent, without copying what a clone shares. Returns whether any remain.
+    /// `shrink` first gets each unshared element, and returns whether it needs another call. An emptied sequence may only be
+    /// released again or dropped.
+    pub fn release(&mut self, budget: &mut usize, shrink: &impl Fn(&mut T, &mut usize) -> bool) -> bool {
+        fn pop_while<E>(entries: &mut Vec<E>, budget: &mut usize, remains: impl Fn(&mut E, &mut usize) -> bool) {
+            while entries.pop_if(|last| *budget > 0 && !remains(last, budget)).is_some() {
+                *budget = budget.saturating_sub(1);
+            }
+        }
+        self.len = match Arc::get_mut(&mut self.node) {
+            None => 0,
+            Some(Node::Leaf(items)) => {
+                pop_while(items, budget, shrink);
+                items.len()
+            }
+            Some(Node::Branch(children)) => {
+                pop_while(children, budget, |child, budget| child.release(budget, shrink));
+                children.iter().map(SharedVec::len).sum()
+            }
+        };
+        self.len > 0
+    }
+
     /// Iterates over the elements in `range`, which must be in bounds.
     pub fn range(&self, range: Range<usize>) -> impl DoubleEndedIterator<Item = &T> {
         assert!(range.end <= self.len);
@@ -95,7 +157,7 @@ impl<T> SharedVec<T> {
         match &*self.node {
             Node::Leaf(items) => items.partition_point(is_before),
             Node::Branch(children) => {
-                let child = children[1..].partition_point(|child| child.get(0).is_some_and(&is_before));
+                let child = children[1..].partition_point(|child| child.first().is_some_and(&is_before));
                 children[..child].iter().map(SharedVec::len).sum::<usize>() + children[child].partition_point(is_before)
             }
         }
@@ -144,6 +206,17 @@ impl<T: Clone> SharedVec<T> {
             Node::Branch(children) => {
                 let (child, inside) = locate(children, self.len, index);
                 children[child].get_mut(inside)
+            }
+        }
+    }
+
+    /// Changes the elements from `start` on.
+    pub fn update_from(&mut self, start: usize, change: &mut impl FnMut(&mut T)) {
+        match Arc::make_mut(&mut self.node) {
+            Node::Leaf(items) => items[start..].iter_mut().for_each(change),
+            Node::Branch(children) => {
+                let (first, mut inside) = locate(children, self.len, start);
+                children[first..].iter_mut().for_each(|child| child.update_from(std::mem::take(&mut inside), change))
             }
         }
     }
@@ -275,6 +348,11 @@ mod tests {
                 prop_assert!(tree.range(at / 2..at).rev().eq(model[at / 2..at].iter().rev()));
                 prop_assert_eq!(clone.partition_point(|item| *item < at), at.min(length));
             }
+            prop_assert_eq!((tree.first(), tree.last()), (model.first(), model.last()));
+            let mut copy = tree.clone();
+            copy.update_from(model.len() / 2, &mut |item| *item = 9999);
+            prop_assert_eq!(copy.last_before(|item| *item < 9999), model[..model.len() / 2].last());
+            while copy.release(&mut 3, &|_, _| false) {}
             prop_assert!(model.into_iter().all(|item| tree.remove(0) == item) && tree.is_empty());
             prop_assert!(clone.range(0..length).copied().eq(0..length));
         }

@@ -125,7 +125,7 @@ fn write_full(stream: &Stream, count: usize, reply: &mut Reply<'_>) {
             reply.int(consumer.pending.len() as i64);
             reply.bulk(b"pending");
             reply.array(consumer.pending.len().min(limit));
-            for id in consumer.pending.iter().take(limit) {
+            for id in consumer.pending.keys(..).take(limit) {
                 let pending = group.pending().get(id);
                 reply.array(3);
                 write_id(reply, *id);

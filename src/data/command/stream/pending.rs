@@ -74,7 +74,7 @@ fn write_summary(group: &Group, reply: &mut Reply<'_>) {
     let pending = group.pending();
     reply.array(4);
     reply.int(pending.len() as i64);
-    match (pending.first_key_value(), pending.last_key_value()) {
+    match (pending.first(), pending.last()) {
         (Some((first, _)), Some((last, _))) => {
             write_id(reply, *first);
             write_id(reply, *last);
@@ -107,7 +107,7 @@ fn write_filtered(group: &Group, filter: &Filter<'_>, now: u64, reply: &mut Repl
     let found: Vec<(Id, Pending)> = if start > end {
         Vec::new()
     } else if let Some(owner) = owner {
-        let ids = group.consumer(owner).pending.range(start..=end);
+        let ids = group.consumer(owner).pending.keys(start..=end);
         let entries = ids.filter_map(|id| group.pending().get(id).map(|pending| (*id, *pending)));
         entries.filter(|(_, pending)| is_idle_enough(pending)).take(filter.count).collect()
     } else {

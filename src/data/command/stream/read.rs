@@ -390,7 +390,7 @@ fn history(
     let mut delivery = Delivery::default();
     let max_count = if count == 0 { usize::MAX } else { count };
     let from = id.next().unwrap_or(Id::MAX);
-    let ids: Vec<Id> = group.consumer(consumer).pending.range(from..).take(max_count).copied().collect();
+    let ids: Vec<Id> = group.consumer(consumer).pending.keys(from..).take(max_count).copied().collect();
     reply.array(ids.len());
     for id in ids {
         let mut found = false;

@@ -105,7 +105,7 @@ impl Entry {
         for (name, group) in stream.groups.iter() {
             let position = [group.last_id.ms, group.last_id.seq, group.entries_read.unwrap_or(u64::MAX)];
             self.groups ^= group.consumers().fold(mix_numbers(mix(0, name), &position), |sum, it| mix(sum, &it.name));
-            for (id, pending) in group.pending() {
+            for (id, pending) in group.pending().iter() {
                 let owner = mix(mix(0, name), &group.consumer(pending.consumer).name);
                 self.pending ^= mix_numbers(owner, &[id.ms, id.seq, pending.count]);
             }

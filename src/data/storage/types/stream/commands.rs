@@ -52,7 +52,7 @@ impl StreamCursor {
             self.stage = match self.stage {
                 Stage::Start => {
                     for (name, group) in stream.groups.iter() {
-                        self.pending.extend(group.pending().keys().next().map(|id| Reverse((*id, name.clone()))));
+                        self.pending.extend(group.pending().keys(..).next().map(|id| Reverse((*id, name.clone()))));
                     }
                     Stage::Entries
                 }

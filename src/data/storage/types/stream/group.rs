@@ -1,8 +1,10 @@
-//! Consumer groups and their pending entries lists (PELs).
+//! Consumer groups and their pending entries lists (PELs). All maps are copy-on-write, so a snapshot clones a group in O(1).
 
 use super::Id;
-use std::collections::{BTreeMap, BTreeSet};
+use coreslot_base::heap::Relocator;
+use coreslot_base::shared_map::SharedMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// An entry that was delivered but not yet acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +38,7 @@ pub struct Consumer {
     /// When the consumer last acquired a pending entry by reading or claiming it, in Unix ms.
     pub active: Option<u64>,
     /// The IDs of the consumer's pending entries.
-    pub pending: BTreeSet<Id>,
+    pub pending: SharedMap<Id, ()>,
 }
 
 /// A consumer group.
@@ -46,23 +48,23 @@ pub struct Group {
     pub last_id: Id,
     /// The read counter: the position of `last_id` among all entries ever added to the stream. `None` if it is unknown.
     pub entries_read: Option<u64>,
-    pending: BTreeMap<Id, Pending>,
+    pending: SharedMap<Id, Pending>,
     /// The pending entries by delivery time. This index is built on first use, so only groups that are read with the CLAIM option
     /// have it.
-    by_delivery: Option<BTreeSet<(u64, Id)>>,
-    consumers: BTreeMap<ConsumerNumber, Consumer>,
-    by_name: BTreeMap<Vec<u8>, ConsumerNumber>,
+    by_delivery: Option<SharedMap<(u64, Id), ()>>,
+    consumers: SharedMap<ConsumerNumber, Consumer>,
+    by_name: SharedMap<Arc<[u8]>, ConsumerNumber>,
     next: u32,
 }
 
 /// Approximate bytes per pending entry, in the group's and the consumer's PEL combined.
-const PENDING_BYTES: usize = 120;
+const PENDING_BYTES: usize = 72;
 /// Approximate bytes per entry in the delivery time index.
 const INDEX_BYTES: usize = 40;
 /// Approximate bytes per consumer, excluding its name.
 const CONSUMER_BYTES: usize = 256;
-/// Approximate bytes of the root nodes of a group's B-trees. `heap_bytes` includes them only if the group has consumers.
-const MAP_BYTES: usize = 1400;
+/// Approximate bytes of the root nodes of a group's maps, without and with consumers.
+const MAP_BYTES: [usize; 2] = [150, 750];
 
 impl Group {
     /// Creates a group with no consumers or pending entries.
@@ -70,10 +72,10 @@ impl Group {
         Group {
             last_id,
             entries_read,
-            pending: BTreeMap::new(),
+            pending: SharedMap::default(),
             by_delivery: None,
-            consumers: BTreeMap::new(),
-            by_name: BTreeMap::new(),
+            consumers: SharedMap::default(),
+            by_name: SharedMap::default(),
             next: 0,
         }
     }
@@ -81,19 +83,23 @@ impl Group {
     /// Returns the approximate heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
         let entry = PENDING_BYTES + if self.by_delivery.is_some() { INDEX_BYTES } else { 0 };
-        let maps = if self.consumers.is_empty() { 0 } else { MAP_BYTES };
+        let maps = MAP_BYTES[usize::from(!self.consumers.is_empty())];
         size_of::<Group>() + maps + self.pending.len() * entry + self.consumers.len() * CONSUMER_BYTES
     }
 
     /// Returns all pending entries, ordered by ID.
-    pub fn pending(&self) -> &BTreeMap<Id, Pending> {
+    pub fn pending(&self) -> &SharedMap<Id, Pending> {
         &self.pending
     }
 
     /// Returns the delivery times and IDs of the pending entries, the longest idle first.
     pub fn by_delivery(&mut self) -> impl Iterator<Item = (u64, Id)> {
-        let build = || self.pending.iter().map(|(id, entry)| (entry.delivered, *id)).collect();
-        self.by_delivery.get_or_insert_with(build).iter().copied()
+        let build = || {
+            let mut index = SharedMap::default();
+            self.pending.iter().for_each(|(id, entry)| index.insert((entry.delivered, *id), ()));
+            index
+        };
+        self.by_delivery.get_or_insert_with(build).keys(..).copied()
     }
 
     /// Iterates over the consumers in name order.
@@ -103,8 +109,8 @@ impl Group {
 
     /// Returns the consumer that follows `name` in name order, or the first consumer if `name` is `None`.
     pub fn consumer_after(&self, name: Option<&[u8]>) -> Option<&Consumer> {
-        let after = name.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut next = self.by_name.range::<[u8], _>((after, Bound::Unbounded));
+        let after = name.map_or(Bound::Unbounded, |name| Bound::Excluded(Arc::from(name)));
+        let mut next = self.by_name.range((after, Bound::Unbounded));
         next.next().map(|(_, number)| &self.consumers[number])
     }
 
@@ -129,8 +135,8 @@ impl Group {
         let number = ConsumerNumber(self.next);
         self.next += 1;
         self.consumers
-            .insert(number, Consumer { name: name.to_vec(), seen: now, active: None, pending: BTreeSet::new() });
-        self.by_name.insert(name.to_vec(), number);
+            .insert(number, Consumer { name: name.to_vec(), seen: now, active: None, pending: SharedMap::default() });
+        self.by_name.insert(name.into(), number);
         (number, true)
     }
 
@@ -150,7 +156,7 @@ impl Group {
     /// Removes a consumer and its pending entries. Returns the number of those entries.
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let consumer = self.consumers.remove(&self.by_name.remove(name)?)?;
-        for id in &consumer.pending {
+        for id in consumer.pending.keys(..) {
             self.acknowledge(*id);
         }
         Some(consumer.pending.len())
@@ -158,14 +164,14 @@ impl Group {
 
     /// Assigns a pending entry to a consumer, replacing any previous owner.
     pub fn give(&mut self, id: Id, pending: Pending) {
-        if let Some(old) = self.pending.insert(id, pending) {
+        if let Some(old) = self.pending.replace(id, pending) {
             self.unindex(id, old);
         }
         if let Some(index) = &mut self.by_delivery {
-            index.insert((pending.delivered, id));
+            index.insert((pending.delivered, id), ());
         }
         if let Some(consumer) = self.consumers.get_mut(&pending.consumer) {
-            consumer.pending.insert(id);
+            consumer.pending.insert(id, ());
         }
     }
 
@@ -183,12 +189,22 @@ impl Group {
         }
     }
 
-    /// Frees up to `budget` pending entries. Returns whether any remain.
-    pub fn release(&mut self, budget: usize) -> bool {
-        for _ in 0..budget {
-            let Some(id) = self.pending.keys().next_back().copied() else { break };
-            self.acknowledge(id);
-        }
-        !self.pending.is_empty()
+    /// Frees up to `budget` entries. Returns whether any remain. Afterwards, only `release` may be called.
+    pub fn release(&mut self, mut budget: usize) -> bool {
+        let budget = &mut budget;
+        self.pending.release(budget, |_, _| false)
+            || self.by_delivery.as_mut().is_some_and(|index| index.release(budget, |_, _| false))
+            || self.by_name.release(budget, |_, _| false)
+            || self.consumers.release(budget, |consumer, budget| consumer.pending.release(budget, |_, _| false))
+    }
+
+    pub(super) fn defrag(&mut self, relocator: &mut Relocator) {
+        self.pending.defrag_all(relocator, |_, _| {});
+        self.by_delivery.iter_mut().for_each(|index| index.defrag_all(relocator, |_, _| {}));
+        self.by_name.defrag_all(relocator, |_, _| {});
+        self.consumers.defrag_all(relocator, |consumer, relocator| {
+            relocator.vec(&mut consumer.name);
+            consumer.pending.defrag_all(relocator, |_, _| {});
+        });
     }
 }

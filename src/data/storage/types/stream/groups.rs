@@ -93,6 +93,7 @@ impl Defrag for Groups {
         if part == 0 && self.heap_bytes() <= MAX_RELOCATED {
             relocator.map(&mut self.by_name);
             relocator.vec(&mut self.edited);
+            self.by_name.values_mut().for_each(|group| group.defrag(relocator));
         }
         false
     }

@@ -8,8 +8,9 @@ use crate::codec::input::{Fault, Input};
 use crate::codec::{Error, kind};
 use crate::types::listpack::Listpack;
 use crate::types::stream::{Consumer, ConsumerNumber, Group, Id, Node, Pending, Stream};
+use coreslot_base::shared_map::SharedMap;
 use coreslot_contract::settings::IdempotencyLimits;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// The encoding (-1) of an unknown `entries-read` counter or active time.
@@ -158,9 +159,9 @@ fn put_pending(out: &mut Vec<u8>, group: &Group, last: Option<Id>) -> Option<Id>
 }
 
 /// Writes a batch of a consumer's pending IDs after `last`. Returns the last ID written.
-fn put_claims(out: &mut Vec<u8>, claims: &BTreeSet<Id>, last: Option<Id>) -> Option<Id> {
+fn put_claims(out: &mut Vec<u8>, claims: &SharedMap<Id, ()>, last: Option<Id>) -> Option<Id> {
     let mut last_written = None;
-    for id in claims.range(range_after(last)).take(PENDING_PER_STEP) {
+    for id in claims.keys(range_after(last)).take(PENDING_PER_STEP) {
         out.extend(id.to_bytes());
         last_written = Some(*id);
     }

@@ -88,7 +88,7 @@ fn pending_entry_has_one_owner() {
     let (two, _) = group.consumer_named(b"two", 1);
     group.give(id(1), Pending { consumer: one, delivered: 1, count: 1 });
     group.give(id(1), Pending { consumer: two, delivered: 2, count: 2 });
-    assert!(group.consumer(one).pending.is_empty() && group.consumer(two).pending.contains(&id(1)));
+    assert!(group.consumer(one).pending.is_empty() && group.consumer(two).pending.contains_key(&id(1)));
     assert_eq!(group.remove_consumer(b"two"), Some(1));
     assert!(group.pending().is_empty() && !group.acknowledge(id(1)));
 }
