@@ -7,6 +7,7 @@ use crate::sample::{Source, Wanted, draw_none, sample};
 use coreslot_base::random::Random;
 use coreslot_resp::{Error, Proto, Reply};
 use coreslot_storage::types::hash::{Hash, Pair};
+use std::cell::OnceCell;
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
 pub fn hrandfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -15,13 +16,11 @@ pub fn hrandfield(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let end = wanted.map_or(Ok(usize::MAX), |(wanted, _)| wanted.end_of_reply(exec));
     let mut random = exec.store(key.slot).fork_random();
     match read::<Hash>(exec.stores, exec.db, &key, now)? {
-        Some(hash) => match hash.at(now).living() {
-            None => draw(&mut exec.reply, hash, wanted, end?, &mut random),
-            Some(unexpired) => {
-                draw(&mut exec.reply, &Unexpired(unexpired), wanted, end?, &mut random);
-                expire_lazily(exec, &key, &[]);
-            }
-        },
+        Some(hash) if hash.has_dead(now) => {
+            draw(&mut exec.reply, &Unexpired::of(hash, now), wanted, end?, &mut random);
+            expire_lazily(exec, &key, &[]);
+        }
+        Some(hash) => draw(&mut exec.reply, hash, wanted, end?, &mut random),
         None => draw_none(exec, &key, wanted.is_some()),
     }
     Ok(())
@@ -61,7 +60,20 @@ fn draw<'s, S: Source<Item<'s> = Pair<'s>>>(
 }
 
 /// The unexpired fields of a hash that also has expired ones.
-struct Unexpired<'h>(Vec<Pair<'h>>);
+struct Unexpired<'h> {
+    hash: &'h Hash,
+    now: u64,
+    /// All of them, once they have proved too rare to be found by chance.
+    listed: OnceCell<Vec<Pair<'h>>>,
+}
+
+impl<'h> Unexpired<'h> {
+    const MAX_ATTEMPTS: usize = 200;
+
+    fn of(hash: &'h Hash, now: u64) -> Self {
+        Unexpired { hash, now, listed: OnceCell::new() }
+    }
+}
 
 impl Source for Unexpired<'_> {
     type Item<'s>
@@ -70,19 +82,24 @@ impl Source for Unexpired<'_> {
         Self: 's;
 
     fn size(&self) -> usize {
-        self.0.len()
+        self.hash.at(self.now).len()
     }
 
     fn is_small(&self) -> bool {
-        true
+        self.hash.is_small()
     }
 
     fn all(&self) -> Vec<Pair<'_>> {
-        self.0.clone()
+        self.hash.at(self.now).iter().collect()
     }
 
     fn draw(&self, random: &mut Random) -> Option<Pair<'_>> {
-        if self.0.is_empty() { None } else { self.0.get(random.index(self.0.len())).copied() }
+        let view = Some(self.hash.at(self.now)).filter(|view| !view.is_empty())?;
+        let attempts = if self.listed.get().is_some() || self.is_small() { 0 } else { Self::MAX_ATTEMPTS };
+        let found = (0..attempts)
+            .filter_map(|_| self.hash.random(random))
+            .find(|(field, _)| !view.hides(field.text(&mut itoa::Buffer::new())));
+        found.or_else(|| self.listed.get_or_init(|| view.iter().collect()).get(random.index(view.len())).copied())
     }
 
     fn identity((field, _): Pair<'_>) -> Vec<u8> {

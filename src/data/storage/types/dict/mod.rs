@@ -30,8 +30,8 @@ use smallvec::SmallVec;
 
 /// Average items per bucket above which a bucket is split.
 const MAX_LOAD: usize = 8;
-/// Buckets per segment. Copying a segment of 100-byte items takes 0.2 ms.
-const SEGMENT: usize = 32;
+/// Buckets per segment. A write to a shared dict copies one segment, which is about a page of 100-byte items.
+const SEGMENT: usize = 7;
 /// Average items per bucket below which two buckets are merged.
 const MIN_LOAD: usize = 3;
 /// Hash bits in a cursor. Cursors stay below 2^53, because some clients store them as doubles.
@@ -157,6 +157,17 @@ impl<V: Value> Dict<V> {
     #[inline]
     pub fn get(&self, key: &[u8]) -> Option<V::Of<'_>> {
         self.find(key, self.hasher.hash(key)).map(|(_, value)| V::read(value))
+    }
+
+    pub(crate) fn hash(&self, key: &[u8]) -> u64 {
+        self.hasher.hash(key)
+    }
+
+    /// Iterates over the items whose key has this hash. The dict must not be empty.
+    pub(crate) fn with_hash(&self, hash: u64) -> impl Iterator<Item = (&[u8], V::Of<'_>)> {
+        let bucket = &self.buckets[self.bucket_of(hash)];
+        let items = bucket.candidates(Tag::of(hash)).map(|place| self.pair(bucket.item(&place)));
+        items.filter(move |(key, _)| self.hash(key) == hash).map(|(key, value)| (key, V::read(value)))
     }
 
     /// Starts a staged prefetch of `key`.

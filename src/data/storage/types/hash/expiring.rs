@@ -8,6 +8,12 @@ use crate::key::KeyHasher;
 use crate::types::dict::{Dict, Raw, Value};
 use crate::types::listpack::Entry;
 use coreslot_base::heap::{Defrag, Relocator};
+use coreslot_base::shared_vec::SharedVec;
+
+/// The approximate bytes of `Expiring::order`: its root, and each entry.
+const ORDER_BYTES: (usize, usize) = (88, 24);
+/// The entries of `Expiring::order` that one step of defragmentation visits.
+const DEFRAG_ENTRIES: usize = 64;
 
 /// A dict value that holds a Unix time in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -36,18 +42,16 @@ pub struct Expiring {
     /// All fields, including expired ones.
     pub(super) plain: Hash,
     expiry_times: Dict<Moment>,
-    /// A lower bound on the expiry times.
+    /// The expiry time and hash of each field that has a TTL, sorted.
+    order: SharedVec<(u64, u64)>,
+    /// The first time in `order`.
     earliest: u64,
-    /// The cursor at which `expire_some` resumes its scan of `expiry_times`.
-    cursor: u64,
-    /// The earliest expiry time that was retained or set during the current scan. It replaces `earliest` when the scan completes.
-    next_earliest: u64,
 }
 
 impl Expiring {
     /// Wraps a hash that has no TTLs yet.
     pub(super) fn new(plain: Hash, hasher: KeyHasher) -> Expiring {
-        Expiring { plain, expiry_times: Dict::new(hasher), earliest: u64::MAX, cursor: 0, next_earliest: u64::MAX }
+        Expiring { plain, expiry_times: Dict::new(hasher), order: SharedVec::default(), earliest: u64::MAX }
     }
 
     /// Returns the underlying hash, including expired fields.
@@ -55,7 +59,7 @@ impl Expiring {
         &self.plain
     }
 
-    /// Returns a lower bound on the expiry times.
+    /// Returns the earliest expiry time.
     pub fn earliest(&self) -> u64 {
         self.earliest
     }
@@ -71,13 +75,33 @@ impl Expiring {
     }
 
     pub(super) fn set_deadline(&mut self, field: &[u8], deadline: u64) {
+        self.unlist(field);
         self.expiry_times.insert(field, deadline);
-        (self.earliest, self.next_earliest) = (self.earliest.min(deadline), self.next_earliest.min(deadline));
+        let entry = (deadline, self.expiry_times.hash(field));
+        self.order.insert(self.order.partition_point(|other| *other < entry), entry);
+        self.earliest = self.earliest.min(deadline);
+    }
+
+    /// Removes `field` from `order`. Returns false if it has no TTL.
+    fn unlist(&mut self, field: &[u8]) -> bool {
+        let Some(deadline) = self.deadline(field) else { return false };
+        let entry = (deadline, self.expiry_times.hash(field));
+        let index =
+            if self.order.first() == Some(&entry) { 0 } else { self.order.partition_point(|other| *other < entry) };
+        let removed = self.order.remove(index);
+        debug_assert_eq!(removed, entry, "each TTL is listed");
+        self.earliest = self.order.first().map_or(u64::MAX, |(time, _)| *time);
+        true
+    }
+
+    /// Returns the number of expired fields.
+    pub(super) fn expired(&self, now: u64) -> usize {
+        self.order.partition_point(|(time, _)| *time <= now)
     }
 
     /// Removes the TTL of `field`. Returns false if it had none.
     pub(super) fn clear_deadline(&mut self, field: &[u8]) -> bool {
-        self.expiry_times.remove(field)
+        self.unlist(field) && self.expiry_times.remove(field)
     }
 
     /// Returns whether no field has a TTL.
@@ -90,47 +114,61 @@ impl Expiring {
         self.plain.iter().filter(move |(field, _)| self.deadline_of(*field).is_none_or(|deadline| deadline > now))
     }
 
-    /// Examines about `budget` fields and removes the expired ones. Returns the names of the removed fields and the number of
-    /// fields examined.
+    /// Removes up to `budget` expired fields, oldest first. Returns their names and their number.
     pub(super) fn expire_some(&mut self, now: u64, budget: usize) -> (Vec<Box<[u8]>>, usize) {
-        let (mut expired, mut examined): (Vec<Box<[u8]>>, usize) = (Vec::new(), 0);
-        while examined < budget && self.earliest <= now {
-            if self.cursor == 0 {
-                self.next_earliest = u64::MAX;
-            }
-            let (next_earliest, batch_start) = (&mut self.next_earliest, expired.len());
-            self.cursor = self.expiry_times.scan(self.cursor, |field, deadline| {
-                examined += 1;
-                if deadline <= now {
-                    expired.push(field.into());
-                } else {
-                    *next_earliest = deadline.min(*next_earliest);
-                }
-            });
-            for field in &expired[batch_start..] {
-                self.plain.remove(field);
-                self.expiry_times.remove(field);
-            }
-            if self.cursor == 0 {
-                self.earliest = self.next_earliest;
-            }
+        let mut expired: Vec<Box<[u8]>> = Vec::new();
+        while let Some(&(time, hash)) = self.order.first().filter(|(time, _)| *time <= now && expired.len() < budget) {
+            let found = self.expiry_times.with_hash(hash).find(|(_, deadline)| *deadline == time);
+            let field: Box<[u8]> = found.expect("each listed field has its TTL").0.into();
+            self.plain.remove(&field);
+            self.clear_deadline(&field);
+            expired.push(field);
         }
-        (expired, examined)
+        let count = expired.len();
+        (expired, count)
     }
 
     /// Returns the heap usage in bytes. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
-        size_of::<Expiring>() + self.plain.heap_bytes() + self.expiry_times.heap_bytes()
+        let order = ORDER_BYTES.0 + self.order.len() * ORDER_BYTES.1;
+        size_of::<Expiring>() + order + self.plain.heap_bytes() + self.expiry_times.heap_bytes()
     }
 
     /// Frees up to about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
-        self.expiry_times.release(budget) || self.plain.release(budget)
+        self.order.release(&mut budget.saturating_mul(16), &|_, _| false)
+            || self.expiry_times.release(budget)
+            || self.plain.release(budget)
     }
 }
 
 impl Defrag for Expiring {
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
-        self.plain.defrag(part, relocator) | self.expiry_times.defrag(part, relocator)
+        let end = self.order.len().min((part + 1) * DEFRAG_ENTRIES);
+        (part * DEFRAG_ENTRIES..end).for_each(|index| _ = self.order.defrag_path(index, relocator));
+        (end < self.order.len()) | self.plain.defrag(part, relocator) | self.expiry_times.defrag(part, relocator)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::EncodingConfig;
+
+    #[test]
+    fn expiry_visits_only_the_expired_fields() {
+        let (mut hash, hasher, limits) = (Hash::new(), KeyHasher::new(1), Default::default());
+        for (number, time) in (0..3000_u64).map(|it| (it, 5)).chain((0..3000).map(|it| (it, 10 + it * 7 % 1000))) {
+            hash.set(number.to_string().as_bytes(), b"v", EncodingConfig { limits: &limits, hasher });
+            hash.set_deadline(number.to_string().as_bytes(), time, hasher);
+        }
+        let copy = hash.clone();
+        for step in 0..1000 {
+            let now = 10 + step as u64;
+            assert!(!hash.has_dead(now - 1));
+            assert_eq!([hash.at(now).len(), copy.at(now).len()], [2997 - 3 * step; 2]);
+            assert_eq!([2, 2].map(|budget| hash.expire_some(now, budget).1), [2, 1]);
+        }
+        assert!(hash.is_empty());
     }
 }

@@ -188,8 +188,7 @@ impl Hash {
         expiring.deadline(field).is_some_and(|deadline| deadline <= now) && self.remove(field)
     }
 
-    /// Examines about `budget` fields and removes the expired ones. Returns the names of the removed fields and the number of
-    /// fields examined.
+    /// Removes up to `budget` expired fields. Returns their names and their number.
     pub fn expire_some(&mut self, now: u64, budget: usize) -> (Vec<Box<[u8]>>, usize) {
         let FormMut::Expiring(expiring) = self.form_mut() else { return (Vec::new(), 0) };
         let expired = expiring.expire_some(now, budget);
@@ -437,7 +436,7 @@ pub struct HashAt<'h> {
 impl<'h> HashAt<'h> {
     /// Returns the number of unexpired fields.
     pub fn len(self) -> usize {
-        self.expiring.map_or_else(|| self.hash.len(), |expiring| expiring.unexpired(self.now).count())
+        self.hash.len() - self.expiring.map_or(0, |expiring| expiring.expired(self.now))
     }
 
     /// Returns whether there are no unexpired fields.
