@@ -13,7 +13,7 @@ mod system;
 #[cfg(any(miri, fuzzing))]
 use system as allocator;
 
-pub use allocator::{give_back_in_background, init, purge, stats};
+pub use allocator::{give_back_in_background, init, purge, stats, thread_balance};
 pub use relocator::{Defrag, Relocator};
 
 /// The state of the heap, for all threads together.

@@ -38,6 +38,48 @@ pub fn address_space_is_limited() -> bool {
             || std::fs::read("/proc/sys/vm/overcommit_memory").is_ok_and(|mode| mode.starts_with(b"2")))
 }
 
+/// A large buffer that is read once, from front to back. It returns the pages that have been read to the system.
+#[doc(hidden)]
+pub struct Draining {
+    bytes: Vec<u8>,
+    position: usize,
+    /// A page boundary before which the content is gone.
+    released: usize,
+}
+
+impl Draining {
+    const STEP: usize = 1 << 20;
+
+    pub fn new(bytes: Vec<u8>) -> Draining {
+        Draining { released: bytes.as_ptr().align_offset(page_size()), position: 0, bytes }
+    }
+
+    /// Returns the whole buffer. The bytes before the position are arbitrary.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    #[inline]
+    pub fn advance_to(&mut self, position: usize) {
+        self.position = position;
+        while !cfg!(miri) && position.saturating_sub(self.released) >= 2 * Self::STEP {
+            let pages = &mut self.bytes[self.released..][..Self::STEP];
+            // SAFETY: these are whole pages of the heap, which is anonymous and private. They are borrowed exclusively, and read
+            // as zeroes afterwards.
+            unsafe { libc::madvise(pages.as_mut_ptr().cast(), pages.len(), libc::MADV_DONTNEED) };
+            self.released += Self::STEP;
+        }
+    }
+}
+
+impl io::Read for Draining {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let count = (&self.bytes[self.position..]).read(out)?;
+        self.advance_to(self.position + count);
+        Ok(count)
+    }
+}
+
 /// Anonymous private memory, seen as bytes.
 pub struct Pages(#[cfg(not(miri))] memmap2::MmapMut, #[cfg(miri)] Vec<u8>);
 

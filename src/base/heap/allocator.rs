@@ -95,6 +95,16 @@ pub fn purge() {
     unsafe { sys::mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
 }
 
+/// Returns the bytes that this thread has allocated, minus those that it has freed.
+#[doc(hidden)]
+pub fn thread_balance() -> isize {
+    use tikv_jemalloc_ctl::thread::{ThreadLocal, allocatedp, deallocatedp};
+    thread_local! {
+        static COUNTERS: Option<(ThreadLocal<u64>, ThreadLocal<u64>)> = allocatedp::read().ok().zip(deallocatedp::read().ok());
+    }
+    COUNTERS.with(|it| it.map_or(0, |(allocated, freed)| allocated.get().wrapping_sub(freed.get()) as isize))
+}
+
 /// Measures the heap. This locks each jemalloc arena in turn and so can block, which is why data cores do not call it.
 pub fn stats() -> HeapStats {
     /// For each size class, the number of regions (allocations) that fit in a slab, and the slab size in bytes.

@@ -7,6 +7,10 @@ pub fn give_back_in_background(_: bool) {}
 
 pub fn purge() {}
 
+pub fn thread_balance() -> isize {
+    0
+}
+
 pub fn stats() -> super::HeapStats {
     super::HeapStats::default()
 }

@@ -42,6 +42,11 @@ fn remove_all(json: &mut Json, mut addresses: Vec<Address>, rules: Rules) -> usi
         let (parent, indexes) = (siblings[0].1, siblings.iter().map(|(index, _)| **index as usize));
         let container = value_at(json, parent);
         if container.is_array() || rules.is_valkey() {
+            if siblings.len() > 1 && indexes.clone().is_sorted_by(|one, next| one > next) {
+                json.edit(parent, &Edit::Remove(&Vec::from_iter(indexes)));
+                count += siblings.len();
+                continue;
+            }
             let mut length = container.count();
             // As in Redis, an index that is listed twice removes two elements.
             for index in indexes {

@@ -1,6 +1,6 @@
 //! Encodes RDB lengths and strings.
 
-use lzf_rust::compress;
+use super::lzf::compress;
 
 /// Length encodings, selected by the top two bits of the first byte. Source: Redis 7.0 `rdb.h`.
 pub const BITS_6: u8 = 0;
@@ -17,12 +17,11 @@ pub const INT_32: u8 = 2;
 pub const LZF: u8 = 3;
 
 /// A string is compressed only if it is at least this long and compression saves at least `MIN_BYTES_SAVED` bytes. Redis
-/// compresses strings of 21 bytes or more. The threshold is higher here because the LZF library takes 35 us to clear 256 KiB for
-/// each string, which would add minutes to saving a store of short strings.
+/// compresses strings of 21 bytes or more. The threshold is higher here because short strings rarely repay the time.
 const MIN_LEN_TO_COMPRESS: usize = 1024;
 const MIN_BYTES_SAVED: usize = 4;
 /// The fixed cost of compressing a string, as the number of bytes that could be written in that time.
-const COMPRESSION_COST: usize = 8 * 1024;
+const COMPRESSION_COST: usize = 512;
 /// The longest text that can be a 32-bit integer.
 const MAX_INT_LEN: usize = 11;
 
@@ -88,9 +87,12 @@ fn put_small_int(out: &mut Vec<u8>, value: i32) {
 
 /// Writes `text` compressed. Returns false and writes nothing if that would save too little.
 fn put_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
-    let mut buffer = vec![0; text.len() - MIN_BYTES_SAVED];
-    let Ok(length) = compress(text, &mut buffer) else { return false };
-    put_lzf(out, &buffer[..length], text.len());
+    let mut buffer = Vec::with_capacity(text.len() + text.len() / 16);
+    compress(text, &mut buffer);
+    if buffer.len() + MIN_BYTES_SAVED > text.len() {
+        return false;
+    }
+    put_lzf(out, &buffer, text.len());
     true
 }
 

@@ -187,7 +187,7 @@ impl<'b> Input<'b> {
 
 /// Validates a string length.
 #[inline(always)]
-fn checked_length(length: u64) -> Result<usize, Error> {
+pub(super) fn checked_length(length: u64) -> Result<usize, Error> {
     if length > MAX_STRING_LEN {
         Err(Error::Corrupt("a string exceeds the maximum length"))
     } else {

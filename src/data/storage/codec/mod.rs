@@ -4,6 +4,8 @@
 pub mod batch;
 pub mod encode;
 pub mod input;
+pub(crate) mod long_string;
+mod lzf;
 pub mod module;
 pub mod version;
 

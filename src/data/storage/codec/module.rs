@@ -67,6 +67,11 @@ pub fn put_bytes_head(out: &mut Vec<u8>, length: usize) {
     put_length(out, length as u64);
 }
 
+/// Starts a string field. The caller appends an RDB string.
+pub fn put_bytes_tag(out: &mut Vec<u8>) {
+    out.push(STRING);
+}
+
 pub fn put_end(out: &mut Vec<u8>) {
     out.push(END);
 }
@@ -91,6 +96,10 @@ pub fn read_bytes<'b>(input: &mut Input<'b>) -> Result<Cow<'b, [u8]>, Fault> {
 pub fn read_bytes_head(input: &mut Input<'_>) -> Result<u64, Fault> {
     expect_tag(input, STRING)?;
     input.length()
+}
+
+pub fn read_bytes_tag(input: &mut Input<'_>) -> Result<(), Fault> {
+    expect_tag(input, STRING)
 }
 
 pub fn read_end(input: &mut Input<'_>) -> Result<(), Fault> {

@@ -3,6 +3,9 @@
 use crate::rdb::Error;
 use crate::rdb::input::{Fault, Input};
 
+/// Memory is reserved for a whole item once this many of its bytes have arrived.
+const RESERVED_FROM: usize = 1 << 20;
+
 /// The first bytes of an incomplete item, carried over until the next block arrives.
 #[derive(Default)]
 pub(super) struct Carry {
@@ -28,6 +31,12 @@ impl Carry {
             if carried > 0 {
                 // At least double the carried bytes. Each attempt reparses them, so small steps would take quadratic time.
                 let count = self.wanted.saturating_sub(carried).max(carried).min(block.len());
+                if carried > RESERVED_FROM && self.bytes.capacity() < self.wanted {
+                    // Growing in steps would leave old copies resident. If this fails, the length may be corrupt.
+                    _ = self
+                        .bytes
+                        .try_reserve_exact((self.wanted - carried).saturating_add(block.len().max(RESERVED_FROM)));
+                }
                 self.bytes.extend_from_slice(&block[..count]);
                 *rest = &block[count..];
                 if self.bytes.len() < self.wanted {

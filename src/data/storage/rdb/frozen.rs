@@ -8,10 +8,11 @@
 //! The value is traversed only once. A collection is written in *pieces*, the units into which its type divides it (see
 //! `Pieces`). A step exceeds its budget by at most one piece.
 
-use super::encode::{estimate_write_cost, put_length, put_string};
+use super::encode::{estimate_write_cost, put_string};
 use super::undo::Undo;
 use super::write::Style;
 use crate::codec::batch::{Batch, command};
+use crate::codec::long_string::StringWriter;
 use crate::types::value::Value;
 use crate::types::value::definition::Pieces;
 use coreslot_base::limits;
@@ -33,7 +34,7 @@ pub struct Frozen {
 }
 
 enum Content {
-    String(Arc<Vec<u8>>, Undo),
+    String(Arc<Vec<u8>>, Undo, StringWriter<usize>),
     Pieces(Box<dyn Pieces>),
 }
 
@@ -43,6 +44,11 @@ impl Frozen {
         if value.heap_bytes() <= Threshold::WrittenAtOnce.get() {
             return None;
         }
+        Frozen::of_any_size(value)
+    }
+
+    /// Freezes a collection. Returns `None` if its encoding has no pieces.
+    pub(crate) fn of_any_size(value: Value<'_>) -> Option<Frozen> {
         Some(Frozen { content: Content::Pieces(value.freeze()?), written: 0, header_written: false })
     }
 
@@ -53,14 +59,15 @@ impl Frozen {
 
     /// Freezes the content that a string had before the edits recorded in `undo`.
     pub(crate) fn of_edited(bytes: &Arc<Vec<u8>>, undo: Undo) -> Frozen {
-        Frozen { content: Content::String(bytes.clone(), undo), written: 0, header_written: false }
+        let writer = StringWriter::new(undo.length());
+        Frozen { content: Content::String(bytes.clone(), undo, writer), written: 0, header_written: false }
     }
 
     /// Prepares for an in-place edit of `string`: saves the bytes in `ranges`, and drops this snapshot's reference to the string.
     /// Returns the size of the undo data, and the caller must then call [`end_edit`](Self::end_edit). Returns `None` if this
     /// snapshot does not share `string`, or if the undo data would grow too large.
     pub(crate) fn begin_edit(&mut self, string: &Arc<Vec<u8>>, ranges: &[Range<usize>]) -> Option<usize> {
-        let Content::String(bytes, undo) = &mut self.content else { return None };
+        let Content::String(bytes, undo, _) = &mut self.content else { return None };
         (Arc::ptr_eq(bytes, string) && undo.save(string, ranges)).then(|| {
             *bytes = Arc::default();
             undo.heap_bytes()
@@ -69,20 +76,22 @@ impl Frozen {
 
     /// Shares the edited string again.
     pub(crate) fn end_edit(&mut self, string: Arc<Vec<u8>>) {
-        let Content::String(bytes, _) = &mut self.content else { unreachable!("only strings are edited") };
+        let Content::String(bytes, ..) = &mut self.content else { unreachable!("only strings are edited") };
         *bytes = string;
     }
 
     /// Continues writing the value, without its type byte, until `budget` (see `estimate_write_cost`) is spent or the value is complete.
     /// Returns the work done and whether the value is complete.
     pub fn write(&mut self, out: &mut Vec<u8>, budget: usize, style: Style) -> (usize, bool) {
-        if !std::mem::replace(&mut self.header_written, true) {
-            self.begin(out, style);
+        if let Content::Pieces(pieces) = &self.content
+            && !std::mem::replace(&mut self.header_written, true)
+        {
+            pieces.put_head(out, style);
         }
         let mut work = 0;
         while work < budget {
             let before = out.len();
-            let (string_cost, more) = self.piece(out, budget - work, style);
+            let (string_cost, more) = self.piece(out, style);
             work += string_cost.max(out.len() - before);
             if !more {
                 return (work, true);
@@ -95,7 +104,7 @@ impl Frozen {
     /// bytes. Returns whether the value is complete.
     pub fn write_commands(&mut self, out: &mut Vec<u8>, key: &[u8], budget: usize) -> bool {
         match &mut self.content {
-            Content::String(bytes, undo) => {
+            Content::String(bytes, undo, _) => {
                 // Write the last chunk first, so that the receiver allocates the whole string at once.
                 let (end, mut chunk) = (undo.length() - self.written, Vec::new());
                 let start = end.saturating_sub(string_chunk());
@@ -119,41 +128,32 @@ impl Frozen {
         }
     }
 
-    /// Writes the header: the length or element count.
-    fn begin(&self, out: &mut Vec<u8>, style: Style) {
-        match &self.content {
-            // The string is written uncompressed, because compression cannot be done incrementally.
-            Content::String(_, undo) => put_length(out, undo.length() as u64),
-            Content::Pieces(pieces) => pieces.put_head(out, style),
-        }
-    }
-
     /// Writes one piece. Returns the cost of its strings, and whether more pieces may follow.
-    fn piece(&mut self, out: &mut Vec<u8>, budget: usize, style: Style) -> (usize, bool) {
+    fn piece(&mut self, out: &mut Vec<u8>, style: Style) -> (usize, bool) {
         let mut work = 0;
         let mut put = |out: &mut Vec<u8>, text: &[u8]| {
-            let compressed = style.compressed && text.len() <= Threshold::WrittenAtOnce.get();
+            let compressed = style.compressed && text.len() <= 8 * Threshold::WrittenAtOnce.get();
             work += estimate_write_cost(text.len(), text.len(), compressed);
             put_string(out, text, compressed);
         };
         let number = self.written;
         self.written += 1;
-        let more = match &mut self.content {
-            Content::String(bytes, undo) => {
-                self.written = undo.length().min(number + budget);
-                undo.restore(bytes, number..self.written, out);
-                self.written < undo.length()
+        match &mut self.content {
+            Content::String(bytes, undo, writer) => writer.step(out, style.compressed, |at, count, out| {
+                undo.restore(bytes, std::mem::replace(at, *at + count)..*at, out)
+            }),
+            Content::Pieces(pieces) => {
+                let more = pieces.put_piece(number, out, style, &mut put);
+                (work + pieces.bytes_read(), more)
             }
-            Content::Pieces(pieces) => pieces.put_piece(number, out, style, &mut put),
-        };
-        (work, more)
+        }
     }
 
     /// Frees up to about `budget` unshared elements, and returns whether any remain. Call it once the value is written or
     /// abandoned.
     pub fn release(&mut self, budget: usize) -> bool {
         match &mut self.content {
-            Content::String(bytes, _) => {
+            Content::String(bytes, ..) => {
                 let Some(bytes) = Arc::get_mut(bytes) else { return false };
                 let kept = bytes.len().saturating_sub(limits::FREED_AT_ONCE);
                 bytes.truncate(kept);

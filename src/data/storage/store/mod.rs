@@ -388,12 +388,8 @@ impl Store {
     /// freed, so call [`reclaim`](Store::reclaim) before evicting.
     pub fn used_bytes(&self) -> usize {
         let slabs = self.objects.overhead() + self.long_keys.overhead();
-        self.arena.live()
-            + self.arena.overhead()
-            + slabs
-            + self.used.heap
-            + self.used.bookkeeping
-            + self.observers.bytes()
+        let outside = slabs + self.used.heap + self.used.bookkeeping + self.observers.bytes();
+        (self.arena.live() + self.arena.overhead() + outside).saturating_sub(self.lazy_free.uncounted())
     }
 
     /// Returns whether the arena's address space (32 GiB, or as much as the OS granted) is used up except for a reserve. Ordinary

@@ -10,13 +10,12 @@
 //! | A part of a long string | The overwritten blocks |
 //! | Any other change to a small value | Its serialized record (`queue`) |
 //! | Any other change to a large value | A [frozen](crate::rdb::frozen) copy, which shares the unchanged pieces |
-//! | A flush of its database or slot | The old tables (`kept`). The snapshot is aborted if new data needs that memory. |
+//! | A flush of its database or slot | The old tables (`kept`). If new data needs their memory, it counts as the snapshot's. |
 //!
 //! Invariant: the output contains exactly the keys that existed at the start, once each and in their state at that time.
 //!
 //! Latency: each step has a budget of bytes to process, which it may exceed by one collection element (about 1 ms for an element
-//! of a few megabytes). Freezing a stream copies the pending entries of its consumer groups (1 ms for 50,000). The first write to
-//! each shared piece of a frozen value copies that piece (0.2 ms).
+//! of a few megabytes). The first write to each shared piece of a frozen value copies that piece, which has a few kilobytes.
 
 mod changes;
 mod kept;
@@ -43,11 +42,14 @@ const VISIT_COST: usize = 64;
 /// The minimum budget of a step. It is enough to skip a whole bucket of already captured keys, so that every step advances.
 const MIN_STEP_BUDGET: usize = 2 * ENTRIES_PER_LINE * VISIT_COST;
 
+/// The elements of a written value that a step frees, and the flushed entries that one call measures.
+const RELEASED_AT_ONCE: usize = 256;
+
 /// A snapshot in progress.
 pub struct Snapshot {
     /// The ID assigned by the bus core.
     number: u64,
-    /// The bytes of old data that the snapshot may keep before write commands have to wait. Unrelated to the budget of a step.
+    /// See `Store::snapshot_budget`. Unrelated to the budget of a step.
     budget: usize,
     /// The store's size at the start.
     initial_bytes: usize,
@@ -144,10 +146,9 @@ impl Store {
 
     /// Estimates the additional memory that the snapshot uses, in bytes.
     pub fn snapshot_bytes(&self) -> usize {
-        self.observers
-            .snapshot
-            .as_ref()
-            .map_or(0, |it| it.queue.bytes() + it.notes.original_bytes() + it.notes.bitmap_bytes())
+        self.observers.snapshot.as_ref().map_or(0, |it| {
+            it.queue.bytes() + it.notes.original_bytes() + it.notes.bitmap_bytes() + self.lazy_free.uncounted()
+        })
     }
 
     /// Advances the snapshot by about `budget` bytes and appends the output to `out`. The output selects a database before the
@@ -179,13 +180,20 @@ impl Store {
         }
     }
 
-    /// Aborts the snapshot if it retains flushed data. Returns whether it did.
+    /// Makes room for new data by moving some flushed entries from the store's memory usage to the snapshot's. If the arena
+    /// itself is full, aborts the snapshot instead. Returns false if there are no such entries.
     pub fn snapshot_give_way(&mut self) -> bool {
-        let keeps = self.observers.snapshot.as_ref().is_some_and(|snapshot| !snapshot.flushes.kept.is_empty());
-        if keeps {
+        let Some(mut snapshot) = self.observers.snapshot.take_if(|it| !it.flushes.kept.is_empty()) else {
+            return false;
+        };
+        let bytes =
+            snapshot.flushes.kept.iter_mut().rev().find_map(|kept| kept.measure(self.contents(), RELEASED_AT_ONCE));
+        self.observers.snapshot = Some(snapshot);
+        self.lazy_free.add_uncounted(bytes.unwrap_or(0));
+        if self.is_nearly_full() {
             self.snapshot_end();
         }
-        keeps
+        bytes.is_some() || !self.has_snapshot()
     }
 
     /// Returns whether a snapshot is in progress.
@@ -193,15 +201,24 @@ impl Store {
         self.observers.snapshot.is_some()
     }
 
+    /// Like `snapshot_waiting`, but counts large values in full.
+    #[doc(hidden)]
+    pub fn snapshot_growth(&self) -> usize {
+        let Some(snapshot) = &self.observers.snapshot else { return 0 };
+        let retained = snapshot.queue.retained_bytes() + snapshot.notes.original_bytes() + self.lazy_free.uncounted();
+        retained.saturating_sub(snapshot.initial_bytes.saturating_sub(self.used_bytes()))
+    }
+
     /// Returns the bytes of old data that count toward the snapshot's budget, minus the amount by which the store has shrunk
     /// since the snapshot began.
     pub fn snapshot_waiting(&self) -> usize {
         let Some(snapshot) = &self.observers.snapshot else { return 0 };
         let freed = snapshot.initial_bytes.saturating_sub(self.used_bytes());
-        (snapshot.queue.charged_bytes() + snapshot.notes.original_bytes()).saturating_sub(freed)
+        (snapshot.queue.charged_bytes() + snapshot.notes.original_bytes() + self.lazy_free.uncounted())
+            .saturating_sub(freed)
     }
 
-    /// Returns the bytes of old data that the snapshot may retain before write commands have to wait.
+    /// Returns a [share](limits::SNAPSHOT_SHARE) of the store's size at the start of the snapshot.
     pub fn snapshot_budget(&self) -> usize {
         self.observers.snapshot.as_ref().map_or(0, |snapshot| snapshot.budget)
     }
@@ -214,13 +231,12 @@ impl Snapshot {
         while spent < budget && !complete {
             match self.queue.deliver_records(out) {
                 0 if self.queue.has_large() => {
-                    // End the step even if the value is completed with budget to spare. The output then ends at a record
-                    // boundary, where another core's output can follow.
-                    let mut finished = self.queue.deliver_large(out, budget - spent);
-                    // If the finished value is a string that the store still shares, drop this reference immediately. A reference
-                    // that waited to be freed lazily would force the next edit to copy the string.
-                    store.lazy_free.free_frozen_later(finished.take_if(|value| value.release(1)));
-                    break;
+                    let was_open = self.queue.is_in_record();
+                    let Some((work, mut value)) = self.queue.deliver_large(out, budget - spent) else { break };
+                    // Drop what the store still shares at once. A reference that waited to be freed would make the next edit copy it.
+                    store.lazy_free.free_frozen_later(value.release(RELEASED_AT_ONCE).then_some(value));
+                    // Other cores' output has waited for the end of an open record, so do not begin another.
+                    spent = if was_open { budget } else { spent + work + VISIT_COST };
                 }
                 0 => {
                     complete = self.walk(store, &mut spent, budget);
@@ -351,7 +367,7 @@ impl Snapshot {
 
     /// Queues an entry for output. Returns the bytes to charge to the step's budget.
     fn capture(&mut self, contents: Contents<'_>, db: Db, cell: u32) -> usize {
-        self.queue.capture(contents, db, cell, self.notes.take_original(cell))
+        self.queue.capture(contents, db, cell, self.notes.take_original(cell), Threshold::WrittenAtOnce.get())
     }
 }
 

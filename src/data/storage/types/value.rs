@@ -19,7 +19,7 @@ use crate::codec::module::ModuleId;
 use crate::codec::version::Version;
 use coreslot_base::digest::{Digest, mix};
 use decode::Decoder;
-use definition::{CopyOnWrite, Pieces, ValueType};
+use definition::{Pieces, ValueType};
 use std::sync::Arc;
 
 /// Passes the list of types to `$callback`. A row has the variant of [`Kind`] and [`Object`], the variant of [`Value`], the
@@ -68,10 +68,6 @@ macro_rules! define_kind {
                     $(number if number == Kind::$kind as u64 => Kind::$kind,)*
                     _ => unreachable!("an entry has a known type"),
                 }
-            }
-
-            pub(crate) fn copy_on_write(self) -> CopyOnWrite {
-                match self { $(Kind::$kind => <$type>::COPY_ON_WRITE,)* }
             }
         }
 

@@ -6,12 +6,14 @@ use crate::store::contents::Contents;
 use crate::store::observer::{Interest, Observer, Target};
 use crate::store::values::lazy_free::FlushedTables;
 use coreslot_base::ids::Db;
-use coreslot_base::simulation::RarePath;
+use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_slot::Slot;
 use std::ops::Range;
 
 /// An entry up to this size is serialized even if only its TTL changes: saving just the old expiry time would use no less memory.
 const SMALL_ENTRY: usize = 128;
+/// A collection up to this size is serialized before a change, because a write to a frozen one copies about as much.
+const SMALL_COLLECTION: usize = 8 * 1024;
 
 impl Snapshot {
     /// Returns whether an entry has yet to be *captured*: queued for the snapshot's output.
@@ -22,10 +24,11 @@ impl Snapshot {
     fn preserve(&mut self, &Target { contents, at }: &Target<'_>, extent: Extent<'_>) {
         if self.needs(at) {
             RarePath::SnapshotPreservedValue.reached();
-            self.capture(contents, self.flushes.original(at.db), at.cell);
+            let (db, original) = (self.flushes.original(at.db), self.notes.take_original(at.cell));
+            self.queue.capture(contents, db, at.cell, original, Threshold::WrittenAtOnce.scale(SMALL_COLLECTION));
             self.notes.set_done(at.cell, true);
         }
-        self.queue.record_change(at.cell, extent);
+        self.queue.record_change(contents, at.cell, extent);
     }
 
     /// Saves `ranges` of a long string. Returns false if the whole value has to be preserved instead.
@@ -59,6 +62,7 @@ impl Observer for Option<Box<Snapshot>> {
 
     fn after_write(&mut self, &Target { contents, at }: &Target<'_>, outcome: Outcome) {
         let Some(snapshot) = self else { return };
+        snapshot.queue.end_change(contents, at.cell);
         if outcome == Outcome::Created {
             snapshot.notes.set_done(at.cell, true);
         }
@@ -72,7 +76,10 @@ impl Observer for Option<Box<Snapshot>> {
     }
 
     fn after_relocation(&mut self, from: u32, to: u32) {
-        self.iter_mut().for_each(|snapshot| snapshot.notes.relocate(from, to));
+        if let Some(snapshot) = self {
+            snapshot.notes.relocate(from, to);
+            snapshot.queue.relocate(from, to);
+        }
     }
 
     fn retain_flushed(&mut self, db: Db, slot: Option<Slot>, tables: &mut Option<FlushedTables>) {

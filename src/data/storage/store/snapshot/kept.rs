@@ -1,5 +1,6 @@
 //! Databases and slots that were flushed during a snapshot. Their entries stay in the arena until the snapshot has written them.
 
+use crate::store::contents::Contents;
 use crate::store::table::SlotTable;
 use crate::store::values::lazy_free::FlushedTables;
 use coreslot_base::ids::Db;
@@ -27,7 +28,14 @@ pub struct Kept {
     first: usize,
     /// Slots to skip. They had already been flushed once since the snapshot began, so their keys are newer than the snapshot.
     skipped_slots: BTreeSet<usize>,
-    /// The position of the next entry to write: its table, its line (bucket) and its index among the line's entries.
+    /// The next entry to write, and the next to measure.
+    written: Position,
+    measured: Position,
+}
+
+/// A table, a line (bucket) in it, and an index among the line's entries.
+#[derive(Default)]
+struct Position {
     table: usize,
     line: usize,
     place: usize,
@@ -84,20 +92,33 @@ impl Flushes {
     pub fn keep_database(&mut self, db: Db, first: usize, flushed: FlushedTables) {
         let skipped_slots = self.slots.range((db, first)..(db.next(), 0)).map(|(_, slot)| *slot).collect();
         self.databases.insert(db);
-        self.kept.push(Kept { flushed, db, first, skipped_slots, table: 0, line: 0, place: 0 });
+        self.kept.push(Kept {
+            flushed,
+            db,
+            first,
+            skipped_slots,
+            written: Position::default(),
+            measured: Position::default(),
+        });
     }
 
     /// Retains the tables of a flushed slot. `db` is the database's original number.
     pub fn keep_slot(&mut self, db: Db, slot: usize, flushed: FlushedTables) {
         self.slots.insert((db, slot));
-        self.kept.push(Kept { flushed, db, first: slot, skipped_slots: BTreeSet::new(), table: 0, line: 0, place: 0 });
+        self.kept.push(Kept {
+            flushed,
+            db,
+            first: slot,
+            skipped_slots: BTreeSet::new(),
+            written: Position::default(),
+            measured: Position::default(),
+        });
     }
 }
 
-impl Kept {
-    /// Returns the next entry that may have to be written.
-    pub fn next(&mut self, memory: &[u8]) -> Option<u32> {
-        while let Some(table) = self.flushed.tables().get(self.table) {
+impl Position {
+    fn next(&mut self, tables: &[SlotTable], memory: &[u8]) -> Option<u32> {
+        while let Some(table) = tables.get(self.table) {
             while self.line < table.lines() {
                 let found = entry(table, memory, self.line, self.place);
                 self.place += 1;
@@ -109,6 +130,21 @@ impl Kept {
             (self.table, self.line) = (self.table + 1, 0);
         }
         None
+    }
+}
+
+impl Kept {
+    /// Returns the next entry that may have to be written.
+    pub fn next(&mut self, memory: &[u8]) -> Option<u32> {
+        self.written.next(self.flushed.tables(), memory)
+    }
+
+    /// Returns the size of up to `count` more entries, which the store no longer counts from now on.
+    pub fn measure(&mut self, contents: Contents<'_>, count: usize) -> Option<usize> {
+        let cells = std::iter::from_fn(|| self.measured.next(self.flushed.tables(), contents.arena.memory()));
+        let bytes = cells.take(count).map(|cell| contents.memory_usage(cell)).reduce(usize::saturating_add)?;
+        self.flushed.add_uncounted(bytes);
+        Some(bytes)
     }
 
     /// Returns whether the entries of a slot are to be written.

@@ -7,24 +7,20 @@ use crate::rdb::frozen::Frozen;
 use crate::rdb::write::{self, Record, Style};
 use crate::store::change::Extent;
 use crate::store::contents::Contents;
-use crate::types::value::definition::CopyOnWrite;
 use crate::types::value::{Kind, Value};
+use coreslot_base::heap::thread_balance;
 use coreslot_base::ids::Db;
 use coreslot_base::simulation::{RarePath, Threshold};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The approximate number of bytes that copy-on-write duplicates for one change to a frozen collection.
-const COPIED_PER_CHANGE: usize = 16 * 1024;
-
 /// A value that is serialized in several steps.
 struct Large {
     frame: Frame,
     value: Frozen,
-    kind: Kind,
     cell: u32,
-    /// `size` is the value's memory usage. `unshared` estimates how much of it is no longer shared with the store.
+    /// `size` is the value's memory usage. `unshared` is how much of it only the snapshot uses.
     size: usize,
     unshared: usize,
 }
@@ -60,11 +56,14 @@ pub struct Queue {
     max_charge: usize,
     /// The number of keys captured since the last call to `take_key_count`.
     keys: usize,
+    /// During a write to a `large` value: its index, and the thread's heap balance minus the live value's size. What the write adds
+    /// to that difference is memory that only the snapshot uses.
+    write: Option<(usize, isize)>,
 }
 
 impl Queue {
-    /// Creates an empty queue. Writes have to wait while the snapshot retains more than `budget` bytes. One large value counts
-    /// for at most a quarter of that budget, so that deleting one huge key does not stop all writes.
+    /// Creates an empty queue. One large value is charged at most a quarter of `budget`,
+    /// so that deleting one huge key does not stop all writes.
     pub fn new(style: Style, now: u64, budget: usize) -> Queue {
         Queue { style, now, max_charge: budget / 4, ..Queue::default() }
     }
@@ -75,6 +74,10 @@ impl Queue {
 
     pub fn bytes(&self) -> usize {
         self.sealed_bytes + self.open.capacity() + self.unshared
+    }
+
+    pub fn retained_bytes(&self) -> usize {
+        self.sealed_bytes + self.open.len() + self.unshared
     }
 
     /// Returns the bytes that count toward the budget.
@@ -95,18 +98,31 @@ impl Queue {
         std::mem::take(&mut self.keys)
     }
 
-    /// Serializes or freezes an entry in the state that it had when the snapshot began. Returns the work done, in bytes.
-    pub fn capture(&mut self, contents: Contents<'_>, db: Db, cell: u32, original: Option<Original>) -> usize {
+    /// Serializes or freezes an entry in the state that it had when the snapshot began. A collection is frozen if it
+    /// has more than `max_serialized` bytes. Returns the work done, in bytes.
+    pub fn capture(
+        &mut self,
+        contents: Contents<'_>,
+        db: Db,
+        cell: u32,
+        original: Option<Original>,
+        max_serialized: usize,
+    ) -> usize {
         let Original { expiry, undo } =
             original.unwrap_or_else(|| Original { expiry: contents.expiry(cell), undo: None });
         let (idle, frequency) = contents.usage(cell, self.now);
-        let mut restored = Vec::new();
+        let (mut restored, mut balance) = (Vec::new(), None);
         let mut record =
             Record { key: contents.key(cell), value: contents.value(cell), deadline: expiry, idle, frequency };
         self.keys += 1;
         let frozen = match (contents.outside(cell), undo) {
             (None, _) => None,
-            (Some(at), _) if at.kind != Kind::String => Frozen::of(record.value),
+            (Some(at), _) if at.kind != Kind::String => (record.value.heap_bytes() > max_serialized)
+                .then(|| {
+                    balance = Some(thread_balance());
+                    Frozen::of_any_size(record.value)
+                })
+                .flatten(),
             (Some(at), None) => Frozen::of_string(contents.objects.string(at.number)),
             (Some(at), Some(undo)) if undo.length() > Threshold::WrittenAtOnce.get() => {
                 Some(Frozen::of_edited(contents.objects.string(at.number), *undo))
@@ -126,15 +142,10 @@ impl Queue {
             write::record_head(&mut head, &record, self.style);
             Frame::Record(head)
         };
+        let copied = balance.map_or(0, |before| size_of::<Large>().saturating_add_signed(thread_balance() - before));
         self.numbers.insert(cell, self.first + self.large.len());
-        self.large.push_back(Large {
-            frame,
-            value,
-            kind: contents.kind(cell),
-            cell,
-            size: contents.memory_usage(cell),
-            unshared: 0,
-        });
+        self.large.push_back(Large { frame, value, cell, size: contents.memory_usage(cell), unshared: 0 });
+        self.set_unshared(self.large.len() - 1, copied);
         0
     }
 
@@ -157,8 +168,8 @@ impl Queue {
     }
 
     /// Accounts for a change to a captured entry: seals the `open` buffer if it is full and, if the entry is a queued large
-    /// value, updates the estimate of its unshared bytes.
-    pub(super) fn record_change(&mut self, cell: u32, extent: Extent<'_>) {
+    /// value, starts to measure what the change unshares.
+    pub(super) fn record_change(&mut self, contents: Contents<'_>, cell: u32, extent: Extent<'_>) {
         if self.open.len() >= Threshold::SnapshotPart.get() {
             self.sealed_bytes += self.open.len();
             self.sealed.push_back(self.open.clone());
@@ -166,14 +177,26 @@ impl Queue {
             self.selected = None;
         }
         let Some(index) = self.numbers.get(&cell).map(|number| number - self.first) else { return };
-        let large = &self.large[index];
-        let unshared = match large.kind.copy_on_write() {
-            _ if extent == Extent::Whole => large.size,
-            CopyOnWrite::Whole => large.size,
-            CopyOnWrite::Ends => large.unshared.max(COPIED_PER_CHANGE),
-            CopyOnWrite::Piece => large.unshared + COPIED_PER_CHANGE,
-        };
-        self.set_unshared(index, unshared.min(large.size));
+        if extent == Extent::Whole || contents.kind(cell) == Kind::String {
+            self.numbers.remove(&cell);
+            self.set_unshared(index, self.large[index].size);
+        } else {
+            self.write = Some((index, thread_balance() - contents.memory_usage(cell) as isize));
+        }
+    }
+
+    pub(super) fn end_change(&mut self, contents: Contents<'_>, cell: u32) {
+        let Some((index, before)) = self.write.take() else { return };
+        let (Large { size, unshared, .. }, after) =
+            (&self.large[index], thread_balance() - contents.memory_usage(cell) as isize);
+        self.set_unshared(index, unshared.saturating_add_signed(after - before).min(*size));
+    }
+
+    pub(super) fn relocate(&mut self, from: u32, to: u32) {
+        if let Some(number) = self.numbers.remove(&from) {
+            self.numbers.insert(to, number);
+            self.large[number - self.first].cell = to;
+        }
     }
 
     fn set_unshared(&mut self, index: usize, bytes: usize) {
@@ -210,20 +233,21 @@ impl Queue {
         out.len() - before
     }
 
-    /// Appends about `budget` bytes of the first large value to `out`. Once the value is fully written, returns it for the caller
-    /// to free.
-    pub fn deliver_large(&mut self, out: &mut Vec<u8>, budget: usize) -> Option<Frozen> {
+    /// Appends about `budget` bytes of the first large value to `out`. Once the value is fully written, returns the work done,
+    /// and the value for the caller to free.
+    pub fn deliver_large(&mut self, out: &mut Vec<u8>, budget: usize) -> Option<(usize, Frozen)> {
+        let start = out.len();
         let Large { frame, value, .. } = self.large.front_mut()?;
-        let is_complete = match frame {
+        let (work, is_complete) = match frame {
             Frame::Record(head) => {
                 out.append(head);
-                value.write(out, budget, self.style).1
+                value.write(out, budget, self.style)
             }
             Frame::Commands(db, key, expiry) => {
                 commands::select(out, *db);
                 let is_complete = value.write_commands(out, key, budget);
                 commands::put_expiry(out, key, expiry.filter(|_| is_complete));
-                is_complete
+                (out.len() - start, is_complete)
             }
         };
         if !is_complete {
@@ -232,9 +256,11 @@ impl Queue {
         }
         self.set_unshared(0, 0);
         let large = self.large.pop_front()?;
-        self.numbers.remove(&large.cell);
+        if self.numbers.get(&large.cell) == Some(&self.first) {
+            self.numbers.remove(&large.cell);
+        }
         self.first += 1;
-        Some(large.value)
+        Some((work, large.value))
     }
 
     /// Returns the values that were not delivered, to be freed.

@@ -317,15 +317,18 @@ fn flushed_data_is_freed_on_completion_or_abort() {
         while store.reclaim(1) {}
         assert!(store.arena.live() > 1000 * 100);
         let mut out = Vec::new();
+        let used = store.used_bytes();
+        while store.snapshot_give_way() {}
+        assert!(store.snapshot_bytes() > 1000 * 100 && store.used_bytes() < used - 1000 * 100);
         if aborts {
-            assert!(store.snapshot_give_way() && !store.snapshot_give_way());
+            store.snapshot_end();
             assert_eq!(store.snapshot_step(1000, &mut out).progress, Progress::Lost);
         } else {
             while store.snapshot_step(1000, &mut out).progress == Progress::More {}
             assert!(parse_snapshot(&out) == initial);
         }
         while store.reclaim(1) {}
-        assert_eq!(store.arena.live(), 0);
+        assert_eq!((store.arena.live(), store.lazy_free.uncounted()), (0, 0));
     }
 }
 

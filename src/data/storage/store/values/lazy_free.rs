@@ -38,6 +38,8 @@ pub struct LazyFree {
     lists: Vec<Chunks<u32>>,
     /// Tables that no longer own arena memory. Only the vectors remain to be freed.
     tables: Vec<Vec<SlotTable>>,
+    /// The sum of `FlushedTables::uncounted`, including the tables that a snapshot still has.
+    uncounted: usize,
 }
 
 /// The tables of a flushed slot or database. The arena remains in use, so their entries are freed individually.
@@ -48,12 +50,18 @@ pub struct FlushedTables {
     line: usize,
     /// The database whose expiry index still lists these entries.
     indexed_in: Option<Db>,
+    /// The bytes of the remaining entries that do not count toward `maxmemory`, because a snapshot has retained them.
+    uncounted: usize,
 }
 
 impl FlushedTables {
     /// Wraps `tables` for freeing. `indexed_in` is the database whose expiry index still lists their entries.
     pub fn new(tables: Vec<SlotTable>, indexed_in: Option<Db>) -> FlushedTables {
-        FlushedTables { tables, table: 0, line: 0, indexed_in }
+        FlushedTables { tables, table: 0, line: 0, indexed_in, uncounted: 0 }
+    }
+
+    pub fn add_uncounted(&mut self, bytes: usize) {
+        self.uncounted += bytes;
     }
 
     /// Returns the tables. Valid only before freeing starts.
@@ -77,6 +85,15 @@ impl FlushedTables {
 }
 
 impl LazyFree {
+    #[inline]
+    pub fn uncounted(&self) -> usize {
+        self.uncounted
+    }
+
+    pub fn add_uncounted(&mut self, bytes: usize) {
+        self.uncounted += bytes;
+    }
+
     /// Frees an object immediately, or queues it if it is slow to free.
     pub fn free_later(&mut self, object: Object) {
         // A string that can be freed in one step is freed immediately, so that the next value reuses its memory instead of
@@ -108,7 +125,7 @@ impl LazyFree {
 
     /// Takes over the pending work of `other`.
     pub fn inherit(&mut self, other: &mut LazyFree) {
-        let LazyFree { objects, frozen, freed, flushed, slabs, long_keys, lists, tables } = other;
+        let LazyFree { objects, frozen, freed, flushed, slabs, long_keys, lists, tables, uncounted: _ } = other;
         debug_assert!(flushed.is_empty(), "flushed entries cannot move to another arena");
         self.objects.append(objects);
         self.frozen.append(frozen);
@@ -150,6 +167,7 @@ impl LazyFree {
 
     /// Records that the arena was cleared, so the queued tables have no entries left to free.
     pub fn forget_flushed(&mut self) {
+        self.uncounted = 0;
         self.tables.extend(self.flushed.drain(..).map(|flushed| flushed.tables));
     }
 
@@ -244,6 +262,15 @@ impl Store {
                     line[count] = handle;
                     count += 1;
                 }
+                if flushed.uncounted > 0 {
+                    let bytes = line[..count]
+                        .iter()
+                        .map(|cell| self.contents().memory_usage(*cell))
+                        .sum::<usize>()
+                        .min(flushed.uncounted);
+                    (flushed.uncounted, self.lazy_free.uncounted) =
+                        (flushed.uncounted - bytes, self.lazy_free.uncounted - bytes);
+                }
                 line[..count].iter().for_each(|&handle| self.discard(flushed.indexed_in, handle));
                 entries += count;
                 flushed.line += 1;
@@ -257,6 +284,7 @@ impl Store {
         if flushed.table < flushed.tables.len() {
             self.lazy_free.flushed.push(flushed);
         } else {
+            self.lazy_free.uncounted -= flushed.uncounted;
             self.lazy_free.free_tables_later(flushed.tables);
         }
         true

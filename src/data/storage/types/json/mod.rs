@@ -1,8 +1,8 @@
 //! JSON documents, stored as minified text.
 //!
 //! A small document is one string. In a large one, each array or object above 1 KiB is a *tree*: a list of chunks. Each chunk
-//! holds either the text of consecutive members or one nested tree. Reading a whole document copies its chunks, and reading or
-//! changing a field touches one chunk. Snapshots share the chunks.
+//! holds the text of consecutive members, packed numbers or one nested tree. Reading a whole document copies its chunks, and reading
+//! or changing a field touches one chunk. Snapshots share the chunks.
 //!
 //! All stored text is *canonical*, as [`parse`] writes it: valid, without whitespace or duplicate names, and with one spelling
 //! for each string and number. Scanning it therefore needs no checks, and equal strings have equal bytes.
@@ -23,6 +23,7 @@ mod tree;
 mod tests;
 
 use coreslot_base::heap::{Defrag, Relocator, rounded};
+use coreslot_base::pages::Draining;
 use std::ops::Range;
 use std::sync::Arc;
 pub(crate) use tree::Cursor;
@@ -56,6 +57,8 @@ pub enum Node<'a> {
     Text(&'a [u8]),
     /// A large array or object.
     Tree(&'a Arc<Tree>),
+    /// An element of a packed array.
+    Number(scalar::Number),
 }
 
 /// An element of an array, or a member of an object.
@@ -76,6 +79,8 @@ pub enum Edit<'a> {
     Splice(Range<usize>, &'a [Member<'a>]),
     /// Appends members to an array or object. Unlike `Splice`, it does not scan the existing members to find the position.
     Append(&'a [Member<'a>]),
+    /// Removes the members at these indexes, which must be strictly descending.
+    Remove(&'a [usize]),
 }
 
 impl<'a> Member<'a> {
@@ -96,11 +101,12 @@ impl<'a> Member<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Returns the first byte of the value's text, which determines its type.
+    /// Returns the first byte of the value's text, which determines its type. For a packed number, it is always `0`.
     #[inline]
     pub fn first_byte(self) -> u8 {
         match self {
             Node::Text(text) => text[0],
+            Node::Number(_) => b'0',
             Node::Tree(tree) => tree.brackets()[0],
         }
     }
@@ -124,6 +130,7 @@ impl<'a> Node<'a> {
     pub fn size(self) -> usize {
         match self {
             Node::Text(text) => text.len(),
+            Node::Number(number) => number.with_text(<[u8]>::len),
             Node::Tree(tree) => tree.size(),
         }
     }
@@ -132,7 +139,7 @@ impl<'a> Node<'a> {
     pub fn count(self) -> usize {
         match self {
             Node::Text(text) if self.is_container() && text.len() > 2 => text::commas(text) + 1,
-            Node::Text(_) => 0,
+            Node::Text(_) | Node::Number(_) => 0,
             Node::Tree(tree) => tree.count(),
         }
     }
@@ -140,10 +147,8 @@ impl<'a> Node<'a> {
     /// Iterates over the members in `range`, which may extend past the end.
     pub fn range(self, range: Range<usize>) -> impl Iterator<Item = Member<'a>> {
         let mut flat = text::members(if let Node::Text(text) = self { text } else { b"[]" }).skip(range.start);
-        range.map_while(move |index| match self {
-            Node::Text(_) => flat.next(),
-            Node::Tree(tree) => tree.member(index),
-        })
+        let mut reader = if let Node::Tree(tree) = self { Some(tree.reader()) } else { None };
+        range.map_while(move |index| reader.as_mut().map_or_else(|| flat.next(), |read| read(index)))
     }
 
     /// Iterates over all members.
@@ -155,6 +160,7 @@ impl<'a> Node<'a> {
     pub fn member(self, index: usize) -> Option<Member<'a>> {
         match self {
             Node::Text(text) => text::members(text).nth(index),
+            Node::Number(_) => None,
             Node::Tree(tree) => tree.member(index),
         }
     }
@@ -163,6 +169,7 @@ impl<'a> Node<'a> {
     pub fn find(self, name: &[u8]) -> Option<(usize, Node<'a>)> {
         let (index, member) = match self {
             _ if !self.is_object() => None,
+            Node::Number(_) => None,
             Node::Text(text) => text::members(text).enumerate().find(|(_, member)| member.name() == name),
             Node::Tree(tree) => tree.find(name),
         }?;
@@ -178,13 +185,16 @@ impl<'a> Node<'a> {
     pub fn for_each_piece(self, put: &mut impl FnMut(&[u8])) {
         match self {
             Node::Text(text) => put(text),
+            Node::Number(number) => number.with_text(put),
             Node::Tree(tree) => tree.for_each_piece(put),
         }
     }
 
     /// Appends the value's text to `out`.
     pub fn write(self, out: &mut Vec<u8>) {
-        out.reserve(self.size());
+        if let Node::Tree(tree) = self {
+            out.reserve(tree.size());
+        }
         self.for_each_piece(&mut |piece| out.extend_from_slice(piece));
     }
 
@@ -198,6 +208,9 @@ impl<'a> Node<'a> {
     /// Compares two values, ignoring the order of object members. An integer does not equal a float.
     pub fn equals(self, other: Node<'_>) -> bool {
         match (self, other) {
+            (Node::Number(number), other) | (other, Node::Number(number)) => {
+                other.as_number() == Some(number) && number.with_text(|text| other.equals(Node::Text(text)))
+            }
             _ if self.size() != other.size() || self.first_byte() != other.first_byte() => false,
             (Node::Text(text), Node::Text(other)) if text == other => true,
             // If all members match and the sizes are equal, `other` has no additional members.
@@ -217,9 +230,24 @@ impl Json {
         Json(match value {
             Node::Text(text) if tree::is_large(text) => Root::Tree(Tree::build(text)),
             Node::Text(text) => Root::Text(text.into()),
+            Node::Number(_) => Root::Text(value.to_text().into()),
             Node::Tree(tree) if tree.is_small() => Root::Text(value.to_text().into()),
             Node::Tree(tree) => Root::Tree(tree.clone()),
         })
+    }
+
+    /// Parses a document. A huge input, and then its canonical text, are freed while they are read.
+    pub(crate) fn load(input: Vec<u8>) -> Result<Json, serde_json::Error> {
+        const HUGE: usize = 4 << 20;
+        if input.len() < HUGE {
+            return parse::parse(&input, None).map(|parsed| Json::new(parsed.node()));
+        }
+        let text = parse::parse_draining(input)?;
+        Ok(Json(if tree::is_large(&text) {
+            Root::Tree(Tree::build_at(&mut Draining::new(text), 0))
+        } else {
+            Root::Text(text.into())
+        }))
     }
 
     /// Returns the whole document.
@@ -312,11 +340,11 @@ impl Defrag for Json {
         match &mut self.0 {
             Root::Text(text) => text.defrag(part, relocator),
             Root::Tree(tree) => {
-                // Each call defragments one byte range of the text. Finding that range takes time linear in the number of chunks,
+                // Each call defragments one range of the heap bytes. Finding that range takes time linear in the number of chunks,
                 // so a huge document uses longer ranges to limit the number of calls.
-                let length = (tree.size() / 1024).max(32 * 1024);
+                let length = (tree.heap_bytes() / 1024).max(32 * 1024);
                 Tree::defrag(tree, part * length..(part + 1) * length, relocator);
-                (part + 1) * length < tree.size()
+                (part + 1) * length < tree.heap_bytes()
             }
         }
     }

@@ -3,6 +3,7 @@
 use super::scalar::{Number, put_string};
 use super::{MAX_DEPTH, Node, text};
 use coreslot_base::hash::RandomState;
+use coreslot_base::pages::Draining;
 use half::{bf16, f16};
 use indexmap::IndexMap;
 use serde_core::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -42,7 +43,7 @@ pub enum Precision {
 impl Precision {
     /// Rounds `number` to this format, and returns a value with few decimal digits that rounds to the same result. Returns an
     /// infinity if `number` is out of the format's range.
-    fn round(self, number: f64) -> f64 {
+    pub(super) fn round(self, number: f64) -> f64 {
         let narrow = |number: f64| match self {
             Precision::F16 => f16::from_f64(number).to_f64(),
             _ => bf16::from_f64(number).to_f64(),
@@ -62,9 +63,27 @@ impl Precision {
 
 /// Parses one JSON value. If a name occurs twice in an object, it keeps its first position and its last value.
 pub fn parse(input: &[u8], precision: Option<Precision>) -> Result<Parsed, serde_json::Error> {
-    let mut parser = serde_json::Deserializer::from_str(str::from_utf8(input).map_err(de::Error::custom)?);
+    canonicalize(
+        serde_json::Deserializer::from_str(str::from_utf8(input).map_err(de::Error::custom)?),
+        input.len(),
+        precision,
+    )
+}
+
+/// Returns the canonical text of a huge input, which is freed while it is read.
+pub(super) fn parse_draining(input: Vec<u8>) -> Result<Vec<u8>, serde_json::Error> {
+    let (length, reader) = (input.len(), std::io::BufReader::new(Draining::new(input)));
+    Ok(canonicalize(serde_json::Deserializer::from_reader(reader), length, None)?.text)
+}
+
+#[inline]
+fn canonicalize<'de>(
+    mut parser: serde_json::Deserializer<impl serde_json::de::Read<'de>>,
+    length: usize,
+    precision: Option<Precision>,
+) -> Result<Parsed, serde_json::Error> {
     parser.disable_recursion_limit();
-    let mut writer = Writer { out: Vec::with_capacity(input.len() + 1), depth: 0, deepest: 0, precision };
+    let mut writer = Writer { out: Vec::with_capacity(length + 1), depth: 0, deepest: 0, precision };
     writer.deserialize(&mut parser)?;
     parser.end()?;
     Ok(Parsed { text: writer.out, depth: writer.deepest })

@@ -35,6 +35,9 @@ impl Number {
 impl<'a> Node<'a> {
     /// Returns the value if it is a number.
     pub fn as_number(self) -> Option<Number> {
+        if let Node::Number(number) = self {
+            return Some(number);
+        }
         let Node::Text(text @ [b'-' | b'0'..=b'9', ..]) = self else { return None };
         parse_i64(text).map(Number::Integer).or_else(|| str::from_utf8(text).ok()?.parse().ok().map(Number::Float))
     }
@@ -59,6 +62,7 @@ impl<'a> Node<'a> {
             (b't' | b'f', _) => "boolean",
             (b'n', _) => "null",
             (_, Node::Text(text)) if text.contains(&b'.') || text.contains(&b'e') => "number",
+            (_, Node::Number(Number::Float(_))) => "number",
             _ => "integer",
         }
     }

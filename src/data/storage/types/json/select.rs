@@ -256,7 +256,7 @@ impl<'d> Selector<'d> {
     }
 
     fn compare(&mut self, left: Node<'_>, operator: Operator, right: Node<'_>) -> Budgeted<bool> {
-        let is_same_type = left.first_byte() == right.first_byte();
+        let is_same_type = left.first_byte() == right.first_byte() && !matches!(left, Node::Number(_));
         self.charge(1 + if is_same_type { (left.size() + right.size()) / BYTES_PER_UNIT } else { 0 })?;
         let holds = match operator {
             Operator::Matches

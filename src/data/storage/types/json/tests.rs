@@ -16,13 +16,30 @@ fn values() -> impl Strategy<Value = Value> {
     ];
     let wide =
         (0..150).prop_map(|count| Value::Object((0..count).map(|it| (format!("name{it}"), it.into())).collect()));
-    let long = (0..800).prop_map(|count| Value::from_iter(0..count));
-    prop_oneof![20 => scalars, 1 => wide, 1 => long].prop_recursive(3, 60, 8, move |inner| {
+    let long = (0..1500_i64, 0..8_i64, 50..3000_i64)
+        .prop_map(|(count, kind, run)| Value::from_iter((0..count).map(|it| number(kind + it / run, it))));
+    prop_oneof![20 => scalars, 1 => wide, 3 => long].prop_recursive(3, 60, 8, move |inner| {
         prop_oneof![
             prop::collection::vec(inner.clone(), 0..10).prop_map(Value::from),
             prop::collection::vec((strings(), inner), 0..10).prop_map(Value::from_iter),
         ]
     })
+}
+
+fn number(kind: i64, seed: i64) -> Value {
+    let float = (seed as f64).sin();
+    match kind % 8 {
+        0 => seed.into(),
+        1 => (-seed).pow(5).into(),
+        2 => (seed as f64 / -4.0).into(),
+        3 => (seed as f64 / 100.0).into(),
+        4 => f64::from(float as f32).into(),
+        5 => {
+            serde_json::from_str(ryu::Buffer::new().format(float as f32 * 10_f32.powi(seed as i32 % 30 - 12))).unwrap()
+        }
+        6 => float.into(),
+        _ => (u64::MAX - seed as u64).into(),
+    }
 }
 
 fn document(text: &str) -> Json {
@@ -59,6 +76,11 @@ fn edit_both(json: &mut Json, mut model: &mut Value, route: &[usize], choice: us
     }
     let (count, index) = (node.count(), choice / 8 % (node.count() + 1));
     match (model, choice % 8) {
+        (Value::Array(elements), 0) => {
+            let indexes = Vec::from_iter((index / 2..count).rev().filter(|it| it % (choice % 700 + 1) < 3));
+            indexes.iter().for_each(|it| _ = elements.remove(*it));
+            json.edit(&address, &Edit::Remove(&indexes));
+        }
         (Value::Array(elements), 0..7) => {
             let (range, added) = (index..count.min(index + [0, 0, 1, 1, 2, 9, 500][choice % 8]), choice % 3);
             elements.splice(range.clone(), vec![new; added]);
@@ -166,4 +188,36 @@ fn memory_stays_close_to_text_size_under_edits() {
         json.edit(&[], &Edit::Splice(index..index + 1, &[]));
     }
     assert!(json.heap_bytes() < json.root().size() * 2, "{}", json.heap_bytes());
+}
+
+#[test]
+fn numeric_arrays_are_packed_and_keep_their_text() {
+    use super::parse::Precision::{Bf16, F16, F32};
+    let plain = [(0, 2), (1, 8), (2, 2), (4, 4), (5, 4), (6, 8)].map(|(kind, width)| (kind, None, width));
+    for (kind, precision, width) in plain.into_iter().chain([(6, Some(F32), 4), (6, Some(F16), 2), (6, Some(Bf16), 2)])
+    {
+        let parsed =
+            parse(Value::from_iter((0..1536).map(|it| number(kind, it))).to_string().as_bytes(), precision).unwrap();
+        let (mut appended, mut prepended, elements) =
+            (document("[]"), document("[]"), Vec::from_iter(parsed.node().members()));
+        elements.chunks(1).for_each(|one| appended.edit(&[], &Edit::Append(one)));
+        elements.rchunks(1).for_each(|one| prepended.edit(&[], &Edit::Splice(0..0, one)));
+        for json in [Json::new(parsed.node()), appended, prepended] {
+            assert!(json.root().to_text() == parsed.node().to_text() && json.root().equals(parsed.node()));
+            assert!(json.heap_bytes() <= 1536 * width * 6 / 5, "{kind} {precision:?}: {}", json.heap_bytes());
+        }
+    }
+}
+
+#[test]
+fn a_huge_document_loads_and_a_change_to_its_clone_copies_little() {
+    let members = Vec::from_iter((0..40_000).map(|it| format!(r#""name{it}":["{it:0100}",1.5]"#)));
+    let text = format!(r#"{{"all":{{{}}}}}"#, members.join(","));
+    let json = Json::load(text.clone().into()).unwrap();
+    let (before, mut copy) = (coreslot_base::heap::thread_balance(), json.clone());
+    copy.edit(&[0, 777], &Edit::Replace(Node::Text(b"1")));
+    copy.edit(&[0], &Edit::Append(&[Member { label: b"\"new\":", value: Node::Text(b"1") }]));
+    assert!(coreslot_base::heap::thread_balance() - before < 20_000);
+    assert_eq!([&json, &copy].map(|it| it.root().at(&[0]).unwrap().find(b"new").map(|it| it.0)), [None, Some(40_000)]);
+    assert!(json.root().to_text() == text.as_bytes());
 }

@@ -145,6 +145,17 @@ pub fn edited(label: &[u8], text: &[u8], address: &[u32], edit: &Edit<'_>) -> Ve
             }
             out.extend(target.last());
         }
+        Edit::Remove(indexes) => {
+            out.push(target[0]);
+            for (_, member) in
+                members(target).enumerate().filter(|(index, _)| indexes.binary_search_by(|it| index.cmp(it)).is_err())
+            {
+                member.write(&mut out);
+                out.push(b',');
+            }
+            out.pop_if(|last| *last == b',');
+            out.extend(target.last());
+        }
         Edit::Splice(range, inserted) => {
             // Sizes include a separator after each member.
             let mut sizes = members(target).map(|member| member.label.len() + member.value.size() + 1);

@@ -2,7 +2,7 @@
 
 use super::Object;
 use super::decode::{Built, Decoder, with_header};
-use super::definition::{CopyOnWrite, Pieces, PutString, ValueType};
+use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::module::ModuleId;
 use crate::codec::version::Version;
@@ -16,7 +16,6 @@ impl ValueType for Bloom {
 
     const NAME: &str = rdb::NAME;
     const REDIS_TYPE: u32 = 5;
-    const COPY_ON_WRITE: CopyOnWrite = CopyOnWrite::Piece;
 
     fn encoding(&self) -> &'static str {
         "raw"

@@ -7,6 +7,7 @@
 use super::Object;
 use crate::codec::Error;
 use crate::codec::input::{Fault, Input};
+use crate::codec::long_string::StringReader;
 use crate::types::hash::template::Templates;
 use crate::types::listpack::Entry;
 use crate::types::{EncodingConfig, ziplist};
@@ -27,7 +28,8 @@ pub type Decoder =
 
 /// Returns a decoder for a value that is one string.
 pub fn packed(build: impl Fn(Vec<u8>, EncodingConfig<'_>) -> Result<Built, Error> + Send + 'static) -> Decoder {
-    Box::new(move |input, _, encoding| Ok(Some(build(input.string()?.into_owned(), encoding)?)))
+    let mut reader = StringReader::default();
+    Box::new(move |input, _, encoding| Ok(reader.read(input)?.map(|bytes| build(bytes, encoding)).transpose()?))
 }
 
 /// Returns a decoder for an element count followed by the elements.

@@ -22,8 +22,6 @@ pub trait ValueType {
     const NAME: &str;
     /// Redis's `OBJ_*` number, which is part of the digest.
     const REDIS_TYPE: u32;
-    /// How much a write copies while a snapshot shares the value.
-    const COPY_ON_WRITE: CopyOnWrite;
 
     /// Returns the reply of OBJECT ENCODING.
     fn encoding(&self) -> &'static str;
@@ -113,17 +111,6 @@ impl<T> SlabEntry<T> for Option<T> {
 /// The owned form of a type.
 pub type Owned<T> = <T as ValueType>::Owned;
 
-/// How much of a value a write copies while a snapshot shares that value. Snapshots use this to estimate their memory.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum CopyOnWrite {
-    /// The first write copies everything.
-    Whole,
-    /// Each write copies only the part of the value that it modifies.
-    Piece,
-    /// Like `Piece`, but writes usually modify the head or the tail, so few parts are copied.
-    Ends,
-}
-
 /// Writes an RDB string, and charges it to the budget of a snapshot step.
 pub type PutString<'a> = &'a mut dyn FnMut(&mut Vec<u8>, &[u8]);
 
@@ -134,6 +121,11 @@ pub trait Pieces: Send {
 
     /// Writes a piece in RDB format. Returns false when the value is complete.
     fn put_piece(&mut self, number: usize, out: &mut Vec<u8>, style: Style, put: PutString<'_>) -> bool;
+
+    /// Returns the bytes that the last `put_piece` has read without passing them to `put`.
+    fn bytes_read(&self) -> usize {
+        0
+    }
 
     /// Writes a piece as commands. Returns false when the value is complete.
     fn put_piece_commands(&mut self, number: usize, batch: &mut Batch<'_>) -> bool;

@@ -2,7 +2,7 @@
 
 use super::Object;
 use super::decode::{Built, Decoder, counted, packed, with_header, ziplist_entries};
-use super::definition::{CopyOnWrite, Pieces, PutString, ValueType};
+use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::encode::{put_length, put_string};
 use crate::codec::input::{Fault, Input};
@@ -22,7 +22,6 @@ impl ValueType for Hash {
 
     const NAME: &str = "hash";
     const REDIS_TYPE: u32 = 4;
-    const COPY_ON_WRITE: CopyOnWrite = CopyOnWrite::Piece;
 
     fn encoding(&self) -> &'static str {
         Hash::encoding(self)

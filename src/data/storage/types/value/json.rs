@@ -2,17 +2,16 @@
 
 use super::Object;
 use super::decode::{Built, Decoder};
-use super::definition::{CopyOnWrite, Pieces, PutString, ValueType};
+use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
+use crate::codec::long_string::{StringReader, StringWriter};
 use crate::codec::module::{self, ModuleId};
 use crate::codec::version::Version;
 use crate::codec::{Error, Style, kind};
-use crate::types::json::parse::parse;
 use crate::types::json::{Cursor, Json, Node, cbor};
 use coreslot_base::digest::{Digest, mix};
 use coreslot_base::ids::Db;
 use coreslot_resp::{Proto, Reply};
-use std::borrow::Cow;
 
 /// The module type ID of a document stored as JSON text. Redis and Valkey both read this encoding.
 const TEXT: ModuleId = ModuleId::new(Json::NAME, 3);
@@ -25,7 +24,6 @@ impl ValueType for Json {
 
     const NAME: &str = "ReJSON-RL";
     const REDIS_TYPE: u32 = 5;
-    const COPY_ON_WRITE: CopyOnWrite = CopyOnWrite::Piece;
 
     fn encoding(&self) -> &'static str {
         "raw"
@@ -66,7 +64,7 @@ impl ValueType for Json {
 
     fn freeze(&self) -> Option<Box<dyn Pieces>> {
         let Node::Tree(_) = self.root() else { return None };
-        Some(Box::new(Frozen(self.clone(), Cursor::default())))
+        Some(Box::new(Frozen(self.clone(), StringWriter::new(self.root().size()), 0)))
     }
 
     fn decoder(_: u8) -> Option<Decoder> {
@@ -77,36 +75,51 @@ impl ValueType for Json {
         if id != TEXT && id != CBOR {
             return None;
         }
+        let (mut reader, mut complete) = (StringReader::default(), None);
         Some(Box::new(move |input, _, _| {
-            let bytes = module::read_bytes(input)?;
+            if complete.is_none() {
+                if !reader.is_open() {
+                    module::read_bytes_tag(input)?;
+                }
+                complete = reader.read(input)?;
+                return Ok(None);
+            }
             module::read_end(input)?;
-            let text = if id == CBOR { cbor::to_text(&bytes).map(Cow::Owned) } else { Some(bytes) };
-            let parsed =
-                parse(&text.ok_or(Error::Corrupt("a JSON document has invalid CBOR"))?, None).map_err(|error| {
+            let text = complete.take().and_then(|bytes| if id == CBOR { cbor::to_text(&bytes) } else { Some(bytes) });
+            let json =
+                Json::load(text.ok_or(Error::Corrupt("a JSON document has invalid CBOR"))?).map_err(|error| {
                     // The file is not necessarily corrupt: Valkey accepts invalid UTF-8, and numbers beyond the range of a float.
                     Error::Unsupported { db: Db(0), key: Vec::new(), what: format!("nonstandard JSON ({error})") }
                 })?;
-            Ok(Some(Built::Value(Object::Json(Json::new(parsed.node())))))
+            Ok(Some(Built::Value(Object::Json(json))))
         }))
     }
 }
 
-/// A snapshot's copy of a large document, with the write position.
-struct Frozen(Json, Cursor);
+/// A snapshot's copy of a large document, its writer, and the bytes that the last step has read.
+struct Frozen(Json, StringWriter<Cursor>, usize);
 
 impl Pieces for Frozen {
     fn put_head(&self, out: &mut Vec<u8>, _: Style) {
         TEXT.put(out);
-        module::put_bytes_head(out, self.0.root().size());
+        module::put_bytes_tag(out);
     }
 
-    fn put_piece(&mut self, _: usize, out: &mut Vec<u8>, _: Style, _: PutString<'_>) -> bool {
+    fn put_piece(&mut self, _: usize, out: &mut Vec<u8>, style: Style, _: PutString<'_>) -> bool {
         let Node::Tree(tree) = self.0.root() else { unreachable!("only trees are frozen") };
-        let has_more = self.1.write_next(tree, out);
+        let has_more;
+        (self.2, has_more) = self.1.step(out, style.compressed, |cursor, count, out| {
+            let end = out.len() + count;
+            while out.len() < end && cursor.write_next(tree, out) {}
+        });
         if !has_more {
             module::put_end(out);
         }
         has_more
+    }
+
+    fn bytes_read(&self) -> usize {
+        self.2
     }
 
     /// Writes the whole document as one command. It cannot be split, because Redis's JSON paths cannot address every member name.

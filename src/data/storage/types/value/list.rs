@@ -2,7 +2,7 @@
 
 use super::Object;
 use super::decode::{Built, Decoder, counted, packed, ziplist_entries};
-use super::definition::{CopyOnWrite, Pieces, PutString, ValueType};
+use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::encode::{put_length, put_lzf, put_string};
 use crate::codec::input::{Fault, Input};
@@ -20,7 +20,6 @@ impl ValueType for List {
 
     const NAME: &str = "list";
     const REDIS_TYPE: u32 = 1;
-    const COPY_ON_WRITE: CopyOnWrite = CopyOnWrite::Ends;
 
     fn encoding(&self) -> &'static str {
         List::encoding(self)

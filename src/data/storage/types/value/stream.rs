@@ -2,7 +2,7 @@
 
 use super::Object;
 use super::decode::{Built, Decoder};
-use super::definition::{CopyOnWrite, Pieces, PutString, SLOW_TO_FREE, ValueType};
+use super::definition::{Pieces, PutString, SLOW_TO_FREE, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::version::Version;
 use crate::codec::{Style, kind};
@@ -21,7 +21,6 @@ impl ValueType for Stream {
 
     const NAME: &str = "stream";
     const REDIS_TYPE: u32 = 6;
-    const COPY_ON_WRITE: CopyOnWrite = CopyOnWrite::Ends;
 
     fn encoding(&self) -> &'static str {
         Stream::encoding(self)

@@ -2,7 +2,7 @@
 
 use super::Object;
 use super::decode::{Built, Decoder, packed};
-use super::definition::{CopyOnWrite, Pieces, ValueType};
+use super::definition::{Pieces, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::encode::put_string;
 use crate::codec::version::Version;
@@ -19,7 +19,6 @@ impl ValueType for [u8] {
 
     const NAME: &str = "string";
     const REDIS_TYPE: u32 = 0;
-    const COPY_ON_WRITE: CopyOnWrite = CopyOnWrite::Whole;
 
     fn encoding(&self) -> &'static str {
         "raw"

@@ -2,7 +2,7 @@
 
 use super::Object;
 use super::decode::{Built, Decoder, counted, packed, ziplist_entries};
-use super::definition::{CopyOnWrite, Pieces, PutString, ValueType};
+use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::encode::{put_length, put_string};
 use crate::codec::version::Version;
@@ -20,7 +20,6 @@ impl ValueType for Zset {
 
     const NAME: &str = "zset";
     const REDIS_TYPE: u32 = 3;
-    const COPY_ON_WRITE: CopyOnWrite = CopyOnWrite::Piece;
 
     fn encoding(&self) -> &'static str {
         Zset::encoding(self)
