@@ -175,8 +175,7 @@ pub const SNAPSHOT_PART: usize = 64 * 1024;
 /// Approximate bytes that a lightly loaded core serializes per snapshot step.
 pub const SMALL_SNAPSHOT_PART: usize = 16 * 1024;
 
-/// Maximum heap size in bytes of a value that a snapshot serializes in one step. Also the maximum length of a string that a
-/// snapshot compresses.
+/// A snapshot writes a value of up to this many bytes in one step.
 pub const WRITTEN_AT_ONCE: usize = 128 * 1024;
 
 /// Bytes of a large allocation that are returned to the OS per step.
@@ -291,11 +290,10 @@ pub const NEXT_STEP_NS: u64 = 1_500_000;
 /// chunk. Source: Redis 7.0 `migrateCommand`.
 pub const MIGRATE_PIECE: usize = 64 * 1024;
 
-/// By default, a snapshot may use `1 / SNAPSHOT_SHARE` of the store's size to preserve old values. Writes wait while this
-/// memory budget is exceeded.
+/// One large value counts toward `snapshot-memory-budget` for at most a quarter of `1 / SNAPSHOT_SHARE` of its store's size.
 pub const SNAPSHOT_SHARE: usize = 16;
 
-/// The minimum of a snapshot's default memory budget, in bytes.
+/// The minimum of that share, in bytes.
 pub const SNAPSHOT_BUDGET: usize = 4 << 20;
 
 /// Extra bytes added to a core's snapshot memory budget when the snapshot stalls and frees no memory, so that writes can

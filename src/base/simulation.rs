@@ -89,6 +89,7 @@ thresholds! {
     LinkInput: LINK_INPUT >= 1,
     /// This limit also caps the size of a send, so a lower value would reduce throughput.
     LinkOutput: LINK_OUTPUT >= 64,
+    /// The time before a snapshot is spooled scales with this limit.
     SpoolFrom: SPOOL_FROM >= 1,
     AcceptBurst: ACCEPT_BURST >= 1,
     MaxUnsent: MAX_UNSENT >= 1,
@@ -109,7 +110,7 @@ thresholds! {
     WrittenAtOnce: WRITTEN_AT_ONCE >= 64,
     PartsAhead: PARTS_AHEAD >= 1,
     SnapshotChunk: SNAPSHOT_CHUNK >= 64,
-    /// A store's default snapshot budget and `SNAPSHOT_WAITING` scale with this limit.
+    /// `SNAPSHOT_WAITING`, and the most that one value counts toward a budget, scale with this limit.
     SnapshotBudget: SNAPSHOT_BUDGET >= 16,
     /// At least 2, because the `replication` module asserts that the limit is greater than 1.
     PiecesUnderWay: PIECES_UNDER_WAY >= 2,
@@ -267,6 +268,10 @@ rare_paths! {
     DiskFullSync,
     /// A primary spooled the stream for a synchronizing replica.
     StreamSpooled,
+    /// A snapshot was spooled for a slow receiver.
+    SnapshotSpooled,
+    /// A transfer was aborted because memory was short.
+    TransferDropped,
     /// A data core helped to accept a burst of connections.
     AcceptShared,
     /// A replica was disconnected for exceeding its output limit.

@@ -3,6 +3,7 @@
 //! Every connection has a [`writer`]. A connection that receives a stream of commands also has a [`reader`]. The bus core opens
 //! and closes the connections (see [`replica_links`](super::bus::replica_links)).
 
+mod backlog;
 pub mod reader;
 pub mod spool;
 pub mod transport;

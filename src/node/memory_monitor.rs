@@ -1,8 +1,9 @@
 //! A thread that measures the heap for the data cores' defragmenters. Near `maxmemory`, it also makes the allocator return free
-//! pages to the kernel early.
+//! pages to the kernel early. During a snapshot, it reports when memory runs short.
 //!
 //! Both operations take the allocator's locks and can last milliseconds, which neither a data core nor the bus core can afford.
 
+use crate::config::memory::{free_memory, usable_memory};
 use coreslot_base::{heap, pages};
 use coreslot_cores::unpinned;
 use coreslot_plane::memory_limit::defragmenter::HeapGauge;
@@ -29,6 +30,18 @@ pub fn resident() -> u64 {
     statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0) * pages::page_size() as u64
 }
 
+/// Publishes whether the free memory is below a reserve. Returns the milliseconds within which that could change.
+fn check_shortage(gauge: &HeapGauge) -> u64 {
+    let reserve = (usable_memory() / 16).clamp(32 << 20, 4 << 30);
+    let mut free = gauge.is_watched().then(free_memory).flatten().unwrap_or(u64::MAX);
+    if free < reserve {
+        heap::purge();
+        free = free_memory().unwrap_or(free);
+    }
+    gauge.set_shortage((free < reserve).then_some(reserve / 4));
+    free / RATE / 16
+}
+
 fn run(gauge: &HeapGauge) {
     let (baseline, mut last_rss, mut next_measurement) = (resident(), 0, Instant::now());
     loop {
@@ -44,6 +57,7 @@ fn run(gauge: &HeapGauge) {
             (last_rss, next_measurement) =
                 (rss, Instant::now() + if is_changing { Duration::ZERO } else { IDLE_INTERVAL });
         }
-        std::thread::sleep(Duration::from_millis(if is_near_limit { (limit / 25 / RATE).clamp(5, 100) } else { 100 }));
+        let interval = check_shortage(gauge).min(if is_near_limit { limit / 25 / RATE } else { u64::MAX });
+        std::thread::sleep(Duration::from_millis(interval.clamp(5, 100)));
     }
 }

@@ -81,6 +81,8 @@ pub enum Action {
     Follow(LinkId),
     /// Start spooling the replication stream to disk, as needed, for a replica whose full sync has begun.
     SpoolStream(LinkId),
+    /// Likewise for its snapshot.
+    SpoolSnapshot(LinkId),
     /// Read from the snapshot's spool file at this offset and with this length, then call [`Replication::kept_read`].
     ReadKept(LinkId, u64, usize),
     /// Append these bytes to the snapshot's spool file, which serves replicas that need the snapshot's length in advance. Then

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! PSYNC -> offset in the backlog: +CONTINUE, Online
-//!       -> otherwise: Waiting -> cut: +FULLRESYNC, Receiving -> end of snapshot: AwaitingAck -> first ACK: Online
+//!       -> otherwise: Waiting -> cut: +FULLRESYNC, Receiving -> end of snapshot: Draining, AwaitingAck -> first ACK: Online
 //! ```
 //!
 //! Replicas that wait at the same time share a snapshot. A replica without `capa eof` needs the snapshot's length in advance, so
@@ -135,6 +135,26 @@ impl Replication {
         replica.sent(count);
         self.replicas.request_parts(&mut self.actions);
         self.feed_replicas();
+    }
+
+    /// Records how many of a link's unsent bytes are on disk. [`sent`](Self::sent) must follow.
+    #[doc(hidden)]
+    pub fn set_spooled(&mut self, link: LinkId, bytes: usize) {
+        self.replicas.get_mut(link).into_iter().for_each(|replica| replica.set_on_disk(bytes));
+    }
+
+    /// Disconnects the replicas in a full sync that need more than `limit` bytes of memory. Returns whether there were any.
+    #[doc(hidden)]
+    pub fn close_syncs_above(&mut self, limit: u64, counts_files: bool) -> bool {
+        let links = self.replicas.links(|replica| {
+            let log = self.log();
+            let files = replica.on_disk() as u64 + self.replicas.file_bytes();
+            let stream = log.unsent(replica.link).unwrap_or(0);
+            !matches!(replica.state(), State::Waiting | State::Online)
+                && limit < if counts_files { stream + files } else { stream.saturating_sub(log.spooled(replica.link)) }
+        });
+        links.iter().for_each(|link| self.close_replica(*link, "memory is short"));
+        !links.is_empty()
     }
 
     fn close_replica(&mut self, link: LinkId, reason: &str) {

@@ -50,7 +50,11 @@ impl Replication {
         for (number, replica) in self.replicas.iter().enumerate() {
             let ((bytes, ms), spooled) =
                 (self.replicas.lag(replica, offset, self.now), self.log().spooled(replica.link));
-            field(&format!("replica_lag{number}"), &format_args!("bytes={bytes},ms={ms},spooled={spooled}"));
+            let snapshot = replica.on_disk();
+            field(
+                &format!("replica_lag{number}"),
+                &format_args!("bytes={bytes},ms={ms},spooled={spooled},snapshot={snapshot}"),
+            );
         }
         out
     }

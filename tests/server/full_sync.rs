@@ -2,6 +2,7 @@
 //! different number of cores.
 
 mod acknowledgements;
+mod slow_receivers;
 mod timeouts;
 
 use crate::common::client::{Client, encode};
@@ -136,6 +137,7 @@ fn request_snapshot(node: &Node) -> TcpStream {
 #[test]
 fn ttl_and_bit_changes_copy_no_values() {
     let node = start("2");
+    ok(&node, "CONFIG SET repl-sync-spool-size 0");
     let mut client = node.connect();
     set_all(&mut client, 0..400, 50_000);
     set_all(&mut client, 400..420, 1_000_000);
@@ -149,8 +151,9 @@ fn ttl_and_bit_changes_copy_no_values() {
 }
 
 #[test]
-fn writers_wait_for_a_slow_receiver() {
+fn writers_wait_for_a_slow_receiver_under_an_explicit_budget() {
     let node = start("2");
+    ok(&node, "CONFIG SET snapshot-memory-budget 8mb repl-sync-spool-size 0");
     let mut client = node.connect();
     set_all(&mut client, 0..600, 100_000);
     let mut stream = request_snapshot(&node);
@@ -163,11 +166,13 @@ fn writers_wait_for_a_slow_receiver() {
         assert_eq!(client.run("EXISTS key:599").int(), 1);
         assert!(std::io::copy(&mut stream, &mut std::io::sink()).unwrap() > 60_000_000, "the old values arrive");
     });
+    await_reply(&node, "INFO", "holdstat_snapshot_backpressure:count=");
 }
 
 #[test]
 fn stalled_receiver_is_disconnected() {
     let node = start("1");
+    ok(&node, "CONFIG SET snapshot-memory-budget 22mb repl-sync-spool-size 0");
     let mut client = node.connect();
     (0..3600).for_each(|key| _ = client.run(&format!("SETRANGE key:{key} 100000 x")));
     let _stream = request_snapshot(&node);

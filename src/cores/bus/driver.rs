@@ -121,6 +121,8 @@ pub trait ControlPlane {
     fn stream_frame(&mut self, link: replication::LinkId, frame: QueuedFrame, outgoing: &mut Outgoing);
     /// Handles the completed write of `count` bytes to a replication connection.
     fn stream_sent(&mut self, link: replication::LinkId, count: usize, outgoing: &mut Outgoing);
+    /// Records that `bytes` of the unsent output of a replication connection are now on disk.
+    fn stream_spooled(&mut self, _link: replication::LinkId, _bytes: usize, _outgoing: &mut Outgoing) {}
     /// Handles a closed replication connection.
     fn stream_ended(&mut self, link: replication::LinkId, reason: &str, outgoing: &mut Outgoing);
     /// Handles a signal.
@@ -355,7 +357,12 @@ impl Bus {
                 Input::End(reason) => self.end_stream(link, &reason),
             }
         }
-        for (link, count) in self.streams.take_sent() {
+        // Sent bytes are counted first and reported last, so that none count as both sent and spooled.
+        let sent = self.streams.take_sent();
+        for (link, bytes) in self.streams.take_spooled() {
+            self.controller.stream_spooled(link, bytes as usize, &mut self.outgoing);
+        }
+        for (link, count) in sent {
             self.controller.stream_sent(link, count, &mut self.outgoing);
         }
     }

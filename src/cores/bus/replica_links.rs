@@ -57,6 +57,8 @@ pub enum StreamCommand {
     Follow(LinkId),
     /// Spool the replication stream to disk until the replica has caught up.
     Spool(LinkId, SpoolOptions),
+    /// Spool the bytes of `Send` to disk whenever the peer is slow.
+    SpoolSnapshot(LinkId, SpoolOptions),
     /// Start splitting the input into frames, given the selected database and the bytes already received.
     StartFraming(LinkId, Framing, Db, Vec<Bytes>),
     /// Replace the settings with which the reader thread reads and routes frames.
@@ -193,6 +195,9 @@ impl Streams {
             StreamCommand::Spool(link, options) => {
                 self.all.get(&link)?.handles.get()?.writer.clone().start_spool(options)
             }
+            StreamCommand::SpoolSnapshot(link, options) => {
+                self.all.get(&link)?.handles.get()?.writer.clone().start_overflow(options)
+            }
             StreamCommand::Follow(link) => {
                 let stream = self.all.get(&link)?;
                 let writer = stream.handles.get()?.writer.clone();
@@ -235,6 +240,14 @@ impl Streams {
     pub fn take_sent(&self) -> Vec<(LinkId, usize)> {
         let sent = self.all.iter().filter_map(|(link, stream)| Some((*link, stream.handles.get()?.writer.take_sent())));
         sent.filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// Returns the number of queued bytes that are on disk, for each stream where that has changed.
+    pub fn take_spooled(&self) -> Vec<(LinkId, u64)> {
+        self.all
+            .iter()
+            .filter_map(|(link, stream)| Some((*link, stream.handles.get()?.writer.take_spooled()?)))
+            .collect()
     }
 
     /// Returns at most one input per incoming stream. Any stream commands that the controller issues in response must be

@@ -20,7 +20,11 @@ impl DataCore {
         if (mesh_is_full || self.reply_gate.must_wait(awaited)) && !self.plane.output.replies.segments.is_empty() {
             self.withhold(awaited);
         }
-        while !mesh_is_full && let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns) {
+        while !mesh_is_full
+            && let Some(since) = self.reply_gate.oldest_ns()
+            && let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns)
+        {
+            self.plane.stats.counters.holds.record_commit(self.plane.now.mono_ns.saturating_sub(since));
             let newer = std::mem::replace(&mut self.plane.output.replies, out);
             self.send(Wait::Poll)?;
             self.plane.output.replies = newer;

@@ -1,4 +1,5 @@
-//! Buffers the replication stream in temporary files during a full sync, until the replica has caught up.
+//! Buffers output in temporary files until a peer has caught up. A full sync has two spools, which share one limit: one for the
+//! snapshot (`backlog.rs`), and one for the replication stream.
 //!
 //! The [commit log](coreslot_replication::commit) keeps unsent bytes in memory until they are in a spool file. It later tells the
 //! writer thread of the replica's connection which ranges to read back from the files. Nothing is fsynced, because the files are
@@ -18,12 +19,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The approximate number of files in a full spool. Each is deleted once it has been sent.
 const SEGMENTS: u64 = 8;
 
 /// Where and how much to spool.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SpoolOptions {
     /// The directory of the files.
     pub dir: PathBuf,
@@ -31,6 +32,27 @@ pub struct SpoolOptions {
     pub disk: u64,
     /// The number of unsent bytes that may stay in memory before they are spooled.
     pub memory: u64,
+}
+
+impl SpoolOptions {
+    /// Returns the bytes to append at once.
+    pub(super) fn step(&self) -> usize {
+        (4 * Threshold::LinkOutput.get()).min(self.disk.div_ceil(SEGMENTS) as usize)
+    }
+
+    /// Returns the size to which a peer's spools may grow, if they have `used` bytes. Fails if they must be deleted.
+    pub(super) fn limit(&self, used: u64) -> io::Result<u64> {
+        Ok(self.disk.min(disk_share(used, free_space(self)?)?))
+    }
+
+    /// Says how to raise that limit.
+    pub(super) fn remedy(&self, limit: u64) -> &'static str {
+        if limit < self.disk {
+            "It may use half of the free disk space: free some"
+        } else {
+            "Raise repl-sync-spool-size"
+        }
+    }
 }
 
 /// A file with a range of the stream.
@@ -49,8 +71,8 @@ impl Spool {
     ///
     /// If this returns an error, the caller must close the connection, which frees the disk space. A failure while the spool is
     /// empty is only logged, and the stream is buffered in memory instead.
-    pub fn run(&self, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
-        match self.follow(link, options, commit) {
+    pub fn run(&self, snapshot: &Spool, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
+        match self.follow(snapshot, link, options, commit) {
             Err(error) if self.delete_before(0) == 0 => log::warn!(
                 "Cannot spool the writes during a full sync, so they are buffered in memory: {error}. Check the disk of 'dir'."
             ),
@@ -60,24 +82,23 @@ impl Spool {
         Ok(())
     }
 
-    fn follow(&self, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
+    fn follow(&self, snapshot: &Spool, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
         let (mut chunks, mut has_warned) = (VecDeque::new(), false);
-        let max_bytes = (4 * Threshold::LinkOutput.get()).min(options.disk.div_ceil(SEGMENTS) as usize);
+        let max_bytes = options.step();
         while let Some(unsent) = commit.update(|log| log.read_for_spool(link, options.memory, max_bytes, &mut chunks)) {
-            let (used, size) = (self.delete_before(unsent.start), chunks.iter().map(|it| it.len() as u64).sum::<u64>());
-            let limit = if used + size > 0 { options.disk.min(disk_share(used, free_space(options)?)?) } else { 0 };
+            let (used, size) = (
+                self.delete_before(unsent.start) + snapshot.delete_before(0),
+                chunks.iter().map(|it| it.len() as u64).sum::<u64>(),
+            );
+            let limit = if used + size > 0 { options.limit(used)? } else { 0 };
             if size > 0 && used + size <= limit {
                 RarePath::StreamSpooled.reached();
-                self.append(unsent.end..unsent.end + size, chunks.drain(..), limit / SEGMENTS, options)?;
+                self.append(unsent.end..unsent.end + size, chunks.drain(..), limit, options)?;
                 commit.update(|log| log.mark_spooled(link, unsent.end + size));
                 continue;
             }
             if size > 0 && !std::mem::replace(&mut has_warned, true) {
-                let remedy = if limit < options.disk {
-                    "It may use half of the free disk space: free some"
-                } else {
-                    "Raise repl-sync-spool-size"
-                };
+                let remedy = options.remedy(limit);
                 log::warn!(
                     "The spool of a full sync is full at {used} bytes, so further writes are buffered in memory. {remedy}."
                 );
@@ -103,20 +124,22 @@ impl Spool {
     }
 
     /// Deletes the files that end at or before `offset`. Returns the total size of the remaining files.
-    fn delete_before(&self, offset: u64) -> u64 {
+    pub fn delete_before(&self, offset: u64) -> u64 {
         let pop = || lock(&self.0).pop_front_if(|segment| segment.offsets.end <= offset);
         std::iter::from_fn(pop).for_each(drop);
         lock(&self.0).iter().map(|segment| segment.offsets.end - segment.offsets.start).sum()
     }
 
-    fn append(
+    /// Appends a range of the stream to a spool that may grow to `limit` bytes.
+    pub fn append(
         &self,
         offsets: Range<u64>,
         mut chunks: impl Iterator<Item = Bytes>,
-        file_size: u64,
+        limit: u64,
         options: &SpoolOptions,
     ) -> io::Result<()> {
-        let fits = |last: &Segment| last.offsets.end == offsets.start && offsets.start - last.offsets.start < file_size;
+        let fits =
+            |last: &Segment| last.offsets.end == offsets.start && offsets.start - last.offsets.start < limit / SEGMENTS;
         let last = lock(&self.0).back().cloned().filter(fits);
         let file = match last {
             Some(last) => last.file,

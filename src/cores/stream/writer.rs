@@ -6,16 +6,16 @@
 //!
 //! After a failed write, the socket is shut down. The reading side delivers the remaining input, then reports the close.
 
-use super::spool::{Spool, SpoolOptions};
+use super::backlog::Backlog;
+use super::spool::{POLL_INTERVAL, Spool, SpoolOptions};
 use super::transport::Transport;
 use crate::commit::GroupCommit;
-use crate::unpinned;
+use crate::{clock, unpinned};
 use bytes::Bytes;
 use coreslot_base::lock::{lock, wait_until};
-use coreslot_base::simulation::Threshold;
+use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_replication::LinkId;
 use coreslot_replication::commit::{CommitLog, Effort, Sink};
-use coreslot_replication::stream::MAX_CHUNKS;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
@@ -42,7 +42,13 @@ struct WriteBatch {
 #[derive(Default)]
 struct State {
     driver: Driver,
-    queue: VecDeque<Bytes>,
+    queue: Backlog,
+    /// The offset in `queue` from which the writer is reading the spool.
+    reading: Option<u64>,
+    /// The size of the spooled part of `queue`, as last reported to the bus core.
+    reported: u64,
+    /// Whether the commit log has been attached, after which `queue` gets no more bulk data.
+    follows_log: bool,
     /// Whether the commit log may have more to send.
     has_log: bool,
     /// The bytes that another thread could not send without blocking, and left for the writer thread.
@@ -66,6 +72,9 @@ pub struct Writer {
     state: Mutex<State>,
     changed: Condvar,
     spool: Spool,
+    /// The spool of `State::queue`, and the signal that it has grown.
+    overflow: Spool,
+    queued: Condvar,
 }
 
 impl Writer {
@@ -81,6 +90,8 @@ impl Writer {
             state: Mutex::default(),
             changed: Condvar::new(),
             spool: Spool::default(),
+            overflow: Spool::default(),
+            queued: Condvar::new(),
         });
         let thread = writer.clone();
         unpinned::spawn("link-writer", move || thread.run()).map(|()| writer)
@@ -89,7 +100,7 @@ impl Writer {
     /// Starts spooling the stream of a replica that is in a full sync.
     pub fn start_spool(self: Arc<Writer>, options: SpoolOptions) {
         let started = unpinned::spawn("stream-spool", move || {
-            if let Err(error) = self.spool.run(self.link, &options, &self.commit) {
+            if let Err(error) = self.spool.run(&self.overflow, self.link, &options, &self.commit) {
                 log::warn!(
                     "A full sync failed, because its writes cannot be spooled: {error}. Check the disk of 'dir'."
                 );
@@ -99,19 +110,85 @@ impl Writer {
         started.unwrap_or_else(|error| log::warn!("The writes during a full sync cannot be spooled: {error}"));
     }
 
+    /// Starts spooling the queued bytes whenever the peer is slow.
+    pub(crate) fn start_overflow(self: Arc<Writer>, options: SpoolOptions) {
+        let started = unpinned::spawn("snapshot-spool", move || {
+            if let Err(error) = self.spool_queue(&options) {
+                log::warn!("A transfer failed, because its spool had to be deleted: {error}. Check the disk of 'dir'.");
+                self.close();
+            }
+            self.overflow.delete_before(u64::MAX);
+        });
+        started.unwrap_or_else(|error| log::warn!("A snapshot cannot be spooled: {error}"));
+    }
+
+    fn spool_queue(&self, options: &SpoolOptions) -> io::Result<()> {
+        let (mut has_advanced, mut has_warned, mut is_broken) = (false, false, false);
+        loop {
+            let has_more = |state: &State| has_advanced && state.queue.has_memory();
+            let mut state = wait_until(&self.queued, lock(&self.state), Some(POLL_INTERVAL), has_more);
+            if state.is_closed || state.follows_log && state.queue.is_empty() && state.reading.is_none() {
+                return Ok(());
+            }
+            let (spooled, reading) = (state.queue.spooled(), state.reading);
+            let chunks =
+                state.queue.overflow(if is_broken { 0 } else { options.step() }, clock::monotonic_ns() / 1_000_000);
+            drop(state);
+            let (own, size) = (
+                self.overflow.delete_before(reading.unwrap_or(spooled.start)),
+                chunks.iter().map(|it| it.len() as u64).sum::<u64>(),
+            );
+            let used = own + self.spool.delete_before(0);
+            let limit = match own {
+                0 if size == 0 => 0,
+                0 => options.limit(used).unwrap_or(0),
+                _ => options.limit(used)?,
+            };
+            // Half is left for the replication stream, without which a sync fails.
+            has_advanced = size > 0 && own + size <= limit / 2 && used + size <= limit;
+            let problem = match has_advanced
+                .then(|| self.overflow.append(spooled.end..spooled.end + size, chunks.into_iter(), limit, options))
+            {
+                None if size == 0 || has_warned => continue,
+                None => format!("its spool is full at {own} bytes. {}", options.remedy(limit)),
+                Some(Ok(())) => {
+                    RarePath::SnapshotSpooled.reached();
+                    lock(&self.state).queue.mark_spooled(spooled.end + size);
+                    self.commit.wake_bus();
+                    continue;
+                }
+                Some(Err(error)) => {
+                    is_broken = true;
+                    format!("it cannot be spooled: {error}. Check the disk of 'dir'")
+                }
+            };
+            log::warn!("A snapshot keeps old values in memory for a slow receiver, because {problem}.");
+            has_warned = true;
+        }
+    }
+
+    /// Returns how many queued bytes are in the spool, if that has changed since the last call.
+    pub(crate) fn take_spooled(&self) -> Option<u64> {
+        let mut state = lock(&self.state);
+        let size = state.queue.spooled().end - state.queue.spooled().start;
+        (!state.is_closed && std::mem::replace(&mut state.reported, size) != size).then_some(size)
+    }
+
     /// Queues bytes for the next [`flush`](Self::flush).
     pub fn queue(&self, bytes: Bytes) {
         let mut state = lock(&self.state);
         if !bytes.is_empty() && !state.is_closed {
-            state.queue.push_back(bytes);
+            state.queue.push(bytes);
+            if !state.queue.spooled().is_empty() {
+                self.queued.notify_one();
+            }
         }
     }
 
     /// Sends the queued bytes. A small amount is sent on the calling thread, and a larger amount on the writer thread.
     pub fn flush(&self) {
         let state = lock(&self.state);
-        let is_small =
-            state.driver == Driver::None && state.queue.iter().map(Bytes::len).sum::<usize>() <= CONTROL_BYTES;
+        let is_small = state.driver == Driver::None && state.queue.is_within(CONTROL_BYTES);
         self.start_driving(state, is_small);
     }
 
@@ -123,7 +200,7 @@ impl Writer {
     /// Discards unsent output, shuts the socket down and stops the thread.
     pub fn close(&self) {
         let mut state = lock(&self.state);
-        (state.is_closed, state.queue) = (true, VecDeque::new());
+        (state.is_closed, state.queue) = (true, Backlog::default());
         drop(state);
         self.changed.notify_one();
         self.transport.shut_down();
@@ -154,6 +231,7 @@ impl Writer {
             state = self.send_batch(state, true);
             if !state.has_work() {
                 state.driver = Driver::None;
+                state.queue.mark_idle();
             }
             if state.sent > 0 {
                 self.commit.wake_bus();
@@ -165,18 +243,21 @@ impl Writer {
     fn send_batch<'a>(&'a self, mut state: MutexGuard<'a, State>, may_wait: bool) -> MutexGuard<'a, State> {
         let (mut batch, max_bytes) = (std::mem::take(&mut state.batch), Threshold::LinkOutput.get());
         let is_new = batch.wire.is_empty();
+        let mut spooled = None;
         if is_new {
-            batch.queued = 0;
-            while let Some(bytes) =
-                state.queue.pop_front_if(|_| batch.queued < max_bytes && batch.wire.len() < MAX_CHUNKS)
-            {
-                batch.queued += bytes.len();
-                batch.wire.push_back(bytes);
-            }
+            let offsets = state.queue.take(max_bytes, &mut batch.wire);
+            batch.queued = (offsets.end - offsets.start) as usize;
+            spooled = Some(offsets).filter(|offsets| !offsets.is_empty() && batch.wire.is_empty());
+            state.reading = spooled.as_ref().map(|offsets| offsets.start);
             state.has_log &= batch.queued > 0;
         }
         drop(state);
-        let pulled = if batch.wire.is_empty() { self.pull(max_bytes, may_wait, &mut batch.wire) } else { Ok(()) };
+        debug_assert!(may_wait || spooled.is_none(), "only the writer thread reads the disk");
+        let pulled = match spooled {
+            Some(offsets) => self.overflow.read(offsets, &mut batch.wire),
+            None if batch.wire.is_empty() => self.pull(max_bytes, may_wait, &mut batch.wire),
+            None => Ok(()),
+        };
         let needs_thread = pulled.is_err();
         let is_from_log = batch.queued == 0 && !batch.wire.is_empty();
         let sealed = if is_new && !batch.wire.is_empty() { self.transport.seal(&mut batch.wire) } else { Ok(()) };
@@ -193,7 +274,7 @@ impl Writer {
         }
         let mut state = lock(&self.state);
         state.sent += if result.is_ok() { batch.queued } else { 0 };
-        (state.has_log, state.batch) = (state.has_log || needs_thread, batch);
+        (state.has_log, state.batch, state.reading) = (state.has_log || needs_thread, batch, None);
         state
     }
 
@@ -238,7 +319,7 @@ impl Writer {
 impl Sink for Writer {
     fn drive(&self, effort: Effort) {
         let mut state = lock(&self.state);
-        state.has_log = true;
+        (state.has_log, state.follows_log) = (true, true);
         let sends_inline = effort >= Effort::Send && state.queue.is_empty();
         self.start_driving(state, sends_inline);
     }

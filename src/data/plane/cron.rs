@@ -208,11 +208,11 @@ impl Plane {
             && let Some(part) = snapshots.step(&mut self.stores, &self.settings, self.options.clock)
         {
             self.outbox.send(ThreadId::BUS, Message::Snapshot(part));
+            self.cron.more_to_free = true;
         }
-        let budget = Some(self.settings.snapshot_memory_budget)
-            .filter(|bytes| *bytes > 0)
-            .map(|bytes| bytes / self.options.owners.active());
-        if let Some(is_full) = snapshots.update_backpressure(self.stores.home_mut(), budget, self.now.mono_ns) {
+        if let Some(is_full) =
+            snapshots.update_backpressure(self.stores.home_mut(), &self.settings, &self.options, self.now.mono_ns)
+        {
             self.outbox.notify(ThreadId::BUS, Notice::SnapshotFull(is_full));
         }
         let is_defragmenting = !self.cron.paused && self.defragment();
@@ -250,11 +250,16 @@ impl Plane {
 
     /// Checks each client's idle time, limits and memory usage at least once a second.
     fn check_clients(&mut self) {
+        /// An idle client gives up its reply queue after this time.
+        const IDLE_MS: u64 = 1000;
         let now = self.now.unix_ms;
         let timeout = self.settings.timeout * 1000;
         let share = self.clients.len() / self.settings.hz.max(1) as usize + 1;
         for reference in self.clients.next_references(share.max(limits::CLIENTS_PER_TICK)) {
-            let client = &self.clients[reference.index];
+            let client = &mut self.clients[reference.index];
+            if client.queue.is_empty() && now.abs_diff(client.session.activity.active) > IDLE_MS {
+                client.queue.shrink_to_fit();
+            }
             let may_time_out = timeout > 0 && !client.session.is_listening() && !client.awaits_reply();
             if may_time_out && now.saturating_sub(client.session.activity.active) > timeout + self.cron.withheld_ms {
                 log::debug!("Closing idle client");

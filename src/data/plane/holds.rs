@@ -5,6 +5,7 @@
 //! also list its reason in [`board::CAUSES`].
 
 pub mod board;
+pub(crate) mod totals;
 
 use coreslot_command::spec::flag;
 use coreslot_slot::Slot;

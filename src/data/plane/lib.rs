@@ -313,8 +313,9 @@ impl Plane {
         }
     }
 
-    fn publish_holds(&self) {
-        self.options.common.holds.publish_holds(self.core(), &self.holds, self.now.mono_ns);
+    fn publish_holds(&mut self) {
+        let ended = |source, nanoseconds| self.stats.record_hold(source, nanoseconds, self.now);
+        self.options.common.holds.publish_changes(self.options.core, &self.holds, self.now.mono_ns, ended);
     }
 
     /// Passes new settings or a new node state on to the subsystems.

@@ -7,6 +7,8 @@
 use crate::Now;
 use crate::client::Client;
 use crate::client::table::Clients;
+use crate::holds::Reason;
+use crate::holds::board::Source;
 use crate::message::stats::{Census, CoreShare, Counters, StoreReport};
 use crate::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed};
 use crate::sampler::Sampler;
@@ -255,6 +257,15 @@ impl Stats {
         self.latency.record(event, microseconds / 1000, self.settings.latency_monitor_threshold, now.unix_ms);
         if client.is_some() && SlowLog::is_slow(microseconds, &self.settings) {
             self.log(Kind::Slow, client, call, microseconds, now);
+        }
+    }
+
+    /// Counts a hold that has ended, and makes it a latency event unless it was a CLIENT PAUSE.
+    pub(crate) fn record_hold(&mut self, source: Source, nanoseconds: u64, now: Now) {
+        if let Some(name) =
+            self.counters.holds.record(source, nanoseconds).filter(|_| source != Source::Hold(Reason::ClientPause))
+        {
+            self.latency.record(name, nanoseconds / 1_000_000, self.settings.latency_monitor_threshold, now.unix_ms);
         }
     }
 

@@ -49,6 +49,11 @@ impl Config {
         self.sizing.is_explicit(key.name()) == Some(true)
     }
 
+    /// Returns whether files in `dir` take memory, as on tmpfs.
+    pub(crate) fn is_dir_in_memory(&self) -> bool {
+        self.sizing.dir.1
+    }
+
     /// Records the machine's CPU count and memory, and derives the replication buffer sizes from them. Each later CONFIG SET
     /// recomputes those sizes.
     pub fn fit_to_machine(&mut self, cpus: usize) {
@@ -85,7 +90,8 @@ impl Config {
             // would only bypass the limits.
             let [_, OutputLimit { hard, soft, .. }, _] = self.output_limits();
             let spools = hard >= 256 * MIB && (soft == 0 || soft >= 64 * MIB) && !self.sizing.dir.1;
-            self.values.insert(SPOOL, Value::Number(if spools { ((memory / MIB).max(4096) * MIB).into() } else { 0 }));
+            self.values
+                .insert(SPOOL, Value::Number(if spools { ((2 * memory / MIB).max(4096) * MIB).into() } else { 0 }));
         }
     }
 
@@ -133,11 +139,11 @@ mod tests {
 
     #[test]
     fn buffers_follow_memory_and_cores_unless_they_are_set() {
-        assert_eq!(mebibytes(&node("", 33, 256)), [320, 8192, 262_144]);
+        assert_eq!(mebibytes(&node("", 33, 256)), [320, 8192, 524_288]);
         assert_eq!(mebibytes(&node("maxmemory 100mb", 33, 256)), [1, 256, 4096]);
-        assert_eq!(mebibytes(&node("client-output-buffer-limit normal 1 1 1", 5, 8)), [40, 512, 8192]);
+        assert_eq!(mebibytes(&node("client-output-buffer-limit normal 1 1 1", 5, 8)), [40, 512, 16_384]);
         let stock = "repl-backlog-size 1mb\nclient-output-buffer-limit Replica 256mb 64mb 60";
-        assert_eq!(mebibytes(&node(stock, 33, 256)), [1, 256, 262_144]);
+        assert_eq!(mebibytes(&node(stock, 33, 256)), [1, 256, 524_288]);
         assert_eq!(mebibytes(&node("client-output-buffer-limit slave 32mb 0 0", 33, 256)), [320, 32, 0]);
         assert_eq!(mebibytes(&node("client-output-buffer-limit 'replica 32mb 0 0'", 33, 256)), [320, 32, 0]);
     }

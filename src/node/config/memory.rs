@@ -4,7 +4,7 @@ use super::value::Value;
 use super::{Config, key};
 use coreslot_base::pages;
 use coreslot_contract::settings::DefragSettings;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 /// The highest safe `maxmemory`, as a percentage of the cgroup limit. The remainder is needed for fragmentation and buffers.
@@ -13,6 +13,8 @@ const SAFE_PERCENT: u64 = 80;
 /// Used in place of the contents of /proc/self/cgroup if that file is unreadable. It lists the v2 and v1 root cgroups, because
 /// inside a container the root shows the container's own limit.
 const ROOT_CGROUPS: &str = "0::/\n1:memory:/";
+
+const MOUNT: &str = "/sys/fs/cgroup";
 
 /// Returns the machine's RAM in bytes, or 0 if it is unknown.
 pub fn physical_memory() -> u64 {
@@ -26,10 +28,7 @@ pub fn physical_memory() -> u64 {
 
 /// Returns the cgroup memory limit at startup, if it is below the machine's RAM.
 pub fn cgroup_limit() -> Option<u64> {
-    static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| {
-        let own = read(Path::new("/proc/self/cgroup"));
-        lowest_limit(if own.is_empty() { ROOT_CGROUPS } else { &own }, Path::new("/sys/fs/cgroup"))
-    });
+    static LIMIT: LazyLock<Option<u64>> = LazyLock::new(|| lowest_limit(&memberships(), Path::new(MOUNT)));
     // Cgroup v1 reports "no limit" as almost 2^63, so a ceiling is needed even if the size of RAM is unknown.
     let ceiling = if physical_memory() == 0 { 1 << 62 } else { physical_memory() };
     LIMIT.filter(|limit| *limit < ceiling)
@@ -44,19 +43,55 @@ fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
-/// Returns the lowest memory limit of the process's cgroups and their ancestors. The root is included, because a container's own
-/// cgroup may be mounted there. `memberships` is the contents of /proc/self/cgroup.
+/// Returns the bytes that the process can still allocate without swapping or being killed.
+pub(crate) fn free_memory() -> Option<u64> {
+    let machine = statistic(&read(Path::new("/proc/meminfo")), "MemAvailable:").map(|kib| kib * 1024);
+    machine.into_iter().chain(lowest_room(&memberships(), Path::new(MOUNT))).min()
+}
+
+fn memberships() -> String {
+    Some(read(Path::new("/proc/self/cgroup"))).filter(|own| !own.is_empty()).unwrap_or_else(|| ROOT_CGROUPS.into())
+}
+
+fn statistic(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
+}
+
+/// Returns the directories and memory limits of the process's cgroups and their ancestors. The root is included, because a
+/// container's own cgroup may be mounted there. `memberships` is the contents of /proc/self/cgroup.
+fn limited_groups(memberships: &str, mount: &Path) -> impl Iterator<Item = (PathBuf, u64)> {
+    memberships
+        .lines()
+        .filter_map(move |line| {
+            let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+            let file = match controllers {
+                "" => "memory.max",
+                _ => controllers.split(',').any(|name| name == "memory").then_some("memory.limit_in_bytes")?,
+            };
+            let groups = Path::new(path).ancestors().map(move |group| mount.join(controllers).join(group));
+            Some(groups.filter_map(move |group| statistic(&read(&group.join(file)), "").map(|limit| (group, limit))))
+        })
+        .flatten()
+}
+
 fn lowest_limit(memberships: &str, mount: &Path) -> Option<u64> {
-    let limit_of = |line: &str| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
-        let file = match controllers {
-            "" => "memory.max",
-            _ => controllers.split(',').any(|name| name == "memory").then_some("memory.limit_in_bytes")?,
-        };
-        let files = Path::new(path).ancestors().map(|group| mount.join(controllers).join(group).join(file));
-        files.filter_map(|file| read(&file).trim().parse().ok()).min()
+    limited_groups(memberships, mount).map(|(_, limit)| limit).min()
+}
+
+/// Returns the least memory that any of those cgroups has left, counting the page cache as free.
+fn lowest_room(memberships: &str, mount: &Path) -> Option<u64> {
+    let room = |(group, limit): (PathBuf, u64)| {
+        let (used, prefix) = [("memory.current", ""), ("memory.usage_in_bytes", "total_")]
+            .into_iter()
+            .find_map(|(file, prefix)| Some((statistic(&read(&group.join(file)), "")?, prefix)))?;
+        let stats = read(&group.join("memory.stat"));
+        let cache = ["active_file", "inactive_file"]
+            .iter()
+            .filter_map(|name| statistic(&stats, &format!("{prefix}{name}")))
+            .sum();
+        Some(limit.saturating_sub(used.saturating_sub(cache)))
     };
-    memberships.lines().filter_map(limit_of).min()
+    limited_groups(memberships, mount).filter(|(_, limit)| *limit < 1 << 62).filter_map(room).min()
 }
 
 fn limit_warning(maxmemory: u64, limit: u64) -> Option<String> {
@@ -132,6 +167,25 @@ mod tests {
         let limits = ["0::/pod/app\n", "3:cpu:/pod\n4:memory:/docker/abc\n0::/\n", "0::/other\n", ""];
         assert_eq!(limits.map(|text| lowest_limit(text, mount.path())), [Some(500), Some(70), None, None]);
         assert_eq!(lowest_limit(ROOT_CGROUPS, mount.path()), Some(70));
+    }
+
+    #[test]
+    fn the_page_cache_counts_as_free_but_tmpfs_does_not() {
+        let mount = tempfile::tempdir().unwrap();
+        std::fs::create_dir(mount.path().join("memory")).unwrap();
+        let files = [
+            ("memory.max", "1000"),
+            ("memory.current", "990"),
+            ("memory.stat", "shmem 500\ninactive_file 30\nactive_file 5\n"),
+            ("memory/memory.limit_in_bytes", "70"),
+            ("memory/memory.usage_in_bytes", "60"),
+            ("memory/memory.stat", "active_file 1\ntotal_active_file 2\n"),
+        ];
+        files.iter().for_each(|(name, text)| std::fs::write(mount.path().join(name), text).unwrap());
+        assert_eq!(
+            ["0::/app", "4:memory:/", ""].map(|text| lowest_room(text, mount.path())),
+            [Some(45), Some(12), None]
+        );
     }
 
     #[test]

@@ -24,6 +24,10 @@ impl ProcessMemory {
         }
     }
 
+    pub fn gauge(&self) -> &HeapGauge {
+        &self.heap
+    }
+
     pub fn record_buffers(&mut self, bytes: u64) {
         self.peak = self.peak.max(bytes);
     }

@@ -58,11 +58,7 @@ impl Controller {
             Notice::ReplicaInUse => self.with_replication(outgoing, |replication| replication.record_use(true)),
             Notice::Routed => self.routed(outgoing),
             Notice::Load(samples) => self.resizer.balancer().add(&samples),
-            Notice::SnapshotFull(is_full) => {
-                if self.snapshot.set_full(from, is_full) {
-                    self.cores.notify(|| Notice::SnapshotFull(is_full), outgoing);
-                }
-            }
+            Notice::SnapshotFull(is_full) => self.on_snapshot_full(from, is_full, outgoing),
             Notice::FlushedAll => self.on_flushall(outgoing),
             Notice::ResetChangeCount(pending_reply) => self.rdb.reset_changes(from, pending_reply, outgoing),
             Notice::CancelWait(client) => self.waits.cancel(client.0, &mut self.replication),

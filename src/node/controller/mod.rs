@@ -470,6 +470,14 @@ impl ControlPlane for Controller {
         self.advance_exports(outgoing);
     }
 
+    fn stream_spooled(&mut self, link: StreamId, bytes: usize, outgoing: &mut Outgoing) {
+        match self.migrations.owner_of(link) {
+            Some(LinkOwner::Export(export)) => export.set_spooled(bytes),
+            _ => self.replication.set_spooled(link, bytes),
+        }
+        self.stream_sent(link, 0, outgoing);
+    }
+
     fn stream_ended(&mut self, link: StreamId, reason: &str, outgoing: &mut Outgoing) {
         match self.migrations.owner_of(link) {
             Some(LinkOwner::Export(_)) => self.with_export(outgoing, |export, _, _| export.on_disconnect(reason)),

@@ -9,6 +9,7 @@
 pub(super) mod header;
 pub(super) mod monitor;
 mod owner;
+mod shortage;
 pub(super) mod state;
 
 use super::{Controller, FOR_SLOTS, Handled, Requester, monotonic_seconds, now};
@@ -101,6 +102,7 @@ impl Controller {
     }
 
     pub(crate) fn tick_rdb(&mut self, outgoing: &mut Outgoing) {
+        self.check_transfer_memory(outgoing);
         if self.snapshot.take_stalled(now().mono_ms).is_some() {
             log::warn!(
                 "A snapshot has stalled and used up its memory. Check its disk, or the receiving node and the network."
@@ -181,6 +183,7 @@ impl Controller {
 
     pub(crate) fn on_chunk(&mut self, chunk: SnapshotPart, outgoing: &mut Outgoing) {
         self.snapshot.record_chunk(chunk.number, chunk.step.keys);
+        self.check_transfer_memory(outgoing);
         if chunk.number & FOR_SLOTS != 0 {
             return self.with_export(outgoing, |export, _, outgoing| export.push_chunk(chunk, outgoing));
         }

@@ -221,6 +221,7 @@ impl Controller {
             Action::SpoolStream(link) => {
                 outgoing.streams.extend(spool_options(&self.config).map(|it| StreamCommand::Spool(link, it)))
             }
+            Action::SpoolSnapshot(link) => self.spool_snapshot(link, outgoing),
             Action::ReadKept(link, from, count) => self.submit_spool_task(spool::Task::Read(link, from, count)),
             Action::Keep(bytes) => self.submit_spool_task(spool::Task::Append(bytes)),
             Action::ForgetKept => self.spool = None,
@@ -286,6 +287,10 @@ impl Controller {
         self.with_replication(outgoing, Replication::routed);
         self.advance_imports(outgoing);
         self.poll_load(outgoing);
+    }
+
+    pub(super) fn spool_snapshot(&self, link: LinkId, outgoing: &mut Outgoing) {
+        outgoing.streams.extend(spool_options(&self.config).map(|it| StreamCommand::SpoolSnapshot(link, it)));
     }
 
     fn submit_spool_task(&mut self, task: spool::Task) {
@@ -545,7 +550,7 @@ impl Controller {
     }
 }
 
-/// Returns the options for spooling the replication stream to disk during a full sync, or `None` if spooling is disabled.
+/// Returns the options for spooling a transfer to disk, or `None` if spooling is disabled.
 fn spool_options(config: &Config) -> Option<SpoolOptions> {
     let (disk, limit) = (config.number(key!("repl-sync-spool-size")), config.settings().output_limit_replica);
     let limits = [limit.soft, limit.hard].into_iter().filter(|limit| *limit > 0);

@@ -186,6 +186,19 @@ fn add_holds<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
         let seconds = age.and_then(|(_, age)| age.parse::<f64>().ok()).unwrap_or_default() / 1000.0;
         let help = "Seconds for which each hold has been delaying commands; 0 if it is inactive.";
         metrics.add("coreslot_hold_age_seconds", Gauge, help, &[("reason", cause.name)], seconds);
+        let total = |name| {
+            let found = parts(get(&format!("holdstat_{}", cause.name))).find(|(part, _)| *part == name);
+            found.and_then(|(_, it)| it.parse::<f64>().ok()).unwrap_or_default()
+        };
+        let labels = [("reason", cause.name)];
+        metrics.add("coreslot_holds_total", Counter, "Holds that have ended.", &labels, total("count"));
+        metrics.add(
+            "coreslot_hold_seconds_total",
+            Counter,
+            "Total duration of the holds that have ended.",
+            &labels,
+            total("usec") / 1e6,
+        );
     }
 }
 

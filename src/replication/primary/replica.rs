@@ -23,6 +23,8 @@ pub(super) enum State {
     Spooling,
     /// Receiving the spool file. Holds the file offset up to which reads have been requested.
     Sending(u64),
+    /// The snapshot has ended, and its rest is in the connection's own spool. A diskless transfer then `needs_ack`.
+    Draining { needs_ack: bool },
     /// The whole snapshot is sent or queued. The stream starts after the first acknowledgement.
     AwaitingAck,
     /// Receiving the stream.
@@ -46,6 +48,8 @@ pub struct Replica {
     in_flight: usize,
     /// The part of `in_flight` that is still being read from the spool file.
     unread: usize,
+    /// The part of `in_flight` that is in the connection's own spool.
+    on_disk: usize,
     /// When it requested the sync.
     requested_at: u64,
     silence: Silence,
@@ -65,6 +69,7 @@ impl Replica {
             last_seen: now,
             in_flight: 0,
             unread: 0,
+            on_disk: 0,
             requested_at: now,
             silence: Silence::default(),
             over_soft_since: None,
@@ -92,7 +97,7 @@ impl Replica {
     pub fn state_name(&self) -> &'static str {
         match self.state {
             State::Waiting | State::Spooling | State::Receiving => "wait_bgsave",
-            State::Sending(_) => "send_bulk",
+            State::Sending(_) | State::Draining { .. } => "send_bulk",
             State::AwaitingAck | State::Online | State::Done => "online",
         }
     }
@@ -143,8 +148,17 @@ impl Replica {
         self.last_ack
     }
 
+    /// Returns the unsent bytes of replies and snapshot data that are in memory.
     pub(super) fn in_flight(&self) -> usize {
-        self.in_flight
+        self.in_flight.saturating_sub(self.on_disk)
+    }
+
+    pub(crate) fn on_disk(&self) -> usize {
+        self.on_disk
+    }
+
+    pub(super) fn set_on_disk(&mut self, bytes: usize) {
+        self.on_disk = bytes;
     }
 
     pub(super) fn requested_at(&self) -> u64 {
@@ -176,7 +190,9 @@ impl Replica {
     /// Records that `count` bytes were written to its socket.
     pub(super) fn sent(&mut self, count: usize) {
         self.in_flight = self.in_flight.saturating_sub(count);
-        self.silence.reset();
+        if count > 0 {
+            self.silence.reset();
+        }
     }
 
     /// Replies +CONTINUE and starts the stream.
@@ -217,9 +233,9 @@ impl Replica {
     pub(super) fn snapshot_complete(&mut self, end_mark: &str, length: u64, now: u64, actions: &mut Vec<Action>) {
         match self.state {
             State::Receiving => {
-                self.state = if self.info.snapshot_only { State::Done } else { State::AwaitingAck };
-                self.last_seen = now;
+                self.state = State::Draining { needs_ack: true };
                 self.send(end_mark.to_owned().into(), actions);
+                self.end_transfer(now, actions);
             }
             State::Spooling => {
                 self.state = State::Sending(0);
@@ -232,8 +248,8 @@ impl Replica {
     /// Requests reads from the spool file, which has `length` bytes, until the replica's output buffer is full. Returns whether
     /// the replica came online.
     pub(super) fn request_spooled(&mut self, length: u64, now: u64, actions: &mut Vec<Action>) -> bool {
-        let State::Sending(sent) = &mut self.state else { return false };
-        while *sent < length && self.in_flight < Threshold::LinkOutput.get() {
+        let State::Sending(sent) = &mut self.state else { return self.end_transfer(now, actions) };
+        while *sent < length && self.in_flight < self.on_disk + 3 * Threshold::LinkOutput.get() {
             let count = (length - *sent).min(Threshold::LinkOutput.get() as u64) as usize;
             actions.push(Action::ReadKept(self.link, *sent, count));
             *sent += count as u64;
@@ -244,10 +260,23 @@ impl Replica {
             return false;
         }
         // The length delimits the snapshot, so the stream can follow without an acknowledgement.
-        self.state = if self.info.snapshot_only { State::Done } else { State::Online };
+        self.state = State::Draining { needs_ack: false };
+        self.end_transfer(now, actions)
+    }
+
+    /// Ends the transfer once none of it is on disk. Returns whether the replica came online.
+    fn end_transfer(&mut self, now: u64, actions: &mut Vec<Action>) -> bool {
+        let (State::Draining { needs_ack }, 0) = (self.state, self.on_disk) else { return false };
+        self.state = match needs_ack {
+            _ if self.info.snapshot_only => State::Done,
+            true => State::AwaitingAck,
+            false => State::Online,
+        };
         self.last_seen = now;
-        actions.extend(self.is_online().then_some(Action::Follow(self.link)));
-        log::info!("Synchronization with replica {} succeeded", self.name());
+        if !needs_ack {
+            actions.extend(self.is_online().then_some(Action::Follow(self.link)));
+            log::info!("Synchronization with replica {} succeeded", self.name());
+        }
         self.is_online()
     }
 
@@ -321,7 +350,7 @@ impl Replica {
     pub(super) fn tick(&mut self, now: u64) {
         let awaits_replica = match self.state {
             State::Waiting | State::Spooling => false,
-            State::Receiving | State::Sending(_) | State::Done => self.in_flight > self.unread,
+            State::Receiving | State::Sending(_) | State::Draining { .. } | State::Done => self.in_flight > self.unread,
             State::AwaitingAck | State::Online => !self.info.is_old,
         };
         self.silence.tick(awaits_replica, now);

@@ -147,7 +147,7 @@ impl Replicas {
 
     /// Returns a snapshot-only client whose transfer is complete.
     pub fn find_finished(&self) -> Option<&Replica> {
-        self.iter().find(|replica| replica.state() == State::Done && replica.in_flight() == 0)
+        self.iter().find(|replica| replica.state() == State::Done && replica.in_flight() + replica.on_disk() == 0)
     }
 
     /// Returns the replicas whose offset is no longer in the stream. They must reconnect for a full resynchronization.
@@ -212,6 +212,7 @@ impl Replicas {
             let has_stream = replica.info().snapshot_only || lock(log).add_replica(replica.link, position.offset);
             debug_assert!(has_stream, "the commit log must be stopped at the cut");
             replica.begin_full_sync(position, options.diskless.then_some(snapshot.end_mark()), &header, actions);
+            actions.push(Action::SpoolSnapshot(replica.link));
             // Spooling of the stream stops only after the replica's first ACK. A replica that uses the old SYNC command sends no
             // ACKs, so do not spool for it.
             actions.extend(
@@ -252,12 +253,16 @@ impl Replicas {
         self.request_parts(actions);
     }
 
-    /// Advances the transfers from the spool file. Returns whether a replica came online.
+    /// Returns the size of the spool file.
+    pub fn file_bytes(&self) -> u64 {
+        self.snapshot.as_ref().map_or(0, Snapshot::spooled)
+    }
+
+    /// Advances the transfers from disk. Returns whether a replica came online.
     pub fn request_spooled(&mut self, now: u64, actions: &mut Vec<Action>) -> bool {
-        let Some(snapshot) = &self.snapshot else { return false };
-        let mut came_online = false;
+        let (length, mut came_online) = (self.file_bytes(), false);
         for replica in &mut self.list {
-            came_online |= replica.request_spooled(snapshot.spooled(), now, actions);
+            came_online |= replica.request_spooled(length, now, actions);
         }
         came_online
     }
@@ -305,7 +310,7 @@ impl Replicas {
             let has_snapshot = match state {
                 State::Receiving | State::Spooling => self.snapshot.as_ref().is_some_and(Snapshot::is_in_progress),
                 State::Sending(sent) => self.snapshot.as_ref().is_some_and(|snapshot| sent <= snapshot.spooled()),
-                State::Waiting | State::AwaitingAck | State::Online | State::Done => true,
+                State::Waiting | State::Draining { .. } | State::AwaitingAck | State::Online | State::Done => true,
             };
             assert!(has_snapshot, "{link:?} is {state:?} without a snapshot");
         }

@@ -122,7 +122,14 @@ impl Events {
         if chance.once_in(2) {
             operations.extend(schedule(&Operation::choices(plan, false), 3, 3, began, end.min(began + SECOND), chance));
         }
-        let victim = if chance.once_in(if faults.len() > 1 { 4 } else { 2 }) { receiver } else { source };
+        let has_stop = faults.len() > 1;
+        if chance.once_in(4) {
+            faults.insert(
+                1,
+                (chance.within(began..=end), chance.pick(&[Fault::LowMemory, Fault::FullDisk, Fault::FailingDisk])),
+            );
+        }
+        let victim = if chance.once_in(if has_stop { 4 } else { 2 }) { receiver } else { source };
         Events { faults, operations, victim: Some(victim), source, durations: Durations::UntilEnd, end }
     }
 

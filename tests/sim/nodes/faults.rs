@@ -3,7 +3,7 @@
 
 use super::client::{self, Client};
 use super::events::Durations;
-use super::fleet::{BUS_PORT, Fleet, Node, PORT, eventually};
+use super::fleet::{BUS_PORT, Fleet, Node, PORT, eventually, set_shortage};
 use super::loss::Stop;
 use super::operator::Operation;
 use super::oracle::{self, Place};
@@ -44,6 +44,7 @@ pub enum Fault {
     SlowDisk,
     FullDisk,
     FailingDisk,
+    LowMemory,
     ClockJump,
     /// A data core or a background thread runs far behind the others.
     SlowThread,
@@ -60,7 +61,16 @@ impl Fault {
     pub fn choices(plan: &Plan, has_one_victim: bool) -> Vec<Fault> {
         use Fault::*;
         let mut choices = vec![Crash, Crash, PowerLoss, PowerLoss, PowerLoss, CleanRestart, Pause, ClockJump];
-        choices.extend([SlowDisk, SlowDisk, FullDisk, FailingDisk, SlowThread, SlowBusCore, ResetConnections]);
+        choices.extend([
+            SlowDisk,
+            SlowDisk,
+            FullDisk,
+            FailingDisk,
+            LowMemory,
+            SlowThread,
+            SlowBusCore,
+            ResetConnections,
+        ]);
         let mut add_if = |condition: bool, faults: &[Fault]| choices.extend(faults.iter().filter(|_| condition));
         add_if(plan.open_files < 1000, &[ConnectionFlood]);
         add_if(plan.nodes() > 1, &[Isolate, OneWayPartition, Split, PacketLoss, SlowLink]);
@@ -85,6 +95,7 @@ enum Repair {
     RestoreNetwork,
     RestoreBandwidth,
     RestoreDisk(Node),
+    RestoreMemory(Pid),
     SetClock(Node),
     RemoveLag(Pid),
     EndFlood,
@@ -246,6 +257,14 @@ impl<'a> Injector<'a> {
                 vec![Repair::RestoreNetwork]
             }
             Fault::SlowLink => self.throttle(self.round.source),
+            Fault::Promote => self.promote(),
+            _ => self.impair_machine(fault, node),
+        }
+    }
+
+    fn impair_machine(&mut self, fault: Fault, node: Node) -> Vec<Repair> {
+        let (pid, host) = (self.fleet.pid(node), self.fleet.host(node));
+        match fault {
             Fault::SlowDisk => {
                 let (up_to, stalls_writes) =
                     (self.chance.pick(&[30 * MS, 100 * MS, 4 * SECOND]), self.chance.once_in(3));
@@ -265,6 +284,10 @@ impl<'a> Injector<'a> {
                 let once_in = self.chance.pick(&[1, 5, 30]);
                 self.impair_disk(node, Health::Failing { once_in })
             }
+            Fault::LowMemory => {
+                set_shortage(pid, Some(self.chance.pick(&[0, 2000])));
+                vec![Repair::RestoreMemory(pid)]
+            }
             Fault::ClockJump => {
                 let size = self.chance.pick(&[SECOND, 3600 * SECOND]);
                 let offset = self.chance.below(2 * size) as i64 - size as i64;
@@ -278,7 +301,7 @@ impl<'a> Injector<'a> {
                 self.flood.extend(connections);
                 vec![Repair::EndFlood]
             }
-            Fault::Promote => self.promote(),
+            _ => unreachable!("{fault:?} is not a fault of one machine"),
         }
     }
 
@@ -508,6 +531,7 @@ impl<'a> Injector<'a> {
             }
             Repair::SetClock(node) => kernel::with(|kernel| kernel.set_clock_offset(self.fleet.host(node), 0)),
             Repair::RemoveLag(pid) => kernel::with(|kernel| kernel.set_lag(pid, "", 0)),
+            Repair::RestoreMemory(pid) => set_shortage(pid, None),
             Repair::EndFlood => self.flood.clear(),
         }
     }

@@ -36,6 +36,13 @@ pub type Node = usize;
 /// For each process that handles SIGTERM, the descriptor that its handler writes to.
 static SIGTERM: Mutex<BTreeMap<Pid, i32>> = Mutex::new(BTreeMap::new());
 
+static GAUGES: Mutex<BTreeMap<Pid, HeapGauge>> = Mutex::new(BTreeMap::new());
+
+/// Tells a process that memory is short, and how much its snapshots may still take.
+pub fn set_shortage(pid: Pid, allowance: Option<u64>) {
+    GAUGES.lock().unwrap().get(&pid).into_iter().for_each(|gauge| gauge.set_shortage(allowance));
+}
+
 struct SimulatedProcess;
 
 impl boot::Process for SimulatedProcess {
@@ -45,9 +52,10 @@ impl boot::Process for SimulatedProcess {
         Ok(vec![(Signal::Terminate, receiver)])
     }
 
-    /// Ignores both arguments. The waker is unused because the simulator's logger does not need to wake the bus core. The heap
+    /// The waker is unused because the simulator's logger does not need to wake the bus core. The heap
     /// gauge is left at zero because all simulated nodes share one heap.
-    fn attach(&self, _: Waker, _: HeapGauge) -> io::Result<()> {
+    fn attach(&self, _: Waker, gauge: HeapGauge) -> io::Result<()> {
+        GAUGES.lock().unwrap().insert(kernel::with(|kernel| kernel.current_pid()), gauge);
         Ok(())
     }
 }

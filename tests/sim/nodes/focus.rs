@@ -42,7 +42,9 @@ impl Focus {
     /// Returns the faults, other than stops.
     pub fn faults(self) -> &'static [Fault] {
         match self {
-            Focus::Persistence => &[SlowDisk, SlowDisk, FullDisk, FullDisk, FailingDisk, FailingDisk, SlowThread],
+            Focus::Persistence => {
+                &[SlowDisk, SlowDisk, FullDisk, FullDisk, FailingDisk, FailingDisk, SlowThread, LowMemory]
+            }
             Focus::Replication => &[
                 BlockReplication,
                 ResetConnections,
@@ -53,10 +55,19 @@ impl Focus {
                 FailingDisk,
                 FullDisk,
                 Pause,
+                LowMemory,
             ],
-            Focus::Migration => {
-                &[BlockBus, BlockReplication, ResetConnections, PacketLoss, SlowLink, SlowThread, SlowDisk, Pause]
-            }
+            Focus::Migration => &[
+                BlockBus,
+                BlockReplication,
+                ResetConnections,
+                PacketLoss,
+                SlowLink,
+                SlowThread,
+                SlowDisk,
+                Pause,
+                LowMemory,
+            ],
             Focus::Cores => &[SlowThread, SlowThread, SlowThread, SlowBusCore],
         }
     }

@@ -147,6 +147,8 @@ const HELP: &[&str] = &[
     "    Return an ASCII latency graph for the <event> class.",
     "HISTORY <event>",
     "    Return time-latency samples for the <event> class.",
+    "HOLDS",
+    "    Return the count, total and longest microseconds of each kind of hold.",
     "LATEST",
     "    Return the latest latency samples for all events.",
     "RESET [<event> ...]",

@@ -310,6 +310,7 @@ impl Client {
         let library = session.library.as_deref();
         let library = library.map_or(0, |library| size_of_val(library) + library.name.len() + library.version.len());
         size_of_val(self)
+            + self.queue.capacity() * size_of::<PendingReply>()
             + library
             + session.name.len()
             + session.login.password.as_ref().map_or(0, |password| password.len())

@@ -313,8 +313,9 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "busy_poll_usec", node.settings.busy_poll_us);
     field(out, "core_clients_moved", report.counters.relocations);
     field(out, "scripts_left_slot", report.counters.scripts_left_slot);
-    field(out, "shard_locks", report.counters.shard_locks);
-    field(out, "shard_lock_usec", report.counters.shard_lock_ns / 1000);
+    let locks = report.counters.holds.of(holds::board::Source::ShardLock);
+    field(out, "shard_locks", locks.count);
+    field(out, "shard_lock_usec", locks.total_ns / 1000);
     field(out, "ack_policy", node.settings.ack_policy);
     field(out, "ack_foreign_nodes", node.topology.foreign_nodes);
     proxy_acks_and_migrations(out, node, report);
@@ -331,6 +332,9 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "active_holds", report.node.holds.len());
     for hold in &report.node.holds {
         field(out, &format!("hold_{}", hold.cause.name), format!("age_ms={},cores={}", hold.age_ms, hold.cores));
+    }
+    for (name, [count, total, longest]) in report.counters.holds.rows().filter(|(_, [count, ..])| *count > 0) {
+        field(out, &format!("holdstat_{name}"), format!("count={count},usec={total},max_usec={longest}"));
     }
     let slots = slots_of_cores(node);
     for (core, (share, slots)) in report.cores.iter().zip(slots).enumerate() {

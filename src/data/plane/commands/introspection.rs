@@ -3,6 +3,7 @@
 use crate::Plane;
 use crate::commands::info;
 use crate::commands::stats::reply_from_report;
+use crate::holds::totals::HoldTotals;
 use crate::message::ThreadId;
 use crate::request::{Done, Flow, Request, SessionHandler, borrowed, owned};
 use crate::shard::has_slot;
@@ -41,6 +42,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("latency|history", latency_report),
     ("latency|graph", latency_report),
     ("latency|doctor", latency_report),
+    ("latency|holds", latency_holds),
     ("latency|reset", latency_reset),
     ("latency|histogram", latency_histogram),
     ("latency|help", |plane, at, _| plane.respond(at, latency::write_help)),
@@ -136,6 +138,26 @@ fn latency_report(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
         }
         Ok(Flow::Done)
     })
+}
+
+fn latency_holds(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
+    plane.on_cores(
+        at,
+        plane.data_cores(),
+        |plane: &mut Plane| plane.stats.counters.holds.clone(),
+        move |plane, parts| {
+            let mut totals = HoldTotals::default();
+            parts.iter().for_each(|part| totals.merge(part));
+            plane.respond(at, |reply| {
+                reply.array(totals.rows().len());
+                for (name, numbers) in totals.rows() {
+                    reply.array(1 + numbers.len());
+                    reply.bulk(name.as_bytes());
+                    numbers.into_iter().for_each(|number| reply.int(number as i64));
+                }
+            })
+        },
+    )
 }
 
 fn latency_reset(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {

@@ -13,7 +13,7 @@ use coreslot_mesh::shared_stats::SharedStats;
 const MIN_REPORTED_WAIT_NS: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+pub(crate) enum Source {
     Hold(Reason),
     /// The core's shard is locked. Each lock request is timed separately.
     ShardLock,
@@ -26,7 +26,7 @@ enum Source {
 /// A reported cause of delay.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Cause {
-    source: Source,
+    pub(super) source: Source,
     /// Its name in INFO, the metrics and the log.
     pub name: &'static str,
     /// What an operator can do about it.
@@ -34,6 +34,10 @@ pub struct Cause {
 }
 
 impl Cause {
+    pub(super) fn is_node_wide(&self) -> bool {
+        matches!(self.source, Source::Hold(reason) if !matches!(reason, Reason::MeshFull | Reason::Eviction | Reason::Suspended))
+    }
+
     /// Returns whether this delay is the result of an operator's command.
     pub fn is_requested(&self) -> bool {
         matches!(self.source, Source::Hold(Reason::ClientPause | Reason::Failover))
@@ -58,7 +62,7 @@ pub static CAUSES: [Cause; COUNT] = [
     cause(
         Source::Hold(Reason::SnapshotFull),
         "snapshot_backpressure",
-        "Check the snapshot's disk or link, or raise snapshot-memory-budget.",
+        "Check the snapshot's disk or link, and add memory or raise snapshot-memory-budget.",
     ),
     cause(Source::Hold(Reason::MeshFull), "queue_backpressure", "Check whether a thread lacks CPU time."),
     cause(Source::Hold(Reason::Eviction), "eviction", SLOW_WORK),
@@ -68,7 +72,7 @@ pub static CAUSES: [Cause; COUNT] = [
     cause(Source::Tick, "unresponsive_core", "Look for a long command, and check the AOF's disk."),
 ];
 
-const COUNT: usize = 14;
+pub(super) const COUNT: usize = 14;
 
 /// A cause that is currently delaying commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,11 +99,21 @@ impl Default for HoldBoard {
 impl HoldBoard {
     /// Publishes a core's holds. A hold that replaces one with the same reason keeps the earlier start time.
     pub fn publish_holds(&self, core: CoreId, holds: &Holds, now_ns: u64) {
+        self.publish_changes(core, holds, now_ns, |_, _| {});
+    }
+
+    /// Like `publish_holds`, and passes each hold that has ended to `ended`, with its duration.
+    pub(crate) fn publish_changes(&self, core: CoreId, holds: &Holds, now_ns: u64, mut ended: impl FnMut(Source, u64)) {
         debug_assert!(holds.0.iter().all(|hold| {
             matches!(hold.scope, super::Scope::Check) || CAUSES.iter().any(|it| it.source == Source::Hold(hold.reason))
         }));
         self.update(core, |source, since| match source {
-            Source::Hold(reason) if !holds.has(reason) => 0,
+            Source::Hold(reason) if !holds.has(reason) => {
+                if since != 0 {
+                    ended(source, now_ns.saturating_sub(since));
+                }
+                0
+            }
             // A start time of 0 means "no hold". On a new core `now_ns` is still 0, so its holds appear only after its first
             // tick.
             Source::Hold(_) if since == 0 => now_ns,
@@ -120,7 +134,7 @@ impl HoldBoard {
         });
     }
 
-    fn update(&self, core: CoreId, since: impl Fn(Source, u64) -> u64) {
+    fn update(&self, core: CoreId, mut since: impl FnMut(Source, u64) -> u64) {
         let row = self.0.see(core.index());
         self.0.show(core.index(), std::array::from_fn(|index| since(CAUSES[index].source, row[index])));
     }

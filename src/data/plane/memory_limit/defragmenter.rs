@@ -28,11 +28,19 @@ pub struct HeapGauge {
     stats: SharedStats<2>,
     limit: SharedStats<1>,
     purges: Counts,
+    shortage: SharedStats<1>,
+    is_watched: SharedStats<1>,
 }
 
 impl Default for HeapGauge {
     fn default() -> HeapGauge {
-        HeapGauge { stats: SharedStats::new(1), limit: SharedStats::new(1), purges: Counts::new(1) }
+        HeapGauge {
+            stats: SharedStats::new(1),
+            limit: SharedStats::new(1),
+            purges: Counts::new(1),
+            shortage: SharedStats::new(1),
+            is_watched: SharedStats::new(1),
+        }
     }
 }
 
@@ -51,6 +59,28 @@ impl HeapGauge {
     /// Returns `maxmemory`.
     pub fn limit(&self) -> u64 {
         self.limit.see(0)[0]
+    }
+
+    /// While the machine or the cgroup is nearly out of memory, returns the bytes that a snapshot may take nevertheless.
+    #[doc(hidden)]
+    pub fn shortage(&self) -> Option<u64> {
+        self.shortage.see(0)[0].checked_sub(1)
+    }
+
+    #[doc(hidden)]
+    pub fn set_shortage(&self, allowance: Option<u64>) {
+        self.shortage.show(0, [allowance.map_or(0, |bytes| bytes + 1)]);
+    }
+
+    /// Returns whether a snapshot or transfer needs `shortage` to be current.
+    #[doc(hidden)]
+    pub fn is_watched(&self) -> bool {
+        self.is_watched.see(0) == [1]
+    }
+
+    #[doc(hidden)]
+    pub fn set_watched(&self, is_watched: bool) {
+        self.is_watched.show(0, [is_watched.into()]);
     }
 
     /// Makes every core run a full defragmentation cycle, regardless of the settings.

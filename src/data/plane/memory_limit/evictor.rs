@@ -108,7 +108,7 @@ impl Memory<'_> {
             if fits(store) {
                 return true;
             }
-            // Free deleted values, and values that only a snapshot needs, before evicting live keys.
+            // Free deleted values, and stop counting those that only a snapshot needs, before evicting live keys.
             if store.reclaim(limits::RECLAIM_PER_TURN) || fits(store) || store.snapshot_give_way() {
                 continue;
             }

@@ -1,7 +1,8 @@
 //! Metrics that cores report for INFO and related commands.
 
 use crate::holds::Hold;
-use crate::holds::board::ActiveHold;
+use crate::holds::board::{ActiveHold, Source};
+use crate::holds::totals::HoldTotals;
 use coreslot_base::certificate::CertificateInfo;
 use coreslot_base::ids::Db;
 use coreslot_command::keyspace::KeyspaceCounts;
@@ -65,10 +66,9 @@ pub struct Counters {
     pub mesh_bytes: u64,
     /// Script executions that made a call which `cluster-confine-scripts` rejected, or would reject if it were enabled.
     pub scripts_left_slot: u64,
-    /// How often a shard was granted to a lock request.
-    pub shard_locks: u64,
-    /// The total duration of those grants.
-    pub shard_lock_ns: u64,
+    /// The holds that have ended.
+    #[doc(hidden)]
+    pub holds: HoldTotals,
 }
 
 impl Counters {
@@ -98,12 +98,15 @@ impl Counters {
         self.mesh_overflows += other.mesh_overflows;
         self.mesh_bytes += other.mesh_bytes;
         self.scripts_left_slot += other.scripts_left_slot;
-        self.shard_locks += other.shard_locks;
-        self.shard_lock_ns += other.shard_lock_ns;
+        self.holds.merge(&other.holds);
     }
 
     /// Records a turn's duration and, if measured, its CPU time.
     pub fn took_turn(&mut self, wall_ns: u64, cpu_ns: Option<u64>) {
+        const UNRESPONSIVE_NS: u64 = 10_000_000;
+        if wall_ns >= UNRESPONSIVE_NS {
+            self.holds.record(Source::Tick, wall_ns);
+        }
         self.turns += 1;
         self.longest_turn_ns = self.longest_turn_ns.max(wall_ns);
         self.longest_turn_cpu_ns = self.longest_turn_cpu_ns.max(cpu_ns.unwrap_or(0));

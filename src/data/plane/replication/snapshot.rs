@@ -6,6 +6,7 @@
 //! Steps are small on an idle core, and grow with the time spent on clients so that the snapshot keeps up with writes.
 
 use super::snapshot_budget::SnapshotBudget;
+use crate::PlaneOptions;
 use crate::message::replication::SnapshotPart;
 use coreslot_base::checksum::checksum;
 use coreslot_base::limits;
@@ -117,8 +118,23 @@ impl Snapshots {
     /// Updates write backpressure for the snapshot. Returns `Some(true)` if write commands must start waiting, `Some(false)` if
     /// they may resume, and `None` if nothing has changed.
     #[inline]
-    pub(crate) fn update_backpressure(&mut self, store: &Store, budget: Option<usize>, now_ns: u64) -> Option<bool> {
-        self.budget.update(store.snapshot_waiting(), budget.unwrap_or_else(|| store.snapshot_budget()), now_ns)
+    pub(crate) fn update_backpressure(
+        &mut self,
+        store: &Store,
+        settings: &Settings,
+        options: &PlaneOptions,
+        now_ns: u64,
+    ) -> Option<bool> {
+        let share = |bytes: usize| bytes / options.owners.active();
+        match settings.snapshot_memory_budget {
+            0 if !store.has_snapshot() => self.budget.update_unbudgeted(0, None, now_ns),
+            0 => self.budget.update_unbudgeted(
+                store.snapshot_growth(),
+                options.common.heap.shortage().map(|bytes| share(bytes as usize)),
+                now_ns,
+            ),
+            bytes => self.budget.update(store.snapshot_waiting(), share(bytes), now_ns),
+        }
     }
 
     /// Runs one step on this core's store. Returns a requested part once it is complete.

@@ -23,7 +23,7 @@ pub(super) const ROWS: &[Directive] = &[
         0,
         LONG,
         "0",
-        "Memory for the old values of a snapshot, before writes wait; 0 is a sixteenth of the data.",
+        "Memory for the old values of a snapshot, before writes wait; 0 uses the free memory.",
     ),
     flag("rdbcompression", "yes", "Compress strings in snapshots."),
     flag("rdbchecksum", "yes", "End snapshots with a checksum, and verify it.").immutable(),

@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Directive] = &[
         0,
         LONG,
         "0",
-        "Disk space for the writes during a full sync, per replica; 0 is off. If unset, it grows with the node.",
+        "Disk space for each full sync, backup or slot migration; 0 is off. If unset, it grows with the node.",
     ),
     number("repl-backlog-ttl", 0, LONG, "3600", "Seconds without replicas before the backlog is freed; 0 is never."),
     number("repl-timeout", 1, INT, "60", "Timeout of replication links, in seconds."),

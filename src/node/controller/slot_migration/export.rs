@@ -108,9 +108,12 @@ pub(crate) struct Export {
     bytes: usize,
     /// Whether the log has reached the snapshot's cut.
     is_cut: bool,
+    is_snapshot_sent: bool,
     offered_at: Option<u64>,
     /// Bytes that the socket has not accepted yet.
     in_flight: usize,
+    /// The part of `in_flight` that is on disk.
+    spooled: usize,
 }
 
 impl Export {
@@ -133,14 +136,25 @@ impl Export {
             selected: None,
             bytes: 0,
             is_cut: false,
+            is_snapshot_sent: false,
             offered_at: None,
             in_flight: 0,
+            spooled: 0,
         }
     }
 
     /// Returns the target's lag in bytes.
     pub fn waiting(&self) -> usize {
         self.bytes + self.in_flight
+    }
+
+    /// Returns the part of the lag that is in memory.
+    pub fn memory(&self) -> usize {
+        self.waiting().saturating_sub(self.spooled)
+    }
+
+    pub fn set_spooled(&mut self, bytes: usize) {
+        self.spooled = bytes;
     }
 
     pub fn stage(&self) -> Stage {
@@ -374,9 +388,12 @@ impl Export {
         }
         self.feed(Threshold::ExportWindow.get(), outgoing);
         if self.stage != Stage::Snapshotting {
-            return None;
+            // The target asks for the pause once it has the snapshot, even if later changes are still spooled.
+            let is_sent = self.spooled == 0 || self.stage == Stage::WaitingToPause;
+            return (is_sent && !std::mem::replace(&mut self.is_snapshot_sent, true))
+                .then_some(ExportEvent::SnapshotSent);
         }
-        let queued = self.in_flight + self.snapshot.iter().map(Vec::len).sum::<usize>();
+        let queued = self.in_flight.saturating_sub(self.spooled) + self.snapshot.iter().map(Vec::len).sum::<usize>();
         let count = self.chunks_to_request.len().saturating_sub(queued / Threshold::SnapshotChunk.get());
         self.chunks_to_request
             .drain(..count)
@@ -386,8 +403,7 @@ impl Export {
         }
         self.send(syncslots(&[b"SNAPSHOT-EOF"]), outgoing);
         self.enter(Stage::Replicating);
-        self.feed(Threshold::ExportWindow.get(), outgoing);
-        Some(ExportEvent::SnapshotSent)
+        self.transmit(outgoing)
     }
 
     /// Pauses and drains writes to the slots if the target's lag is within the configured limit. A limit of -1 allows any lag.
@@ -473,9 +489,9 @@ impl Export {
         }
     }
 
-    /// Sends queued data until `limit` bytes are in flight.
+    /// Sends queued data until `limit` bytes are in flight in memory.
     fn feed(&mut self, limit: usize, outgoing: &mut Outgoing) {
-        while self.in_flight < limit {
+        while self.in_flight.saturating_sub(self.spooled) < limit {
             let next = if self.stage < Stage::Replicating { &mut self.snapshot } else { &mut self.changes };
             let Some(bytes) = next.pop_front() else { return };
             self.bytes -= bytes.len();

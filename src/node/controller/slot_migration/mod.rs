@@ -102,7 +102,13 @@ impl SlotMigrations {
     /// Returns the bytes buffered by imports and by exports.
     pub fn buffered_bytes(&self) -> [u64; 2] {
         let imports: usize = self.imports.all().iter().map(Import::waiting).sum();
-        [imports as u64, self.exports.front().map_or(0, Export::waiting) as u64]
+        [imports as u64, self.exports.front().map_or(0, Export::memory) as u64]
+    }
+
+    /// Returns the unsent bytes of the running export: in memory, and in total.
+    pub(crate) fn unsent_export(&self) -> Option<[u64; 2]> {
+        let export = self.exports.front().filter(|export| export.stage() < export::Stage::Pausing)?;
+        Some([export.memory() as u64, export.waiting() as u64])
     }
 
     pub(crate) fn has_imports(&self) -> bool {

@@ -167,6 +167,7 @@ impl Controller {
                 self.advance_exports(outgoing);
             }
             Ok(Some(ExportEvent::Cut(number))) => {
+                self.migrations.exports[0].link().into_iter().for_each(|link| self.spool_snapshot(link, outgoing));
                 self.with_replication(outgoing, |replication| replication.cut_for_file(number))
             }
             Ok(Some(ExportEvent::SnapshotSent)) => self.offer_slots(outgoing),

@@ -180,6 +180,8 @@ pub(in super::super) const DOCS: &[Doc] = &[
         doc("latency|history", "2.8.13", "Returns an event's latency samples.")
             .complexity("O(1)")
             .args(&[string("event")]),
+        doc("latency|holds", "8.0.0", "Returns the count, total and longest duration of each kind of hold.")
+            .complexity("O(1)"),
         doc("latency|latest", "2.8.13", "Returns the latest latency of every event.").complexity("O(1)"),
         doc("latency|reset", "2.8.13", "Clears the latency samples of the given events, or of all.")
             .complexity("O(1)")

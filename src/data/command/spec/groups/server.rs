@@ -110,6 +110,7 @@ pub(crate) const ROWS: &[Row] = &[
             "request_policy:all_nodes",
             "response_policy:special",
         ]),
+        row("latency|holds", 2, ADMIN | NOSCRIPT | LOADING | STALE).tips(&["nondeterministic_output"]),
         row("latency|latest", 2, ADMIN | NOSCRIPT | LOADING | STALE).tips(&[
             "nondeterministic_output",
             "request_policy:all_nodes",

@@ -2,6 +2,7 @@
 
 use crate::Plane;
 use crate::holds::Reason;
+use crate::holds::board::Source;
 use crate::message::script::LateLock;
 use crate::message::{Message, ThreadId};
 use crate::request::StallReason;
@@ -22,8 +23,7 @@ impl Plane {
     /// Releases this core's shard.
     pub(crate) fn unlock(&mut self) {
         if let Some(granted_ns) = self.cross_core.lock.stop_timer() {
-            self.stats.counters.shard_locks += 1;
-            self.stats.counters.shard_lock_ns += (self.options.clock)().saturating_sub(granted_ns);
+            self.stats.counters.holds.record(Source::ShardLock, (self.options.clock)().saturating_sub(granted_ns));
         }
         self.cross_core.lock.release();
         self.sync_store();

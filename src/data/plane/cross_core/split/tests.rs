@@ -25,7 +25,7 @@ fn run(node: &mut Node, client: Connection, lines: &str) -> String {
 }
 
 fn locks(node: &Node) -> u64 {
-    node.planes.iter().map(|plane| plane.stats.counters.shard_locks).sum()
+    node.planes.iter().map(|plane| plane.stats.counters.holds.of(crate::holds::board::Source::ShardLock).count).sum()
 }
 
 #[test]
