@@ -35,6 +35,21 @@ fn get_and_change(client: &mut Client) {
         assert!(*client.reply() == make_bulk(&value), "key {seed} after its change");
     }
     assert_eq!(client.reply(), "+PONG\r\n");
+    get_with_writes(client);
+}
+
+/// Checks the commands that return a value and change it.
+fn get_with_writes(client: &mut Client) {
+    let (old, new) = (vec![b'o'; 1_100_000], vec![b'n'; 1_100_000]);
+    for key in KEYS {
+        client.call(&[b"SET", key.as_bytes(), &old]);
+        assert!(client.call(&["GETEX", key, "EX", "0"]).contains("invalid expire time"));
+        assert!(*client.call(&[b"GETSET", key.as_bytes(), &new]) == make_bulk(&old));
+        assert!(*client.call(&[b"SET", key.as_bytes(), &old, b"GET"]) == make_bulk(&new));
+        client.send(format!("GETEX {key} EX 99\r\nGETDEL {key}\r\nEXISTS {key}\r\n").as_bytes());
+        assert!(*client.reply() == make_bulk(&old) && *client.reply() == make_bulk(&old));
+        assert_eq!(client.reply(), ":0\r\n");
+    }
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! GET, and the commands that read a string and change or remove it: GETSET, GETDEL, GETEX.
 
-use super::set::reply_old_value;
-use super::{missed, read, remove, replace};
+use super::{missed, remove, replace};
 use crate::exec::Exec;
 use crate::expiry_args::{Base, Expiry, deadline};
 use coreslot_base::notify::Class;
@@ -12,14 +11,30 @@ use coreslot_storage::store::Deadline;
 
 /// `GET key`
 pub fn get(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let key = exec.key(args[1]);
+    reply_value(exec, &exec.key(args[1]))
+}
+
+/// Replies with a key's string, or with null. This must be the command's whole reply.
+#[inline(always)]
+pub(super) fn reply_value(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<(), Error> {
+    reply_value_if(exec, key, || Ok(())).map(drop)
+}
+
+/// Like [`reply_value`], but if the string exists, first calls `check` and returns its result.
+#[inline(always)]
+fn reply_value_if<T>(
+    exec: &mut Exec<'_>,
+    key: &Key<'_>,
+    check: impl FnOnce() -> Result<T, Error>,
+) -> Result<Option<T>, Error> {
     let store = exec.stores.of(key.slot);
-    let Some(entry) = store.find(exec.db, &key, exec.now) else {
+    let Some(entry) = store.find(exec.db, key, exec.now) else {
         exec.reply.null();
-        missed(exec, &key);
-        return Ok(());
+        missed(exec, key);
+        return Ok(None);
     };
     let Some(value) = store.string(entry) else { return Err(Error::WrongType) };
+    let checked = check()?;
     if value.len() >= Threshold::AttachedFrom.get()
         && exec.may_block
         && let Some(shared) = store.share_string(entry)
@@ -29,13 +44,13 @@ pub fn get(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     } else {
         exec.reply.bulk(value);
     }
-    Ok(())
+    Ok(Some(checked))
 }
 
 /// `GETSET key value`
 pub fn getset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    reply_old_value(exec, &key)?;
+    reply_value(exec, &key)?;
     replace(exec, &key, args[2], Deadline::Clear);
     exec.replicate_as(&[b"SET", args[1], args[2]]);
     Ok(())
@@ -44,7 +59,7 @@ pub fn getset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `GETDEL key`
 pub fn getdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    reply_old_value(exec, &key)?;
+    reply_value(exec, &key)?;
     let command = if exec.settings.lazyfree_user_del { "UNLINK" } else { "DEL" };
     remove(exec, &key, command);
     Ok(())
@@ -54,16 +69,11 @@ pub fn getdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub fn getex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let expiry = getex_options(&args[2..])?;
     let (key, time) = (exec.key(args[1]), exec.unix_ms());
-    let Some(value) = read(exec.stores, exec.db, &key, exec.now)? else {
-        exec.reply.null();
-        missed(exec, &key);
-        return Ok(());
+    let expires_at = || match expiry {
+        Expiry::At(number, unit, base) => Ok(Some((deadline(number, unit, base, time, "getex")?, base))),
+        _ => Ok(None),
     };
-    let expires_at = match expiry {
-        Expiry::At(number, unit, base) => Some((deadline(number, unit, base, time, "getex")?, base)),
-        _ => None,
-    };
-    exec.reply.bulk(value);
+    let Some(expires_at) = reply_value_if(exec, &key, expires_at)? else { return Ok(()) };
     match expires_at {
         Some((expires_at, Base::Epoch)) if exec.expires_at_once(expires_at) => {
             remove(exec, &key, if exec.settings.lazyfree_expire { "UNLINK" } else { "DEL" });

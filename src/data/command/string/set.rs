@@ -1,7 +1,8 @@
 //! SET and its older variants SETNX, SETEX and PSETEX.
 
 use super::condition::Condition;
-use super::{exists, missed, read, replace};
+use super::get::reply_value;
+use super::{exists, replace};
 use crate::exec::Exec;
 use crate::expiry_args::{Base, Expiry, Unit, deadline};
 use coreslot_base::notify::Class;
@@ -59,7 +60,7 @@ fn set_with_options(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     let key = exec.key(args[1]);
     if options.get {
-        reply_old_value(exec, &key)?;
+        reply_value(exec, &key)?;
     }
     if !options.condition.holds(exec, &key)? {
         if !options.get {
@@ -82,19 +83,6 @@ fn set_with_options(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     if !options.get {
         exec.reply.ok();
-    }
-    Ok(())
-}
-
-/// Replies with the current value, like GET.
-#[inline(always)]
-pub(super) fn reply_old_value(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<(), Error> {
-    match read(exec.stores, exec.db, key, exec.now)? {
-        Some(value) => exec.reply.bulk(value),
-        None => {
-            exec.reply.null();
-            missed(exec, key);
-        }
     }
     Ok(())
 }
