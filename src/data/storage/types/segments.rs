@@ -165,6 +165,12 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         }
     }
 
+    /// Returns whether a write to the element at `index` would copy its segment.
+    pub fn is_shared(&self, index: usize) -> bool {
+        Arc::strong_count(self.segments.get(index / SEGMENT)) > 1
+            || matches!(&self.segments, List::Many(branches) if Arc::strong_count(&branches[index / SEGMENT / BRANCH]) > 1)
+    }
+
     /// Appends an element.
     pub fn push(&mut self, element: T) {
         if self.len == self.capacity() {

@@ -203,7 +203,7 @@ impl<V: Value> Dict<V> {
             self.remove_item(&found);
         }
         self.add_item(key, hash, raw.as_ref());
-        if self.len > self.buckets.len() * MAX_LOAD {
+        if self.len > self.buckets.len() * MAX_LOAD && !self.postpones_split() {
             self.split();
         }
         is_new
@@ -411,6 +411,13 @@ impl<V: Value> Dict<V> {
             let places = both.places().zip(&homes).filter(|(_, home)| **home == half);
             self.change(half, |bucket| *bucket = Bucket::of(places.map(|(place, _)| (&both, place))));
         }
+    }
+
+    /// A split changes two more buckets. While a snapshot shares them, a slightly higher load is cheaper than copying them.
+    fn postpones_split(&self) -> bool {
+        let count = self.buckets.len();
+        self.len <= count * (MAX_LOAD + 1)
+            && [count - 1, count - (1 << count.ilog2())].iter().any(|&at| self.buckets.is_shared(at))
     }
 
     /// Merges the last bucket into the one it was split from.

@@ -14,6 +14,20 @@ fn name(number: usize) -> Vec<u8> {
 }
 
 #[test]
+fn splits_wait_for_a_clone_within_a_limit() {
+    let mut dict = empty::<()>();
+    (0..8000).for_each(|number| _ = dict.insert(&name(number), ()));
+    for number in 8000..10_000 {
+        let _snapshot = dict.clone();
+        dict.insert(&name(number), ());
+        assert!((1000..=dict.len().div_ceil(9).max(1000)).contains(&dict.buckets.len()));
+        assert!(dict.len() <= 9 * dict.buckets.len());
+    }
+    (10_000..10_400).for_each(|number| _ = dict.insert(&name(number), ()));
+    assert_eq!(dict.buckets.len(), 1300);
+}
+
+#[test]
 fn scan_visits_stable_keys_once_during_resize() {
     for (start, step) in [(1000, 40), (1000, 0), (50, 7), (20_000, 100)] {
         for grow in [true, false] {
