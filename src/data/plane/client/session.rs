@@ -13,6 +13,7 @@ use coreslot_contract::ack_policy::AckPolicy;
 use coreslot_contract::replica_info::ReplicaInfo;
 use coreslot_contract::topology::Transport;
 use coreslot_resp::{Error, Proto};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The CLIENT REPLY mode.
@@ -141,7 +142,7 @@ pub struct Session {
     /// Its transaction, from MULTI to EXEC.
     pub multi: Option<Box<Transaction>>,
     /// The keys watched with WATCH.
-    pub watches: Vec<Watch>,
+    pub watches: BTreeSet<Watch>,
     /// Its REPLCONF options.
     pub replica_info: Option<Box<ReplicaInfo>>,
     /// Its subscriptions.
@@ -172,7 +173,7 @@ impl Session {
             asking: false,
             closing: false,
             multi: None,
-            watches: Vec::new(),
+            watches: BTreeSet::new(),
             replica_info: None,
             subscriptions: None,
             tracking: None,

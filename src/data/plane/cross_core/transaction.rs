@@ -84,9 +84,9 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Done {
     let session = &plane.clients[at].session;
     let db = session.db;
-    let mut new: IndexSet<Box<[u8]>> = named.into_iter().collect();
-    session.watches.iter().filter(|watch| watch.db == db).for_each(|watch| _ = new.swap_remove(&watch.key));
-    let keys = Vec::from_iter(new);
+    let named = IndexSet::<_>::from_iter(named).into_iter().map(|key| Watch { db, key, version: 0 });
+    let is_new = |new: &Watch| session.watches.range(new..).next().is_none_or(|old| old.db != db || old.key != new.key);
+    let keys = Vec::from_iter(named.filter(is_new).map(|watch| watch.key));
     if session.watches.len() + keys.len() > limits::MAX_WATCHES {
         return Err(Error::new("ERR too many watched keys"));
     }
@@ -102,7 +102,7 @@ fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Done 
                 let Answer::Counts(versions) = answer else { continue };
                 // A core answers 0 for a key that is not its own; versions start at 1.
                 for (key, version) in asked.iter().zip(versions).filter(|(_, version)| *version > 0) {
-                    plane.clients[at].session.watches.push(Watch { db, key: key.clone(), version });
+                    plane.clients[at].session.watches.insert(Watch { db, key: key.clone(), version });
                 }
             }
             plane.ok(at)

@@ -6,6 +6,7 @@ use coreslot_base::ids::Db;
 use coreslot_mesh::shared_stats::Verdict;
 use coreslot_resp::Error;
 use coreslot_slot::Slot;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// One key of a command, or one command of a transaction.
@@ -43,7 +44,7 @@ pub(crate) struct Part {
 #[derive(Default)]
 pub(crate) struct Extras {
     /// The watches to check and release.
-    pub watches: Vec<Watch>,
+    pub watches: BTreeSet<Watch>,
     /// Why the part must not run, or has not run.
     pub refusal: Option<Error>,
     /// The index and microseconds of each slow step of a transaction.
@@ -97,6 +98,7 @@ impl Part {
 }
 
 /// A watched key.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Watch {
     /// Its database.
     pub db: Db,

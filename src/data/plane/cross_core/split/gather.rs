@@ -185,7 +185,7 @@ pub(crate) fn collect(plane: &mut Plane, batch: &mut HopBatch, bump: &Bump) {
             plane.splits.gathers.release(part.gather);
             reply = &combined;
         } else if let Some(Extras { refusal: Some(error), watches, .. }) = part.extras.as_deref_mut() {
-            plane.unwatch(watches.drain(..).map(|watch| (watch.db, watch.key)));
+            plane.unwatch(std::mem::take(watches).into_iter().map(|watch| (watch.db, watch.key)));
             combined = refusal(plane, entry, error, true);
             reply = &combined;
         }

@@ -175,7 +175,7 @@ impl PartRun<'_> {
     /// Returns whether the watched keys are unchanged.
     fn release_watches(&mut self, part: &mut Part, now: u64) -> bool {
         let (store, mut is_unchanged) = (self.plane.stores.home_mut(), true);
-        while let Some(watch) = part.extras.as_mut().and_then(|extras| extras.watches.pop()) {
+        while let Some(watch) = part.extras.as_mut().and_then(|extras| extras.watches.pop_last()) {
             let key = self.plane.options.hasher.key(&watch.key);
             is_unchanged &= store.watch_version(watch.db, &key, now) + 1 == watch.version;
             store.unwatch(watch.db, &key);
