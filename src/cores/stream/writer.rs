@@ -140,28 +140,30 @@ impl Writer {
             );
             let used = own + self.spool.delete_before(0);
             let limit = match own {
-                0 if size == 0 => 0,
-                0 => options.limit(used).unwrap_or(0),
-                _ => options.limit(used)?,
+                0 if size == 0 => Ok(0),
+                0 => options.limit(used),
+                _ => Ok(options.limit(used)?),
             };
             // Half is left for the replication stream, without which a sync fails.
-            has_advanced = size > 0 && own + size <= limit / 2 && used + size <= limit;
-            let problem = match has_advanced
-                .then(|| self.overflow.append(spooled.end..spooled.end + size, chunks.into_iter(), limit, options))
-            {
-                None if size == 0 || has_warned => continue,
-                None => format!("its spool is full at {own} bytes. {}", options.remedy(limit)),
-                Some(Ok(())) => {
-                    RarePath::SnapshotSpooled.reached();
-                    lock(&self.state).queue.mark_spooled(spooled.end + size);
-                    self.commit.wake_bus();
-                    continue;
-                }
-                Some(Err(error)) => {
-                    is_broken = true;
-                    format!("it cannot be spooled: {error}. Check the disk of 'dir'")
-                }
-            };
+            has_advanced =
+                size > 0 && limit.as_ref().is_ok_and(|&limit| own + size <= limit / 2 && used + size <= limit);
+            let append =
+                |limit| self.overflow.append(spooled.end..spooled.end + size, chunks.into_iter(), limit, options);
+            let problem =
+                match limit.and_then(|limit| if has_advanced { append(limit).map(|()| limit) } else { Ok(limit) }) {
+                    Ok(_) if has_advanced => {
+                        RarePath::SnapshotSpooled.reached();
+                        lock(&self.state).queue.mark_spooled(spooled.end + size);
+                        self.commit.wake_bus();
+                        continue;
+                    }
+                    Ok(_) if size == 0 || has_warned => continue,
+                    Ok(limit) => format!("its spool is full at {own} bytes. {}", options.remedy(limit)),
+                    Err(error) => {
+                        is_broken = true;
+                        format!("it cannot be spooled: {error}. Check the disk of 'dir'")
+                    }
+                };
             log::warn!("A snapshot keeps old values in memory for a slow receiver, because {problem}.");
             has_warned = true;
         }
