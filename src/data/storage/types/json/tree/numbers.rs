@@ -3,6 +3,7 @@
 use crate::types::json::parse::Precision;
 use crate::types::json::scalar::Number;
 use half::{bf16, f16};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A `Short` format stands for the shortest decimal that rounds to the stored float, as `FPHA` and many encoders write it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
@@ -71,7 +72,24 @@ impl Format {
             short if self == ShortF32 && (1e-4..1e12).contains(&short.abs()) => {
                 take(ryu::Buffer::new().format_finite(short).as_bytes())
             }
+            _ if matches!(self, ShortF16 | ShortBf16) => self.with_cached_text(bytes, take),
             _ => self.decode(bytes).with_text(take),
+        }
+    }
+
+    /// Finding the shortest decimal of a 16-bit float is slow, so texts of up to 8 bytes are cached.
+    #[inline]
+    fn with_cached_text<T>(self, bytes: &[u8], take: impl FnOnce(&[u8]) -> T) -> T {
+        static TEXTS: [AtomicU64; 1 << 17] = [const { AtomicU64::new(0) }; 1 << 17];
+        let cached = &TEXTS[usize::from(self == ShortF16) << 16 | bits_of(bytes) as usize];
+        match cached.load(Relaxed) {
+            0 => self.decode(bytes).with_text(|text| {
+                if text.len() <= 8 {
+                    cached.store(bits_of(text), Relaxed);
+                }
+                take(text)
+            }),
+            text => take(&text.to_le_bytes()[..8 - text.leading_zeros() as usize / 8]),
         }
     }
 
