@@ -195,7 +195,7 @@ fn add_holds<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
         metrics.add(
             "coreslot_hold_seconds_total",
             Counter,
-            "Total duration of the holds that have ended.",
+            "Total seconds of the holds that have ended.",
             &labels,
             total("usec") / 1e6,
         );
