@@ -3,7 +3,7 @@
 //!
 //! Both operations take the allocator's locks and can last milliseconds, which neither a data core nor the bus core can afford.
 
-use crate::config::memory::{free_memory, usable_memory};
+use crate::config::memory::{free_memory, memory_reserve};
 use coreslot_base::{heap, pages};
 use coreslot_cores::unpinned;
 use coreslot_plane::memory_limit::defragmenter::HeapGauge;
@@ -32,7 +32,7 @@ pub fn resident() -> u64 {
 
 /// Publishes whether the free memory is below a reserve. Returns the milliseconds within which that could change.
 fn check_shortage(gauge: &HeapGauge) -> u64 {
-    let reserve = (usable_memory() / 16).clamp(32 << 20, 4 << 30);
+    let reserve = memory_reserve();
     let mut free = gauge.is_watched().then(free_memory).flatten().unwrap_or(u64::MAX);
     if free < reserve {
         heap::purge();

@@ -32,6 +32,8 @@ pub struct SpoolOptions {
     pub disk: u64,
     /// The number of unsent bytes that may stay in memory before they are spooled.
     pub memory: u64,
+    /// The bytes of disk space to leave for a save.
+    pub reserved: u64,
 }
 
 impl SpoolOptions {
@@ -42,7 +44,7 @@ impl SpoolOptions {
 
     /// Returns the size to which a peer's spools may grow, if they have `used` bytes. Fails if they must be deleted.
     pub(super) fn limit(&self, used: u64) -> io::Result<u64> {
-        Ok(self.disk.min(disk_share(used, free_space(self)?)?))
+        Ok(self.disk.min(disk_share(used, free_space(self)?, self.reserved)?))
     }
 
     /// Says how to raise that limit.
@@ -164,11 +166,11 @@ fn free_space(options: &SpoolOptions) -> io::Result<u64> {
 
 /// Returns the size to which a spool of `used` bytes may grow, given `free` bytes of disk space. Fails if the disk is so full
 /// that the spool must be deleted, because the AOF may need the space.
-fn disk_share(used: u64, free: u64) -> io::Result<u64> {
+fn disk_share(used: u64, free: u64, reserved: u64) -> io::Result<u64> {
     if free < used / 2 {
         return Err(io::Error::other(format!("the disk is filling up, and the spool uses {used} bytes")));
     }
-    Ok((used + free) / 2)
+    Ok((used + free).saturating_sub(reserved) / 2)
 }
 
 #[cfg(test)]
@@ -178,7 +180,9 @@ mod tests {
     #[test]
     fn a_spool_leaves_disk_space_for_other_files() {
         let shares =
-            [(0, 0), (0, 200), (100, 100), (100, 50), (100, 49)].map(|(used, free)| disk_share(used, free).ok());
+            [(0, 0), (0, 200), (100, 100), (100, 50), (100, 49)].map(|(used, free)| disk_share(used, free, 0).ok());
         assert_eq!(shares, [Some(0), Some(100), Some(100), Some(75), None]);
+        // A save that takes its reserved space stops the spool's growth, but not the transfer.
+        assert_eq!([(0, 200), (25, 25)].map(|(used, free)| disk_share(used, free, 150).ok()), [Some(25), Some(0)]);
     }
 }

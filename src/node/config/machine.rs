@@ -154,7 +154,7 @@ mod tests {
         let mut config = node(old, 33, 256);
         config.load_text(b"repl-backlog-size 1mb").unwrap();
         let text = String::from_utf8(config.rewritten(old.as_bytes(), false, Vec::new())).unwrap();
-        assert_eq!(mebibytes(&node(&text, 5, 8)), [1, 512, 8192], "{text}");
+        assert_eq!(mebibytes(&node(&text, 5, 8)), [1, 512, 16_384], "{text}");
     }
 
     #[test]

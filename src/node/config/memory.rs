@@ -39,6 +39,11 @@ pub fn usable_memory() -> u64 {
     cgroup_limit().unwrap_or_else(physical_memory)
 }
 
+/// Returns the free memory below which snapshots and transfers are limited.
+pub(crate) fn memory_reserve() -> u64 {
+    (usable_memory() / 16).clamp(32 << 20, 4 << 30)
+}
+
 fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }

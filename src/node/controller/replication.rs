@@ -11,6 +11,7 @@ use super::connections::{adopt, refuse};
 use super::windows::{FROM_DISK, make_round, spread};
 use super::{Controller, FOR_SLOTS, Holder, Requester, Then, now, parse_number};
 use crate::aof::writer::UNANSWERED;
+use crate::config::memory::memory_reserve;
 use crate::config::{Config, key};
 use crate::controller::aof::state::OWN_STREAM;
 use crate::controller::rdb::header::header_for_replicas;
@@ -219,7 +220,7 @@ impl Controller {
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
             Action::Follow(link) => outgoing.streams.push(StreamCommand::Follow(link)),
             Action::SpoolStream(link) => {
-                outgoing.streams.extend(spool_options(&self.config).map(|it| StreamCommand::Spool(link, it)))
+                outgoing.streams.extend(spool_options(&self.config, 0).map(|it| StreamCommand::Spool(link, it)))
             }
             Action::SpoolSnapshot(link) => self.spool_snapshot(link, outgoing),
             Action::ReadKept(link, from, count) => self.submit_spool_task(spool::Task::Read(link, from, count)),
@@ -290,7 +291,8 @@ impl Controller {
     }
 
     pub(super) fn spool_snapshot(&self, link: LinkId, outgoing: &mut Outgoing) {
-        outgoing.streams.extend(spool_options(&self.config).map(|it| StreamCommand::SpoolSnapshot(link, it)));
+        let options = spool_options(&self.config, crate::memory_monitor::resident());
+        outgoing.streams.extend(options.map(|it| StreamCommand::SpoolSnapshot(link, it)));
     }
 
     fn submit_spool_task(&mut self, task: spool::Task) {
@@ -550,12 +552,23 @@ impl Controller {
     }
 }
 
-/// Returns the options for spooling a transfer to disk, or `None` if spooling is disabled.
-fn spool_options(config: &Config) -> Option<SpoolOptions> {
-    let (disk, limit) = (config.number(key!("repl-sync-spool-size")), config.settings().output_limit_replica);
-    let limits = [limit.soft, limit.hard].into_iter().filter(|limit| *limit > 0);
-    let memory = limits.map(|limit| limit / 4).fold(Threshold::SpoolFrom.get() as u64, u64::min);
-    (disk > 0).then(|| SpoolOptions { dir: config.dir().to_owned(), disk, memory })
+/// Returns the options for spooling a transfer to disk, or `None` if spooling is disabled. A save may take `save_bytes`.
+fn spool_options(config: &Config, save_bytes: u64) -> Option<SpoolOptions> {
+    let (disk, settings) = (config.number(key!("repl-sync-spool-size")), config.settings());
+    // Spooling starts well before any limit at which the replica is disconnected.
+    let limits = [settings.output_limit_replica.soft, settings.output_limit_replica.hard, memory_reserve() / 4];
+    let memory = limits
+        .into_iter()
+        .filter(|limit| *limit > 0)
+        .map(|limit| limit / 4)
+        .fold(Threshold::SpoolFrom.get() as u64, u64::min);
+    let saves = config.flag(key!("appendonly")) || !config.value(key!("save")).show().is_empty();
+    (disk > 0).then(|| SpoolOptions {
+        dir: config.dir().to_owned(),
+        disk,
+        memory,
+        reserved: if saves { save_bytes } else { 0 },
+    })
 }
 
 /// Returns `repl-backlog-size`. The setting's minimum equals the production size of one backlog block. If the setting is at that

@@ -7,16 +7,19 @@ use coreslot_base::simulation::RarePath;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_plane::message::{Notice, ThreadId};
 
+const OLD_VALUES: &str = "With snapshot-memory-budget, writes wait instead";
+const UNSENT: &str = "Its unsent output took the memory";
+
 impl Controller {
     /// Handles a data core's report of whether its old values exceed their limit.
     pub(crate) fn on_snapshot_full(&mut self, core: ThreadId, mut is_full: bool, outgoing: &mut Outgoing) {
         if is_full && self.config.number::<u64>(key!("snapshot-memory-budget")) == 0 && self.rdb.purpose().is_none() {
             is_full = false;
             if let Some(number) = self.replication.snapshot_number() {
-                self.log_dropped_transfer();
+                self.log_dropped_transfer(OLD_VALUES);
                 self.with_replication(outgoing, |replication| replication.snapshot_lost(number));
             } else if self.migrations.is_exporting_snapshot() {
-                self.drop_export(outgoing);
+                self.drop_export(OLD_VALUES, outgoing);
             }
         }
         if self.snapshot.set_full(core, is_full) {
@@ -34,19 +37,19 @@ impl Controller {
         );
         let (Some(limit), counts_files) = (gauge.shortage(), self.config.is_dir_in_memory()) else { return };
         if export.is_some_and(|bytes| bytes[usize::from(counts_files)] > limit) {
-            self.drop_export(outgoing);
+            self.drop_export(UNSENT, outgoing);
         }
         if self.with_replication(outgoing, |replication| replication.close_syncs_above(limit, counts_files)) {
-            self.log_dropped_transfer();
+            self.log_dropped_transfer(UNSENT);
         }
     }
 
-    fn drop_export(&mut self, outgoing: &mut Outgoing) {
-        self.log_dropped_transfer();
+    fn drop_export(&mut self, cause: &str, outgoing: &mut Outgoing) {
+        self.log_dropped_transfer(cause);
         self.with_export(outgoing, |_, _, _| Err("the source is out of memory; see its log".into()));
     }
 
-    fn log_dropped_transfer(&self) {
+    fn log_dropped_transfer(&self, cause: &str) {
         RarePath::TransferDropped.reached();
         let remedy = match self.config.number::<u64>(key!("repl-sync-spool-size")) {
             _ if self.config.is_dir_in_memory() => "Put 'dir' on a disk",
@@ -54,8 +57,7 @@ impl Controller {
             _ => "Check the speed and free space of the disk of 'dir'",
         };
         log::warn!(
-            "A snapshot transfer was aborted, because memory is nearly exhausted. {remedy}, add memory, lower maxmemory, or set \
-             snapshot-memory-budget so that writes wait instead."
+            "A snapshot transfer was aborted, because memory is nearly exhausted. {remedy}, add memory, or lower maxmemory. {cause}."
         );
     }
 }
