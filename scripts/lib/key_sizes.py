@@ -1,7 +1,7 @@
 """The cases of `scripts/measure/complexity keys`: for each kind of value, how to build it and the commands to run on it.
 
-The notation is that of the script. `k` has N elements, `s` is a small value of its type, and `d` is a destination. A command with #
-is repeated with different numbers. Others run once.
+The notation is that of the script. `k` has N elements, `s` is a small value of its type, and `d` is a destination. A command
+with # is repeated with different numbers. Others run once.
 """
 
 # Every kind of value gets these, which include its background work.
@@ -74,8 +74,9 @@ XGROUP SETID k g #|XACKDEL k g IDS 1 #|XDELEX k DELREF IDS 1 #|XNACK k g FAIL ID
     ),
     "JSON object": (
         "JSON.SET k $ {}; JSON.SET k $.f# 1; JSON.SET k $.t true; JSON.SET k $.s \"a\"",
-        """JSON.SET k $.f# 22|JSON.SET k $.x# 1|JSON.MSET k $.f# 22 k $.x# 1|JSON.MERGE k $ {"f#":null}|JSON.DEL k $.f#|JSON.GET k
-JSON.FORGET k $.*|JSON.GET k $.f#|JSON.MGET k $.f#|JSON.TYPE k $.f#|JSON.OBJLEN k ?#|JSON.OBJKEYS k|JSON.CLEAR k $.f#
+        """JSON.SET k $.f# 22|JSON.SET k $.x# 1|JSON.MSET k $.f# 22 k $.x# 1|JSON.MERGE k $ {"f#":null}|JSON.DEL k $.f#
+JSON.GET k|JSON.FORGET k $.*|JSON.GET k $.f#|JSON.MGET k $.f#|JSON.TYPE k $.f#|JSON.OBJLEN k ?#|JSON.OBJKEYS k
+JSON.CLEAR k $.f#
 JSON.NUMINCRBY k $<"f#","f1"> 1|JSON.NUMMULTBY k $.* 20|JSON.NUMPOWBY k $.f# 2|JSON.TOGGLE k $.t ?#|JSON.STRLEN k $.s ?#
 JSON.STRAPPEND k $.s "#"|JSON.RESP k $.f#|JSON.DEBUG MEMORY k ?#""",
     ),
