@@ -18,9 +18,9 @@ pub fn compress(text: &[u8], out: &mut Vec<u8>) {
     let mut table = [0_u16; 1 << TABLE_BITS];
     let (mut at, mut written, mut misses) = (0, 0, 0);
     let triple_at = |at: usize| text.get(at..)?.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) << 8);
+    let hash = |triple: u32| (triple.wrapping_mul(0x9e37_79b1) >> (32 - TABLE_BITS)) as usize;
     while let Some(triple) = triple_at(at) {
-        let last =
-            std::mem::replace(&mut table[(triple.wrapping_mul(0x9e37_79b1) >> (32 - TABLE_BITS)) as usize], at as u16);
+        let last = std::mem::replace(&mut table[hash(triple)], at as u16);
         let distance = usize::from((at as u16).wrapping_sub(last));
         if !(1..=WINDOW).contains(&distance) || triple_at(at - distance) != Some(triple) {
             (at, misses) = (at + 1 + (misses / MISSES_PER_STEP).min(MAX_LITERAL), misses + 1);
@@ -34,6 +34,10 @@ pub fn compress(text: &[u8], out: &mut Vec<u8>) {
             long => out.extend([7 << 5 | high, (long - 7) as u8, low]),
         }
         (at, written, misses) = (at + length, at + length, 0);
+        // Later matches may start at the end of this one.
+        for start in at - 2..at {
+            triple_at(start).into_iter().for_each(|triple| table[hash(triple)] = start as u16);
+        }
     }
     put_literals(&text[written..], out);
 }
