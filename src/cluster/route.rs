@@ -168,11 +168,11 @@ impl Cluster {
         self.view.nodes.find(id).is_some_and(|node| self.view.nodes[node].terms().is_strict)
     }
 
-    /// Returns how many of this node's replicas must acknowledge a slot import from `source`, so that writes confirmed under
-    /// `ack-policy` still survive a failover.
-    pub fn replicas_for_import(&self, source: NodeId) -> usize {
+    /// Returns how many of this node's replicas must acknowledge a slot import from any source, so that the imported keys
+    /// survive a failover.
+    pub fn replicas_for_import(&self, _source: NodeId) -> usize {
         let electable = self.view.nodes.replicas_of(self.view.me()).filter(|(_, node)| node.is_electable()).count();
-        electable.min(self.view.options().ack_replicas.max(self.is_strict(source).into()).into())
+        electable.min(self.view.options().ack_replicas.max(1).into())
     }
 
     /// Returns whether this shard has used `ack-policy` or `read-policy`, or this node is configured to wait for replicas.

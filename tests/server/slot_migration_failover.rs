@@ -95,6 +95,27 @@ fn target_failover_keeps_completed_import() {
 }
 
 #[test]
+fn import_needs_a_connected_replica() {
+    let [source, mut target, _third, replica] = cluster(1);
+    let (mut client, migrate) =
+        (source.connect(), format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
+    replica.connect().run_all("CONFIG SET masteruser nobody masterauth wrong");
+    target.connect().run_all("CLIENT KILL TYPE replica");
+    target.connect().run_all("CONFIG SET repl-timeout 4");
+    client.run_all("SET {b}key value");
+    client.run_all(&migrate);
+    eventually("the migration fails", || client.run("CLUSTER GETSLOTMIGRATIONS").contains("replicas are disconnected"));
+    eventually("the target cleans up", || target.connect().run("CLUSTER GETSLOTMIGRATIONS").contains("failed"));
+    target.connect().run_all("CONFIG SET repl-timeout 60");
+    client.run_all(&migrate);
+    assert_eq!(client.run("APPEND {b}key s").int(), 6);
+    assert_eq!(replica.connect().call(&["CONFIG", "SET", "masteruser", "", "masterauth", ""]), "+OK\r\n");
+    eventually("the migration completes", || client.run("GET {b}key").starts_with(b"-MOVED"));
+    kill_and_wait_for(&mut target, &replica);
+    assert_eq!(replica.connect().run("GET {b}key").strings(), ["values"]);
+}
+
+#[test]
 fn source_failover_leaves_keys_on_one_node() {
     let [mut source, target, _third, replica] = cluster(0);
     let mut client = source.connect();

@@ -322,9 +322,11 @@ impl Controller {
     pub(crate) fn sync_import(&mut self, ticket: u64, acks: usize, outgoing: &mut Outgoing) {
         let (online, required) = (self.replication.online_replicas(), self.replicas_for_import(ticket & !FOR_SLOTS));
         if online < required {
-            log::warn!(
-                "A slot import with confirmed writes is waiting for replicas: {online} of {required} are connected"
-            );
+            log::warn!("A slot import is waiting for replicas: {online} of {required} are in sync");
+        }
+        let lacks_replicas = self.replication.replicas().len() < required;
+        if let Some(import) = self.migrations.imports.get(ticket & !FOR_SLOTS) {
+            import.set_lacks_replicas(lacks_replicas);
         }
         let replicas = online.max(required);
         if acks < replicas {

@@ -65,6 +65,9 @@ pub(crate) struct Import {
     /// Whether the source has paused writes and sent its last changes.
     has_all_changes: bool,
     silence: Silence,
+    /// Whether the import needs a replica that is not even syncing, and for how long that has been so.
+    lacks_replicas: bool,
+    replica_silence: Silence,
     heartbeat_at: u64,
     requested_at: u64,
 }
@@ -86,6 +89,8 @@ impl Import {
             is_paused: false,
             has_all_changes: false,
             silence: Silence::default(),
+            lacks_replicas: false,
+            replica_silence: Silence::default(),
             heartbeat_at: 0,
             requested_at: 0,
         }
@@ -142,6 +147,10 @@ impl Import {
     pub fn prepare(&mut self) -> Vec<Slot> {
         self.stage = Stage::Preparing;
         self.job.slots.iter().collect()
+    }
+
+    pub fn set_lacks_replicas(&mut self, lacks_replicas: bool) {
+        self.lacks_replicas = lacks_replicas;
     }
 
     pub fn mark_cancelled(&mut self) {
@@ -254,6 +263,12 @@ impl Import {
     pub fn tick(&mut self, now: u64, timeout: u64, is_loading: bool, outgoing: &mut Outgoing) -> Option<&'static str> {
         if self.stage >= Stage::Interrupted {
             return (self.stage == Stage::Interrupted && !is_loading).then_some("interrupted by a restart");
+        }
+        self.replica_silence.tick(self.stage == Stage::Syncing && self.lacks_replicas, now);
+        if self.replica_silence.exceeds(timeout) {
+            return Some(
+                "the target's replicas are disconnected, so a failover would lose the keys: repair or remove them",
+            );
         }
         let lease_expired = self.stage == Stage::Requested && now > self.requested_at + LEASE_MS;
         // The source sends nothing until this node has emptied the slots and replied.
