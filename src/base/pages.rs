@@ -59,6 +59,15 @@ impl Draining {
         &self.bytes
     }
 
+    /// Appends the bytes from `start` on.
+    pub fn append_to(mut self, start: usize, out: &mut Vec<u8>) {
+        out.reserve_exact(self.bytes.len() - start);
+        for position in (start..self.bytes.len()).step_by(Self::STEP) {
+            self.advance_to(position);
+            out.extend_from_slice(&self.bytes[position..self.bytes.len().min(position + Self::STEP)]);
+        }
+    }
+
     #[inline]
     pub fn advance_to(&mut self, position: usize) {
         self.position = position;

@@ -562,7 +562,7 @@ fn spool_options(config: &Config, save_bytes: u64) -> Option<SpoolOptions> {
         .filter(|limit| *limit > 0)
         .map(|limit| limit / 4)
         .fold(Threshold::SpoolFrom.get() as u64, u64::min);
-    let saves = config.flag(key!("appendonly")) || !config.value(key!("save")).show().is_empty();
+    let saves = config.flag(key!("appendonly")) || super::rdb::state::has_save_points(config);
     (disk > 0).then(|| SpoolOptions {
         dir: config.dir().to_owned(),
         disk,

@@ -72,6 +72,23 @@ fn memory_purge_defragments_large_collections_without_activedefrag() {
     assert_eq!(digest(&node), before);
 }
 
+#[test]
+fn a_huge_element_is_loaded_without_a_second_copy() {
+    for kind in [1, 2, 5] {
+        let args = ["--enable-debug-command", "yes", "--data-cores", "1"];
+        let mut node = Node::start(&args);
+        let empty = peak_rss(&node);
+        fill(&node, kind, 1, 3, 10);
+        fill(&node, kind, 1, 1, 64 << 20);
+        let before = (digest(&node), node.connect().run("HEXPIRETIME {bar}2:1 FIELDS 1 1").text());
+        node.connect().run_all("SAVE");
+        node.terminate();
+        node.restart(&args);
+        assert!(peak_rss(&node) < empty + 90 * MIB, "{kind}: {} more", peak_rss(&node) - empty);
+        assert_eq!((digest(&node), node.connect().run("HEXPIRETIME {bar}2:1 FIELDS 1 1").text()), before);
+    }
+}
+
 fn pair(target_args: &[&str]) -> [Node; 2] {
     let nodes = [&[][..], target_args]
         .map(|args| Node::start(&[&["--cluster-enabled", "yes", "--enable-debug-command", "yes"], args].concat()));

@@ -432,6 +432,23 @@ impl<V: Value> Dict<V> {
     }
 }
 
+impl Dict<Bytes> {
+    /// Adds an item, and releases the pages of `value` while copying them. Returns false if the key exists.
+    pub(crate) fn add_owned(&mut self, key: &[u8], value: Vec<u8>) -> bool {
+        // Enough of the value to make the item large, and thus the last of `large`.
+        let head = value.len().min(LONGEST + 1);
+        let is_new = self.insert(key, &value[..head]);
+        if let Some(large) = self.large.as_mut().filter(|_| head < value.len()) {
+            let last = large.len() - 1;
+            let mut item = large[last].to_vec();
+            coreslot_base::pages::Draining::new(value).append_to(head, &mut item);
+            self.bytes -= std::mem::replace(&mut large[last], item.into()).heap_bytes();
+            self.bytes += large[last].heap_bytes();
+        }
+        is_new
+    }
+}
+
 impl<V: Value> PartialEq for Dict<V>
 where
     for<'v> V::Of<'v>: PartialEq,

@@ -298,6 +298,18 @@ impl Hash {
         }
     }
 
+    /// Adds a field without keeping two copies of a long value in memory. Returns false if the field exists.
+    pub(crate) fn add_owned(&mut self, field: &[u8], value: Vec<u8>, encoding: EncodingConfig<'_>) -> bool {
+        if matches!(self, Hash::Listpack(_)) && value.len() > encoding.limits.hash_value {
+            self.make_dict(encoding);
+        }
+        match self.form_mut() {
+            FormMut::Dict(dict) => dict.add_owned(field, value),
+            FormMut::Expiring(expiring) => expiring.plain.add_owned(field, value, encoding),
+            _ => self.set(field, &value, encoding),
+        }
+    }
+
     /// Removes `field`. Returns whether it existed.
     pub fn remove(&mut self, field: &[u8]) -> bool {
         match self.form_mut() {

@@ -239,7 +239,7 @@ impl NodeRef<'_> {
     /// Calls `visit` on each element from the head or tail, skipping the first `skip` elements. Stops if `visit` returns `Break`.
     pub fn each(self, from: End, skip: usize, visit: &mut impl FnMut(Entry<'_>) -> ControlFlow<()>) -> ControlFlow<()> {
         match self {
-            NodeRef::Packed(pack) if from == End::Head => pack.iter().skip(skip).try_for_each(visit),
+            NodeRef::Packed(pack) if from == End::Head => pack.iter_from(skip).try_for_each(visit),
             NodeRef::Packed(pack) => pack.iter().rev().skip(skip).try_for_each(visit),
             NodeRef::Compressed(pack) => NodeRef::Packed(&pack.unpack()).each(from, skip, visit),
             NodeRef::Plain(bytes) if skip == 0 => visit(Entry::Bytes(bytes)),

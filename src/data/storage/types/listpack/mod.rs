@@ -346,6 +346,11 @@ impl Listpack {
         Iter { listpack: self, front: HEADER, back: self.end() }
     }
 
+    /// Iterates over the entries from `index` on, which it seeks from the nearer end.
+    pub(crate) fn iter_from(&self, index: usize) -> Iter<'_> {
+        Iter { front: self.seek(index as i64).map_or(self.end(), |place| place.0), ..self.iter() }
+    }
+
     /// Iterates over the entries with their physical layout.
     pub fn raw_entries(&self) -> impl Iterator<Item = RawEntry<'_>> {
         let mut at = HEADER;

@@ -37,12 +37,20 @@ pub fn counted<T: Default + Send + 'static>(
     finish: fn(T) -> Built,
     add: impl Fn(&mut T, &mut Input<'_>, EncodingConfig<'_>) -> Result<(), Fault> + Send + 'static,
 ) -> Decoder {
+    counted_in_parts(finish, move |value, input, encoding| add(value, input, encoding).map(|()| true))
+}
+
+/// Like [`counted`], but `add` may read only part of an element. It returns whether the element is complete.
+pub(super) fn counted_in_parts<T: Default + Send + 'static>(
+    finish: fn(T) -> Built,
+    mut add: impl FnMut(&mut T, &mut Input<'_>, EncodingConfig<'_>) -> Result<bool, Fault> + Send + 'static,
+) -> Decoder {
     let (mut value, mut left) = (T::default(), None);
     Box::new(move |input, _, encoding| {
         left = Some(match left {
             None => input.length()?,
             Some(0) => return Ok(Some(finish(std::mem::take(&mut value)))),
-            Some(left) => add(&mut value, input, encoding).map(|()| left - 1)?,
+            Some(left) => left - u64::from(add(&mut value, input, encoding)?),
         });
         Ok(None)
     })

@@ -1,11 +1,12 @@
 //! The definition of the hash type.
 
 use super::Object;
-use super::decode::{Built, Decoder, counted, packed, with_header, ziplist_entries};
+use super::decode::{Built, Decoder, counted_in_parts, packed, with_header, ziplist_entries};
 use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::encode::{put_length, put_string};
 use crate::codec::input::{Fault, Input};
+use crate::codec::long_string::StringReader;
 use crate::codec::version::Version;
 use crate::codec::{Error, Style, kind};
 use crate::types::EncodingConfig;
@@ -82,8 +83,10 @@ impl ValueType for Hash {
     }
 
     fn decoder(rdb_type: u8) -> Option<Decoder> {
-        let fields =
-            move |base| counted(finish, move |hash, input, encoding| read_field(hash, rdb_type, base, input, encoding));
+        let fields = move |base| {
+            let mut reader = FieldReader { rdb_type, base, ..FieldReader::default() };
+            counted_in_parts(finish, move |hash, input, encoding| reader.read(hash, input, encoding))
+        };
         let triples = || packed(|bytes, encoding| hash_of_triples(&Listpack::from_rdb(bytes)?, encoding));
         Some(match rdb_type {
             kind::HASH_LISTPACK => packed(|bytes, encoding| hash_of_listpack(Listpack::from_rdb(bytes)?, encoding)),
@@ -175,30 +178,53 @@ fn put_field(
     }
 }
 
-/// Reads one field of a counted encoding. Expiry times are relative to `base`.
-fn read_field(
-    hash: &mut Hash,
+/// Reads the fields of a counted hash. A long value is built as it arrives.
+#[derive(Default)]
+struct FieldReader {
     rdb_type: u8,
+    /// The time that expiry times are relative to.
     base: u64,
-    input: &mut Input<'_>,
-    encoding: EncodingConfig<'_>,
-) -> Result<(), Fault> {
-    let is_new = match rdb_type {
-        kind::HASH => hash.set(&input.string()?, &input.string()?, encoding),
-        kind::VALKEY_HASH_2 => {
-            let (field, value) = (input.string()?, input.string()?);
-            // The expiry time -1 means that the field has no TTL.
-            let expiry = u64::try_from(i64::from_le_bytes(input.array()?)).ok();
-            set_with_expiry(hash, &field, &value, expiry, encoding)
-        }
-        _ => {
-            let expiry = Some(input.length()?).filter(|expiry| *expiry > 0);
-            let expiry = expiry.map(|expiry| expiry.saturating_add(base));
-            set_with_expiry(hash, &input.string()?, &input.string()?, expiry, encoding)
-        }
-    };
+    value: StringReader,
+    /// The name and expiry time of the field with a long value.
+    long: Option<(Vec<u8>, Option<u64>)>,
+}
 
-    if is_new { Ok(()) } else { Err(Error::Corrupt("Duplicate hash fields detected").into()) }
+impl FieldReader {
+    /// Returns whether a field was completed.
+    fn read(&mut self, hash: &mut Hash, input: &mut Input<'_>, encoding: EncodingConfig<'_>) -> Result<bool, Fault> {
+        const DUPLICATE: Fault = Fault::Bad(Error::Corrupt("Duplicate hash fields detected"));
+        if let Some((field, expiry)) = &self.long {
+            if self.value.is_open() {
+                let is_new = self.value.read(input)?.is_none_or(|value| hash.add_owned(field, value, encoding));
+                return if is_new { Ok(false) } else { Err(DUPLICATE) };
+            }
+            set_expiry(hash, field, expiry.or(self.trailing_expiry(input)?), encoding);
+            self.long = None;
+            return Ok(true);
+        }
+        let (expiry, field, start) = (self.leading_expiry(input)?, input.string()?, input.position());
+        let value = match input.string() {
+            Err(Fault::Short(_)) => {
+                input.rewind(start);
+                self.value.read(input)?;
+                self.long = Some((field.into_owned(), expiry));
+                return Ok(false);
+            }
+            value => value?,
+        };
+        let expiry = expiry.or(self.trailing_expiry(input)?);
+        if set_with_expiry(hash, &field, &value, expiry, encoding) { Ok(true) } else { Err(DUPLICATE) }
+    }
+
+    fn leading_expiry(&self, input: &mut Input<'_>) -> Result<Option<u64>, Fault> {
+        let offset = if matches!(self.rdb_type, kind::HASH | kind::VALKEY_HASH_2) { 0 } else { input.length()? };
+        Ok((offset > 0).then(|| offset.saturating_add(self.base)))
+    }
+
+    fn trailing_expiry(&self, input: &mut Input<'_>) -> Result<Option<u64>, Fault> {
+        let time = if self.rdb_type == kind::VALKEY_HASH_2 { i64::from_le_bytes(input.array()?) } else { -1 };
+        Ok(time.try_into().ok())
+    }
 }
 
 fn finish(hash: Hash) -> Built {
@@ -234,11 +260,15 @@ fn set_with_expiry(
     encoding: EncodingConfig<'_>,
 ) -> bool {
     let is_new = hash.set(field, value, encoding);
+    set_expiry(hash, field, expiry, encoding);
+    is_new
+}
+
+fn set_expiry(hash: &mut Hash, field: &[u8], expiry: Option<u64>, encoding: EncodingConfig<'_>) {
     if let Some(expiry) = expiry {
         // Expiry times are limited to 63 bits everywhere.
         hash.set_deadline(field, expiry.min(i64::MAX as u64), encoding.hasher);
     }
-    is_new
 }
 
 /// Builds a hash from triples of field, value and expiry time (0 for none).

@@ -1,11 +1,11 @@
 //! The definition of the list type.
 
 use super::Object;
-use super::decode::{Built, Decoder, counted, packed, ziplist_entries};
+use super::decode::{Built, Decoder, counted, counted_in_parts, packed, ziplist_entries};
 use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::encode::{put_length, put_lzf, put_string};
-use crate::codec::input::{Fault, Input};
+use crate::codec::long_string::StringReader;
 use crate::codec::version::Version;
 use crate::codec::{Error, Style, kind};
 use crate::types::EncodingConfig;
@@ -61,7 +61,15 @@ impl ValueType for List {
                 input.string().map(|element| list.push(End::Tail, &element, &limits(encoding)))
             }),
             kind::QUICKLIST | kind::QUICKLIST_2 => {
-                counted(finish, move |list, input, encoding| node(list, rdb_type, input, encoding))
+                let (mut reader, mut container) = (StringReader::default(), kind::PACKED_NODE);
+                counted_in_parts(finish, move |list, input, encoding| {
+                    if rdb_type == kind::QUICKLIST_2 && !reader.is_open() {
+                        container = input.length()?;
+                    }
+                    let Some(bytes) = reader.read(input)? else { return Ok(false) };
+                    push_node(list, rdb_type, container, bytes, encoding)?;
+                    Ok(true)
+                })
             }
             kind::LIST_ZIPLIST => packed(|bytes, encoding| list_of_ziplist(&bytes, encoding)),
             _ => return None,
@@ -111,19 +119,23 @@ fn limits(encoding: EncodingConfig<'_>) -> Limits {
     Limits { fill: encoding.limits.list_size, large: LARGE, depth: encoding.limits.list_compress_depth }
 }
 
-/// Reads a quicklist node.
-fn node(list: &mut List, kind: u8, input: &mut Input<'_>, encoding: EncodingConfig<'_>) -> Result<(), Fault> {
+/// Appends a quicklist node.
+fn push_node(
+    list: &mut List,
+    kind: u8,
+    container: u64,
+    bytes: Vec<u8>,
+    encoding: EncodingConfig<'_>,
+) -> Result<(), Error> {
     const CORRUPT: Error = Error::Corrupt("Quicklist integrity check failed.");
-    let container = if kind == kind::QUICKLIST_2 { input.length()? } else { kind::PACKED_NODE };
-    let bytes = input.string()?;
     match container {
-        _ if bytes.is_empty() => return Err(CORRUPT.into()),
-        kind::PLAIN_NODE => list.push_plain(bytes.into_owned(), &limits(encoding)),
+        _ if bytes.is_empty() => return Err(CORRUPT),
+        kind::PLAIN_NODE => list.push_plain(bytes, &limits(encoding)),
         kind::PACKED_NODE if kind == kind::QUICKLIST_2 => {
-            list.push_packed(Listpack::from_rdb(bytes.into_owned())?, &limits(encoding));
+            list.push_packed(Listpack::from_rdb(bytes)?, &limits(encoding));
         }
         kind::PACKED_NODE => push_ziplist(list, &bytes, encoding)?,
-        _ => return Err(CORRUPT.into()),
+        _ => return Err(CORRUPT),
     }
     Ok(())
 }
