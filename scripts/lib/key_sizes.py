@@ -7,7 +7,7 @@ with # is repeated with different numbers. Others run once.
 # Every kind of value gets these, which include its background work.
 GENERIC = """EXPIRE k 9#000|MEMORY USAGE k SAMPLES 5 ?#|OBJECT ENCODING k ?#|COPY k d|RENAME k d|MOVE k 1|DUMP k|DEL k|UNLINK k
 PEXPIRE k 1|SET k v|SAVE|DEBUG RELOAD|CONFIG SET maxmemory-policy allkeys-lru maxmemory 1|MEMORY PURGE
-MIGRATE 127.0.0.1 PEER k 0 9999 REPLACE"""
+MIGRATE 127.0.0.1 PEER k 0 9999 REPLACE|RESTORE d 0 PAYLOAD|RESTORE-ASKING d 0 PAYLOAD"""
 
 PENDING = "XADD k # f v; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >"
 
@@ -70,7 +70,8 @@ GEORADIUSBYMEMBER_RO k m# 999 km COUNT 5 ANY""",
 XREAD COUNT 1 STREAMS k #|XTRIM k MINID #|XTRIM k MAXLEN HALF|XSETID k N0 ?#|XINFO STREAM k ?#|XINFO GROUPS k ?#|XACK k g #
 XINFO CONSUMERS k g ?#|XPENDING k g ?#|XPENDING k g # + 1 c|XCLAIM k g e 0 #|XAUTOCLAIM k g e 0 # COUNT 1|XGROUP DESTROY k g
 XREADGROUP GROUP g c COUNT 1 STREAMS k #|XADD k * f v, XREADGROUP GROUP g c STREAMS k >, XACK k g #|XGROUP DELCONSUMER k g c
-XGROUP SETID k g #|XACKDEL k g IDS 1 #|XDELEX k DELREF IDS 1 #|XNACK k g FAIL IDS 1 #|XCFGSET k IDMP-MAXSIZE #""",
+XGROUP SETID k g #|XACKDEL k g IDS 1 #|XDELEX k DELREF IDS 1 #|XNACK k g FAIL IDS 1 #|XCFGSET k IDMP-MAXSIZE #
+XIDMPRECORD k p i# #""",
     ),
     "JSON object": (
         "JSON.SET k $ {}; JSON.SET k $.f# 1; JSON.SET k $.t true; JSON.SET k $.s \"a\"",
@@ -88,6 +89,6 @@ JSON.ARRTRIM k $ 1 -1 ?#|JSON.NUMINCRBY k $<#> 1|JSON.DEL k $<::3>""",
     "Bloom filter": (
         "BF.RESERVE k 0.001 N0; BF.MADD k [#]",
         """BF.ADD k x#|BF.MADD k x#|BF.INSERT k ITEMS x#|BF.EXISTS k #|BF.MEXISTS k #|BF.CARD k ?#|BF.INFO k ?#|BF.SCANDUMP k 1
-BF.RESERVE d 0.01 N""",
+BF.RESERVE d 0.01 N|BF.DEBUG k ?#""",
     ),
 }
