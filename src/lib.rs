@@ -36,6 +36,7 @@
 //! | gossip, failover, slot ownership | [`cluster`] |
 //! | startup; CONFIG, SAVE, slot migration | [`node::boot`]; [`node::controller`] |
 //! | directives; metrics and the status page | [`node::config::table`]; [`node::http`] |
+//! | the flight recorder | `data/plane/recorder`, `node/recorder.rs` |
 //! | health rules; zones | [`node::health`]; [`node::placement`] |
 //! | backup, restore, import and the other subcommands | [`tools`] |
 //!

@@ -228,6 +228,7 @@ impl DataCore {
         self.plane.options.common.busy.set(self.plane.core(), None);
         let elapsed = self.idle_since.saturating_sub(started);
         self.plane.stats.counters.took_turn(elapsed, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
+        self.plane.stats.probe.end_turn(self.idle_since, elapsed);
         self.plane.cross_core.migrations.end_turn(elapsed / 1_000_000);
         if elapsed > limits::STOP_NS {
             // The process may have been suspended mid-turn, so hold further writes until the bus core has checked for a
@@ -260,6 +261,7 @@ impl DataCore {
     #[inline]
     fn set_clocks(&mut self, started: u64) {
         self.plane.now.mono_ns = started;
+        self.plane.stats.probe.begin_turn(started, self.next_tick_ns);
         self.plane.options.common.busy.set(self.plane.core(), Some(started));
         self.plane.now.unix_ms = clock::unix_us() / 1000;
         if self.plane.splits.begin_turn(self.plane.now.unix_ms) {

@@ -159,10 +159,11 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
 
     let links = controller::link_settings(&config, &identity);
     let resolver = Resolver::new(bus_waker.try_clone()?);
-    let aof_writer = LogWriter::start(directory, group_commit.clone())?;
+    let aof_writer = LogWriter::start(directory, group_commit.clone())?.reporting_to(resizer.recorder());
     let background_purge = config.flag(key!("jemalloc-bg-thread"));
     let _assignment = bus_cpu.and_then(|cpu| pinning::pin("The bus core", cpu));
     http.serve()?;
+    super::recorder::start(resizer.recorder().clone())?;
     process.attach(bus_waker.try_clone()?, heap.clone())?;
     let resources =
         Resources { heap, cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, resizer };
@@ -183,10 +184,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     };
     // The allocator's background thread inherits the bus core's CPU affinity.
     driver::run(resources, || heap::give_back_in_background(background_purge))?;
-    for thread in started.try_iter() {
-        thread.join().map_err(|_| "a data core died")??;
-    }
-    Ok(())
+    started.try_iter().try_for_each(|thread| Ok(thread.join().map_err(|_| "a data core died")??))
 }
 
 fn plane_options(

@@ -23,6 +23,7 @@ pub mod pid_file;
 pub mod pinning;
 pub mod placement;
 mod progress;
+mod recorder;
 pub mod resolver;
 pub mod saver;
 pub mod service;

@@ -59,6 +59,13 @@ impl Replication {
         out
     }
 
+    /// Returns the bytes that the slowest replica has not acknowledged, or that this replica has received but not applied.
+    #[doc(hidden)]
+    pub fn lag_bytes(&self) -> u64 {
+        let replicas = self.replicas.iter().map(|replica| self.replicas.lag(replica, self.offset(), self.now).0);
+        replicas.chain(self.upstream().map(|upstream| upstream.unexecuted() as u64)).max().unwrap_or(0)
+    }
+
     fn info_upstream(&self, upstream: &Upstream, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
         let offset = self.offset();
         let last_io = if upstream.is_up() { (upstream.silence(self.now) / 1000) as i64 } else { -1 };

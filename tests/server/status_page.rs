@@ -1,8 +1,8 @@
-//! The plots and outage states of the status page, in Chromium.
+//! The history and outage states of the status page, in Chromium.
 
+use crate::common::writer::CounterWriter;
 use crate::common::{Node, eventually};
 use crate::http::get;
-use crate::manual::read;
 use std::process::Command;
 
 /// Returns the DOM after `seconds` of virtual time, which does not depend on the machine's load.
@@ -18,39 +18,87 @@ pub fn render(url: &str, seconds: u32) -> String {
     String::from_utf8_lossy(&output.expect("chromium on PATH: apt-get install chromium").stdout).into_owned()
 }
 
-/// A JavaScript mock node that answers the page's polls. It executes 500 commands per second, 2% of them in 66 µs. Its latency
-/// histogram also contains a million slow calls from before the first poll. Poll 100 fails, and polls after the 200th get no
-/// response.
-const SCRIPTED_NODE: &str = r#"
-let poll = 0;
-performance.now = () => 2000 * poll;
-window.fetch = async (path) => {
-  if (path === "info" && ++poll === 100) throw new Error("down");
-  if (poll > 200) await new Promise(() => {});
-  const info = `total_commands_processed:${1000 * poll}\nused_memory:${1024 * (300 - poll)}`;
-  const latency = `2:${975 * poll}\n66:${20 * poll}\n8454:${1e6 + 5 * poll}`;
-  const findings = '{"status":"ok","findings":[],"not_checked":[],"nodes":[]}';
-  return { ok: true, text: async () => ({ info, latency, findings })[path] ?? "" };
-};
+/// A library that delays fdatasync once after the file `slow` appears.
+const SLOW_DISK: &str = r#"
+#include <sys/syscall.h>
+#include <unistd.h>
+int fdatasync(int file) { if (!unlink("slow")) sleep(1); return syscall(SYS_fdatasync, file); }
 "#;
 
+/// A script that computes for a second.
+const SPIN: &str = "local function now() local t = redis.call('time') return t[1] + t[2] / 1e6 end
+    local last = now() + 1 while now() < last do end";
+
+fn history(port: u16) -> serde_json::Value {
+    serde_json::from_str(get(port, "/history").split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+/// Returns the cause and detail of each stall of at least 0.8 s, oldest first.
+fn long_stalls(port: u16) -> Vec<String> {
+    let history = history(port);
+    let long =
+        history["stalls"].as_array().unwrap().iter().rev().filter(|stall| stall["duration_ms"].as_u64() >= Some(800));
+    long.map(|stall| format!("{} {}", stall["cause"], stall["detail"]).replace('"', "")).collect()
+}
+
 #[test]
-fn plots_show_each_interval_of_the_last_five_minutes() {
+fn a_page_that_is_opened_afterwards_shows_the_cause_of_each_stall() {
     let dir = tempfile::tempdir().unwrap();
-    for (name, prelude) in [("page.html", ""), ("page.js", SCRIPTED_NODE)] {
-        let text = read(format!("src/node/http/page/{name}"));
-        std::fs::write(dir.path().join(name), format!("{prelude}{text}")).unwrap();
+    std::fs::write(dir.path().join("disk.c"), SLOW_DISK).unwrap();
+    assert!(Command::new("cc").args(["-shared", "-fPIC", "disk.c"]).current_dir(&dir).status().unwrap().success());
+    let args = ["--data-cores 2", "--appendonly yes", "--appendfsync always"];
+    let node = Node::spawn_under(&["env", &format!("LD_PRELOAD={}/a.out", dir.path().display())], &args).ready();
+    let (mut client, port, writer) = (node.connect(), node.spare_port(0), CounterWriter::paced(&node));
+    client.run(&format!("CONFIG SET http-port {port}"));
+    let expect = |cause: &str| eventually(cause, || long_stalls(port).iter().any(|stall| stall.starts_with(cause)));
+    client.call(&["EVAL", SPIN, "1", "key"]);
+    expect("slow_command EVAL");
+    std::fs::write(node.folder().join("slow"), "").unwrap();
+    expect("slow_fsync");
+    node.signal("STOP");
+    std::thread::sleep(std::time::Duration::from_millis(1200));
+    node.signal("CONT");
+    expect("process_paused");
+    client.run_all("CLIENT PAUSE 1000 WRITE; SET key 1");
+    expect("client_pause");
+    writer.finish(&node);
+    let (page, doctor) = (render(&format!("http://127.0.0.1:{port}/"), 1), client.run("LATENCY DOCTOR"));
+    for cause in ["slow_command", "slow_fsync", "process_paused"] {
+        assert!(
+            page.contains(&format!("class=\"bad\">{cause}<")) && doctor.contains(&format!(" ms {cause}")),
+            "{cause}: {doctor:?} {page}"
+        );
     }
-    let page = render(&format!("file://{}/page.html", dir.path().display()), 500);
-    for label in [">500/s<", ">peak 500/s<", ">≤ 66 µs<", ">peak 250.0 KiB<"] {
-        assert!(page.contains(label), "no {label} in {page}");
-    }
-    for (metric, end) in [("throughput", "L300.0,0.0"), ("p99", "L300.0,0.0"), ("memory", "L300.0,60.0")] {
-        let (_, rest) = page.split_once(&format!("id=\"{metric}-line\" d=\"")).expect(metric);
-        let (path, _) = rest.split_once('"').unwrap();
-        assert!(path.starts_with("M0.0,0.0") && path.ends_with(end), "{metric}: {path}");
-        assert_eq!(path.matches('M').count(), 2, "the failed poll leaves a gap: {path}");
-    }
+    assert_eq!([r#"<path class="stall" d="M"#, r#"<path d="M"#].map(|path| page.matches(path).count()), [6, 6]);
+    assert!(!long_stalls(port).iter().any(|stall| stall.starts_with("queueing")), "{doctor:?}");
+    let peak = |name: &str| {
+        history(port)["series"][name].as_array().unwrap().iter().filter_map(|it| it.as_u64()).max().unwrap()
+    };
+    assert!(peak("max_us") >= 990_000 && peak("commands") > 0 && peak("memory_kib") > 0 && peak("clients") >= 2);
+}
+
+#[test]
+fn waiting_on_purpose_is_not_a_stall_and_the_history_needs_a_login() {
+    let node = Node::start(&["--data-cores 2", "--enable-debug-command yes"]);
+    let (mut client, port) = (node.connect(), node.spare_port(0));
+    client.run(&format!("CONFIG SET http-port {port}"));
+    std::thread::scope(|scope| {
+        for line in
+            ["BLPOP a 1", "BLPOP b 1", "BLPOP a b c d 1", "XREAD BLOCK 1000 STREAMS s $", "SET k v; WAIT 1 1000"]
+        {
+            scope.spawn(|| node.connect().run_all(line));
+        }
+    });
+    client.run_all("DEBUG SLEEP 1; LATENCY DOCTOR");
+    let own = || {
+        Vec::from_iter(long_stalls(port).into_iter().filter(|it| it.starts_with("slow_") || it.starts_with("queue")))
+    };
+    eventually("the sleep is recorded", || own().iter().any(|it| it.contains("DEBUG")));
+    assert_eq!(own().len(), 1, "{:?}", own());
+    assert!(get(port, "/history?seconds=-1").starts_with("HTTP/1.1 400 "));
+    assert!(get(port, "/history?seconds=4294967295&until=0").contains(r#""stalls":[]"#));
+    client.run("CONFIG SET requirepass secret");
+    assert!(get(port, "/history").starts_with("HTTP/1.1 401 "));
 }
 
 #[test]

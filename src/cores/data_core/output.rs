@@ -24,7 +24,10 @@ impl DataCore {
             && let Some(since) = self.reply_gate.oldest_ns()
             && let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns)
         {
-            self.plane.stats.counters.holds.record_commit(self.plane.now.mono_ns.saturating_sub(since));
+            self.plane.stats.record_commit(since, self.plane.now.mono_ns);
+            for segment in &out.segments {
+                self.plane.clients.get_mut(segment.client).into_iter().for_each(|client| client.wait.backdate(since));
+            }
             let newer = std::mem::replace(&mut self.plane.output.replies, out);
             self.send(Wait::Poll)?;
             self.plane.output.replies = newer;
@@ -95,6 +98,7 @@ impl DataCore {
         let segments = std::mem::take(&mut self.plane.output.replies.segments);
         let mut attachments = std::mem::take(&mut self.plane.output.replies.attachments);
         self.plane.output.replies.clear();
+        let now_ns = if self.logged_by == u64::MAX { self.plane.now.mono_ns } else { self.logged_by };
         for segment in &segments {
             let (socket, attached) = (socket_of(segment.client), attachments.bytes_of(segment.client));
             let length = segment.end - segment.start + attached;
@@ -104,6 +108,7 @@ impl DataCore {
             if let Some(client) = self.plane.clients.get_mut(segment.client) {
                 client.segment = coreslot_plane::client::NO_SEGMENT;
                 client.answered_ns = self.logged_by;
+                self.plane.stats.record_replies(client, now_ns);
                 client.session.activity.active = self.plane.now.unix_ms;
                 let has_parcels = attached > 0 || client.backlog.parcels.is_some();
                 if is_truncated || self.plane.enforce_output_limit(segment.client.index, length) {

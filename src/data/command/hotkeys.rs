@@ -265,6 +265,8 @@ pub fn write_help(reply: &mut Reply<'_>) {
         "    Start tracking CPU time or network bytes per key, sampling one in <ratio> commands.",
         "GET",
         "    Return the <k> hottest keys so far (default: 10).",
+        "CORES <slot> [<slot> ...]",
+        "    Return the data core of each slot.",
         "STOP",
         "    Stop tracking.",
         "RESET",

@@ -73,6 +73,15 @@ impl Cron {
     }
 }
 
+/// Hands a core's measurements to the flight recorder.
+pub(crate) fn report_to_recorder(plane: &mut Plane) {
+    if plane.role.state().loading {
+        plane.stats.probe.discard_stalls();
+    }
+    let counts = [plane.stats.counters.commands, plane.clients.len() as u64, plane.memory.usage.size()];
+    plane.stats.probe.report(&plane.options.common.recorder, plane.options.core.index(), counts);
+}
+
 impl Plane {
     /// Called when this thread appears to have been suspended by the OS (for example, by SIGSTOP). In cluster mode, holds writes
     /// until the bus core acknowledges the suspension. If the whole process was suspended, a failover may have replaced this
@@ -116,6 +125,7 @@ impl Plane {
     /// Runs periodic tasks. Returns whether [`idle_work`](Self::idle_work) has work.
     pub fn tick(&mut self, bump: &Bump) -> bool {
         self.cron.sample(self.now.mono_ns, &self.stats.counters);
+        report_to_recorder(self);
         if cfg!(debug_assertions) {
             self.check_invariants();
             if !self.cross_core.lock.is_locked() && !self.stores.has_lent() && !self.stores.is_home_withdrawn() {

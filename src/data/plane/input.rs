@@ -130,6 +130,8 @@ impl Plane {
         client.session.activity.active = self.now.unix_ms;
         self.stats.counters.net_input += bytes.len() as u64;
         self.stats.counters.reads += 1;
+        let is_waiting = client.awaits_reply();
+        self.stats.probe.received(&mut client.wait, is_waiting);
         self.memory.clients.mark_changed(client.reference);
         if client.stall.is_some() || !client.input.is_empty() {
             let rest = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));

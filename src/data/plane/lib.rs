@@ -38,6 +38,8 @@ pub mod output;
 pub mod proxy;
 pub mod push;
 pub mod reassign;
+#[doc(hidden)]
+pub mod recorder;
 pub mod registry;
 pub mod replication;
 pub mod request;

@@ -12,6 +12,9 @@ impl Plane {
     pub(crate) fn stall(&mut self, at: ClientSlot, reason: StallReason) {
         let client = &mut self.clients[at];
         client.stall = Some(reason);
+        if reason == StallReason::Blocked || client.waits_for_replicas() {
+            client.wait.cancel();
+        }
         if reason.is_polled() {
             self.input.stalled_clients.push(client.reference);
         }

@@ -10,6 +10,7 @@ use crate::client::table::Clients;
 use crate::holds::Reason;
 use crate::holds::board::Source;
 use crate::message::stats::{Census, CoreShare, Counters, StoreReport};
+use crate::recorder::{Cause, Probe};
 use crate::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed};
 use crate::sampler::Sampler;
 use coreslot_base::limits::SLOTS;
@@ -38,6 +39,9 @@ pub struct Stats {
     pub logs: [SlowLog; 3],
     /// Latency events.
     pub latency: latency::Monitor,
+    /// The measurements for the flight recorder.
+    #[doc(hidden)]
+    pub probe: Probe,
     /// Cached store metrics, reported while the shard is locked.
     pub(crate) store: StoreReport,
     /// A sample of the slots that commands access, used to balance the slots between cores.
@@ -74,6 +78,7 @@ impl Stats {
             errors: ErrorStats::default(),
             logs: log_numbers.map(SlowLog::new),
             latency: latency::Monitor::default(),
+            probe: Probe::new(cpu_clock),
             store: StoreReport::default(),
             sampler: Sampler::default(),
             settings: Arc::default(),
@@ -100,6 +105,7 @@ impl Stats {
     /// Installs new settings.
     pub fn configure(&mut self, settings: &Arc<Settings>, now: Now) {
         self.settings = settings.clone();
+        self.probe.set_threshold(settings.latency_monitor_threshold);
         self.refresh(now);
     }
 
@@ -236,23 +242,31 @@ impl Stats {
     /// Records the completion of the client's asynchronous command, if any.
     pub fn stop_timer(&mut self, client: Option<&mut Client>, reply_bytes: usize, now: Now) {
         let Some(client) = client else { return };
+        let is_blocking = client.waits_for_replicas();
         let Some(timer) = client.session.activity.timer.take() else { return };
         let (elapsed, args) = ((self.clock)().saturating_sub(timer.began_ns), borrowed(&timer.args));
         self.count(timer.command.id(), 1, elapsed, false);
-        self.log_if_slow(Some(client), (timer.command, &args), elapsed / 1000, now);
+        if !is_blocking {
+            self.probe.note(Cause::SpreadCommand, Some(timer.command.id()), timer.began_ns + elapsed, elapsed);
+        }
+        self.log_duration(Some(client), (timer.command, &args), elapsed / 1000, now);
         self.log_if_large(Some(client), (timer.command, &args), reply_bytes, now);
     }
 
-    /// Returns whether a duration reaches the slow log or latency monitor threshold.
+    /// Returns whether a duration reaches the threshold of the slow log, or of the latency monitor and the flight recorder.
     pub(crate) fn is_slow(&self, microseconds: u64) -> bool {
-        let threshold = self.settings.latency_monitor_threshold;
-        SlowLog::is_slow(microseconds, &self.settings) || threshold > 0 && microseconds / 1000 >= threshold
+        SlowLog::is_slow(microseconds, &self.settings) || self.probe.is_stall(microseconds * 1000)
     }
 
     /// Records a command in the latency monitor and the slow log, if it reaches their thresholds. Skips the slow log if the
     /// client has disconnected.
     #[inline(never)]
     pub fn log_if_slow(&mut self, client: Option<&Client>, call: CommandLine<'_>, microseconds: u64, now: Now) {
+        self.probe.note(Cause::Command, Some(call.0.id()), (self.clock)(), microseconds * 1000);
+        self.log_duration(client, call, microseconds, now);
+    }
+
+    fn log_duration(&mut self, client: Option<&Client>, call: CommandLine<'_>, microseconds: u64, now: Now) {
         let event = if call.0.spec.is(flag::FAST) { "fast-command" } else { "command" };
         self.latency.record(event, microseconds / 1000, self.settings.latency_monitor_threshold, now.unix_ms);
         if client.is_some() && SlowLog::is_slow(microseconds, &self.settings) {
@@ -260,8 +274,34 @@ impl Stats {
         }
     }
 
+    /// Records the latency of the replies that are being sent to a client.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn record_replies(&mut self, client: &mut Client, now_ns: u64) {
+        let is_waiting = client.awaits_reply();
+        self.probe.answered(&mut client.wait, is_waiting, now_ns);
+    }
+
+    /// Records that a turn's replies have waited for a commit.
+    #[doc(hidden)]
+    #[inline]
+    pub fn record_commit(&mut self, since_ns: u64, now_ns: u64) {
+        self.record_wait(Source::Commit, since_ns, now_ns);
+    }
+
+    /// Counts a wait that is part of normal operation.
+    #[inline]
+    pub(crate) fn record_wait(&mut self, source: Source, since_ns: u64, now_ns: u64) {
+        self.counters.holds.record(source, now_ns.saturating_sub(since_ns));
+        self.probe.note_hold(source, now_ns, now_ns.saturating_sub(since_ns));
+    }
+
     /// Counts a hold that has ended, and makes it a latency event unless it was a CLIENT PAUSE.
     pub(crate) fn record_hold(&mut self, source: Source, nanoseconds: u64, now: Now) {
+        // A hold before the first command is part of the startup.
+        if self.counters.commands > 0 {
+            self.probe.note_hold(source, now.mono_ns, nanoseconds);
+        }
         if let Some(name) =
             self.counters.holds.record(source, nanoseconds).filter(|_| source != Source::Hold(Reason::ClientPause))
         {

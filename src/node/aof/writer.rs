@@ -160,8 +160,10 @@ impl LogWriter {
         let (synced, worker) = (Arc::downgrade(&shared), shared.clone());
         unpinned::spawn_light("aof-sync", move || {
             for (files, tickets) in to_sync {
+                let began = std::time::Instant::now();
                 let result = files.iter().try_for_each(|file| file.sync_data());
                 let Some(shared) = synced.upgrade() else { break };
+                shared.record_io(began.elapsed());
                 shared.enqueue(Task::Synced(result, tickets));
             }
         })?;
@@ -170,6 +172,12 @@ impl LogWriter {
             worker.run();
         })?;
         Ok(LogWriter { shared, events, unconfirmed: RefCell::default(), sizes, thread: Some(thread) })
+    }
+
+    /// Makes the writer report slow I/O.
+    pub(crate) fn reporting_to(self, recorder: &coreslot_plane::recorder::Recorder) -> LogWriter {
+        self.shared.set_recorder(recorder.clone());
+        self
     }
 
     /// Queues a task.

@@ -14,7 +14,7 @@ const SAFE_PERCENT: u64 = 80;
 /// inside a container the root shows the container's own limit.
 const ROOT_CGROUPS: &str = "0::/\n1:memory:/";
 
-const MOUNT: &str = "/sys/fs/cgroup";
+pub(crate) const MOUNT: &str = "/sys/fs/cgroup";
 
 /// Returns the machine's RAM in bytes, or 0 if it is unknown.
 pub fn physical_memory() -> u64 {
@@ -44,7 +44,7 @@ pub(crate) fn memory_reserve() -> u64 {
     (usable_memory() / 16).clamp(32 << 20, 4 << 30)
 }
 
-fn read(path: &Path) -> String {
+pub(crate) fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }
 
@@ -54,11 +54,11 @@ pub(crate) fn free_memory() -> Option<u64> {
     machine.into_iter().chain(lowest_room(&memberships(), Path::new(MOUNT))).min()
 }
 
-fn memberships() -> String {
+pub(crate) fn memberships() -> String {
     Some(read(Path::new("/proc/self/cgroup"))).filter(|own| !own.is_empty()).unwrap_or_else(|| ROOT_CGROUPS.into())
 }
 
-fn statistic(text: &str, name: &str) -> Option<u64> {
+pub(crate) fn statistic(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
 }
 

@@ -131,6 +131,7 @@ impl Controller {
             answers: [(ThreadId::BUS, self.report())].into(),
             cluster,
             topology: Box::new(Topology { nodes, slots }),
+            recorder: self.resizer.recorder().clone(),
             with_slow_log: may_run(&[b"slowlog", b"get"]),
         };
         self.cores.ask_all(&Query::Stats(StatsQuery::Scrape), Then::Scraped(scrape.to, metrics), outgoing);

@@ -372,6 +372,7 @@ impl ControlPlane for Controller {
         self.resizer.rebalance(&self.owners, self.config.balances_cores() && self.may_halt(), now().mono_ms);
         self.halt_if_due(outgoing);
         self.sample_buffers();
+        self.resizer.recorder().note_lag(self.replication.lag_bytes());
         self.watchdog.tick(&self.active_holds(), &self.config);
         if cfg!(debug_assertions) {
             self.check_invariants();

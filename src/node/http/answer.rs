@@ -70,7 +70,10 @@ pub(super) fn page(
     match request.path.as_str() {
         "/page.css" => return Ok(("text/css; charset=utf-8", include_str!("page/page.css").into())),
         "/page.js" => return Ok(("text/javascript; charset=utf-8", include_str!("page/page.js").into())),
-        "/metrics" | "/info" | "/findings" => match scrape() {
+        "/metrics" | "/info" | "/findings" | "/history" => match scrape() {
+            Ok(snapshot) if request.path == "/history" => {
+                return Ok(("application/json", super::history::document(&snapshot.recorder, &request.query)?));
+            }
             Ok(snapshot) => return Ok(render_metrics(snapshot, &request.path, local_addr)),
             Err(RecvTimeoutError::Timeout) => return Err(unavailable(io::ErrorKind::TimedOut.into())),
             // Access was denied. Retry over a client connection, which returns the reason and records the denial in ACL LOG.
@@ -91,7 +94,9 @@ pub(super) fn page(
         node.ask(&["AUTH", name, password])?;
     }
     match request.path.as_str() {
-        "/metrics" | "/info" | "/findings" => Err(node.ask(&["INFO", "everything"]).err().unwrap_or(Refusal::PASSWORD)),
+        "/metrics" | "/info" | "/findings" | "/history" => {
+            Err(node.ask(&["INFO", "everything"]).err().unwrap_or(Refusal::PASSWORD))
+        }
         "/nodes" => Ok((PLAIN, node.ask(&["CLUSTER", "NODES"])?.text())),
         "/slowlog" => Ok((PLAIN, node.slow_commands()?)),
         "/events" => Ok((PLAIN, node.events()?)),

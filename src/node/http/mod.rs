@@ -9,6 +9,7 @@
 mod answer;
 mod event_loop;
 mod findings;
+mod history;
 mod host;
 mod metrics;
 mod refusal;
@@ -76,6 +77,7 @@ pub(crate) struct Metrics {
     pub cluster: Vec<u8>,
     pub topology: Box<Topology>,
     pub with_slow_log: bool,
+    pub recorder: coreslot_plane::recorder::Recorder,
 }
 
 /// The encoded replies to CLUSTER NODES and CLUSTER SLOTS; empty unless requested and permitted.

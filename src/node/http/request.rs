@@ -14,6 +14,7 @@ const MAX_HEADERS: usize = 64;
 pub(super) struct Request {
     /// The path, without the query string.
     pub path: String,
+    pub query: String,
     /// The host from the request target if the target is an absolute URL, otherwise from the `Host` header.
     pub host: Host,
     /// Whether this is a HEAD request.
@@ -40,7 +41,8 @@ pub(super) fn parse(head: &[u8]) -> Result<Option<Request>, Refusal> {
     let (host, path) = target(&request).ok_or_else(Refusal::bad_host)?;
     let user = request.headers.iter().find(|line| line.name.eq_ignore_ascii_case("authorization"));
     let user = user.map(|line| parse_basic_auth(line.value).ok_or(Refusal::PASSWORD)).transpose()?;
-    Ok(Some(Request { path, host, head_only, user }))
+    let query = request.path.and_then(|target| target.split_once('?')).map_or("", |(_, query)| query).into();
+    Ok(Some(Request { path, query, host, head_only, user }))
 }
 
 /// Returns the host and the path, or `None` if the host is missing, repeated or invalid.
@@ -79,7 +81,10 @@ mod tests {
         assert_eq!(parse(&text[..text.len() - 1]).unwrap(), None);
         let host = Host::parse(b"a").unwrap();
         let user = Some(("u".to_owned(), "p:q".to_owned()));
-        assert_eq!(parse(text).unwrap(), Some(Request { path: "/metrics".into(), host, head_only: false, user }));
+        assert_eq!(
+            parse(text).unwrap(),
+            Some(Request { path: "/metrics".into(), query: "name=x".into(), host, head_only: false, user })
+        );
         let head = parse(b"HEAD / HTTP/1.0\r\n\r\n").unwrap().unwrap();
         assert!(head.head_only && head.user.is_none());
     }

@@ -22,6 +22,7 @@ use crate::client::transaction::Transaction;
 use crate::client::withheld::{Guard, Withheld};
 use crate::message::hop::{RunAs, Waiting};
 use crate::message::replication::ReplicaHandoff;
+use crate::recorder::Wait;
 use crate::request::StallReason;
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
 use coreslot_base::limits;
@@ -82,6 +83,9 @@ pub struct Client {
     /// A monotonic time (ns) by which all writes acknowledged to this client had been logged. Used by WAIT and WAITAOF.
     /// `u64::MAX` means that no bound earlier than the current time is known.
     pub answered_ns: u64,
+    /// Since when it has waited for replies.
+    #[doc(hidden)]
+    pub wait: Wait,
     /// Replies not yet written to the socket.
     pub backlog: Backlog,
     /// Its last measured memory usage.
@@ -168,6 +172,7 @@ impl Client {
             fast_path: false,
             segment: NO_SEGMENT,
             answered_ns: 0,
+            wait: Wait::default(),
             backlog: Backlog::default(),
             weight: MeasuredMemory::default(),
             ended: false,
@@ -178,6 +183,7 @@ impl Client {
     }
 
     /// Returns whether the client is waiting for this node to produce or release a reply.
+    #[inline(always)]
     pub(crate) fn awaits_reply(&self) -> bool {
         self.stall.is_some() || !self.queue.is_empty() || self.withheld.is_some() || self.segment != NO_SEGMENT
     }

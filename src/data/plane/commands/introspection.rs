@@ -36,6 +36,7 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("hotkeys|start", hotkeys_start),
     ("hotkeys|stop", |plane, at, _| control_hotkeys(plane, at, hotkeys::Order::Stop)),
     ("hotkeys|reset", |plane, at, _| control_hotkeys(plane, at, hotkeys::Order::Reset)),
+    ("hotkeys|cores", hotkeys_cores),
     ("hotkeys|get", hotkeys_get),
     ("hotkeys|help", |plane, at, _| plane.respond(at, hotkeys::write_help)),
     ("latency|latest", latency_report),
@@ -109,6 +110,15 @@ fn hotkeys_start(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Do
     control_hotkeys(plane, at, hotkeys::Order::Start(plan.into()))
 }
 
+fn hotkeys_cores(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    let owner = |slot: &&[u8]| coreslot_command::keyspace::parse_slot(slot).map(|slot| plane.options.owners.of(slot));
+    let cores = request.args[2..].iter().map(owner).collect::<Result<Vec<_>, _>>()?;
+    plane.respond(at, |reply| {
+        reply.array(cores.len());
+        cores.iter().for_each(|core| reply.int(core.0.into()));
+    })
+}
+
 fn hotkeys_get(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let summary = |plane: &mut Plane| plane.stats.report_hotkeys(plane.now);
     plane.on_cores(at, plane.data_cores(), summary, move |plane, parts| {
@@ -123,12 +133,18 @@ fn hotkeys_get(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 fn latency_report(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let name = request.admitted().spec.full_name();
     let event = request.args.get(2).map(|event| event.to_vec()).unwrap_or_default();
-    let events = |plane: &mut Plane| plane.stats.latency.clone();
+    let events = |plane: &mut Plane| {
+        crate::cron::report_to_recorder(plane);
+        plane.stats.latency.clone()
+    };
     plane.on_cores(at, plane.data_cores(), events, move |plane, parts| {
         let mut monitor = latency::Monitor::default();
         parts.iter().for_each(|part| monitor.merge(part));
         let now = plane.now.unix_ms;
-        let doctor = latency::doctor::report(&monitor, &plane.settings, now);
+        let mut doctor = latency::doctor::report(&monitor, &plane.settings, now);
+        if name == "latency|doctor" {
+            doctor += &plane.options.common.recorder.describe(plane.now.mono_ns, now);
+        }
         let mut reply = plane.reply(at);
         match name {
             "latency|latest" => monitor.write_latest(&mut reply),

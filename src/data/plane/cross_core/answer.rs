@@ -27,7 +27,15 @@ impl Plane {
             }
             Query::Stats(StatsQuery::Changes) => return Answer::Count(self.stats.counters.changed),
             Query::Stats(StatsQuery::ResetStats) => self.reset_stats(),
-            Query::Sleep(time) => std::thread::sleep(*time),
+            Query::Sleep(time) => {
+                std::thread::sleep(*time);
+                self.stats.probe.note(
+                    crate::recorder::Cause::Sleep,
+                    None,
+                    (self.options.clock)(),
+                    time.as_nanos() as u64,
+                );
+            }
             Query::ClientList(filter) => {
                 let listed = self.clients.iter().filter(|client| client.matches(filter, self.now.unix_ms));
                 return Answer::Clients(listed.map(|it| (it.session.id, it.describe(self.now.unix_ms))).collect());

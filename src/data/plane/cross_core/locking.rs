@@ -310,7 +310,10 @@ impl Plane {
     fn resume_after_locks(&mut self, client: ClientRef, flow: Flow, bump: &Bump) {
         match (self.clients.get_mut(client), flow) {
             (Some(_), Flow::Done) => self.release(client.index, StallReason::Answer, bump),
-            (Some(client), Flow::Blocked) => client.stall = Some(StallReason::Blocked),
+            (Some(client), Flow::Blocked) => {
+                client.stall = Some(StallReason::Blocked);
+                client.wait.cancel();
+            }
             _ => {}
         }
     }

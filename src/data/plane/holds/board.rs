@@ -26,7 +26,7 @@ pub(crate) enum Source {
 /// A reported cause of delay.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Cause {
-    pub(super) source: Source,
+    pub(crate) source: Source,
     /// Its name in INFO, the metrics and the log.
     pub name: &'static str,
     /// What an operator can do about it.

@@ -27,12 +27,6 @@ impl HoldTotals {
         Some(cause.name)
     }
 
-    /// Records that a turn's replies have waited for a commit.
-    #[inline]
-    pub fn record_commit(&mut self, nanoseconds: u64) {
-        self.record(Source::Commit, nanoseconds);
-    }
-
     pub(crate) fn of(&self, source: Source) -> Total {
         CAUSES.iter().position(|cause| cause.source == source).map_or_else(Total::default, |index| self.0[index])
     }

@@ -12,6 +12,7 @@ use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::split::SharedSplits;
 use crate::holds::board::HoldBoard;
+use crate::recorder::Recorder;
 use crate::subscribers::Subscribers;
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits::MAX_CORES;
@@ -49,6 +50,9 @@ pub struct SharedState {
     /// Which cores are in a long turn.
     #[doc(hidden)]
     pub busy: BusyCores,
+    /// The flight recorder.
+    #[doc(hidden)]
+    pub recorder: Recorder,
     /// The state of the heap.
     pub heap: HeapGauge,
     pub(crate) scripts: Texts,
@@ -73,6 +77,7 @@ impl Default for SharedState {
             script_permit: Permit::default(),
             holds: HoldBoard::default(),
             busy: BusyCores::default(),
+            recorder: Recorder::default(),
             splits: SharedSplits::default(),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
@@ -252,6 +257,11 @@ impl NodeUsage {
             self.total_size.add(0, bytes.wrapping_sub(std::mem::replace(&mut self.size, bytes)) as i64);
         }
         self.total_size.get(0)
+    }
+
+    /// Returns the bytes that were last passed to `publish_size`.
+    pub(crate) fn size(&self) -> u64 {
+        self.size
     }
 
     fn publish(&self) {

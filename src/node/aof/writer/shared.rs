@@ -10,10 +10,11 @@ use bytes::Bytes;
 use coreslot_base::lock::{lock, wait_until};
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_cores::commit::GroupCommit;
+use coreslot_plane::recorder::{Cause, Recorder};
 use coreslot_replication::commit::disk::DiskSink;
 use coreslot_replication::commit::{Effort, SharedLog, Sink};
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How often the AOF thread wakes up while a write or a periodic fsync is pending.
@@ -29,6 +30,7 @@ pub(super) struct Shared {
     queue: Mutex<Queue>,
     changed: Condvar,
     commit: Arc<GroupCommit>,
+    recorder: OnceLock<Recorder>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -58,7 +60,27 @@ struct Queue {
 
 impl Shared {
     pub fn new(state: Thread, commit: Arc<GroupCommit>) -> Shared {
-        Shared { state: Mutex::new(state), queue: Mutex::default(), changed: Condvar::new(), commit }
+        Shared {
+            state: Mutex::new(state),
+            queue: Mutex::default(),
+            changed: Condvar::new(),
+            commit,
+            recorder: OnceLock::new(),
+        }
+    }
+
+    pub fn set_recorder(&self, recorder: Recorder) {
+        _ = self.recorder.set(recorder);
+    }
+
+    /// Tells the flight recorder of I/O that has just ended, if it could be part of a stall.
+    pub fn record_io(&self, took: Duration) {
+        if took > SLOW / 4
+            && let Some(recorder) = self.recorder.get()
+        {
+            let now = coreslot_cores::clock::monotonic_ns();
+            recorder.add_evidence(Cause::Fsync, now.saturating_sub(took.as_nanos() as u64)..now);
+        }
     }
 
     pub fn enqueue(&self, task: Task) {
@@ -144,6 +166,7 @@ impl Shared {
         if let Some(number) = written {
             self.commit.report(move |log| log.disk().mark_written(number));
         }
+        self.record_io(now - began);
     }
 }
 

@@ -79,6 +79,10 @@ impl CoreResizer {
         &self.starter.shared_state().holds
     }
 
+    pub(crate) fn recorder(&self) -> &coreslot_plane::recorder::Recorder {
+        &self.starter.shared_state().recorder
+    }
+
     /// Creates an idle resizer for a process with `cpus` CPUs.
     pub fn new(starter: Starter, cpus: usize) -> CoreResizer {
         CoreResizer {

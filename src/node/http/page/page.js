@@ -1,10 +1,9 @@
 // @ts-check
-// The status page. Polls the node for INFO, CLUSTER NODES and SLOWLOG, and displays the results. User-supplied data (names,
+// The status page. Polls the node for INFO, CLUSTER NODES, SLOWLOG and its history. User-supplied data (names,
 // keys, commands) is inserted only as text nodes, never as HTML.
 
 const REFRESH_MS = 2000;
 const TIMEOUT_MS = 8000;
-const HISTORY_MS = 5 * 60 * 1000;
 const SLOTS = 16384;
 const SHOWN_COMMANDS = 12;
 const SHOWN_FINDINGS = 20;
@@ -14,17 +13,26 @@ const SHOWN_EVENTS = 15;
 /** @typedef {{id: string, address: string, flags: string[], primary: string, linked: boolean, slots: number[][], moves: string[]}} Peer */
 /** @typedef {{severity: string, problem: string, fix: string}} Finding */
 /** @typedef {{status: string, findings: Finding[], not_checked: string[], nodes: {id: string | null, zone: string | null}[]}} Health */
-/** @typedef {{text: string, kind?: string, color?: string, share?: number}} Cell */
-/** @typedef {{at: number, throughput: number, p99: number, memory: number}} Sample NaN marks an unknown value. */
+/** @typedef {{text: string, kind?: string, color?: string, share?: number, link?: string}} Cell */
+/** @typedef {{time_ms: number, duration_ms: number, cause: string, detail: string, advice: string}} Stall */
+/** @typedef {{start_ms: number, end_ms: number, step_ms: number, series: Record<string, number[]>, stall_count: number, stalls: Stall[]}} Recording */
+/** @typedef {[title: string, format: (value: number) => string, series: string, thinSeries?: string]} Plot */
 
-/** @type {{at: number, info: Fields, latency: Fields | null} | null} */
+/** @type {Plot[]} */
+const PLOTS = [
+  ["Throughput", (value) => `${count(value)}/s`, "commands"],
+  ["Latency p99 (thin: max)", (us) => (us < 10000 ? `${count(us)} µs` : `${count(us / 1000)} ms`), "p99_us", "max_us"],
+  ["Busiest core", (value) => `${value} %`, "core_cpu_percent"],
+  ["Memory (thin: RSS)", (kib) => size(1024 * kib), "memory_kib", "rss_kib"],
+  ["Replication lag", (kib) => size(1024 * kib), "lag_kib"],
+  ["Clients", count, "clients"],
+];
+
+/** @type {{at: number, info: Fields} | null} */
 let before = null;
 
 /** The findings on display, as JSON. */
 let shownFindings = "";
-
-/** @type {Sample[]} */
-let samples = [];
 
 /** @param {string} id @returns {HTMLElement} */
 function element(id) {
@@ -107,7 +115,7 @@ function fillTable(id, heads, rows, none) {
   });
   const lines = rows.map((row) => {
     const line = document.createElement("tr");
-    row.forEach(({ text, kind, color, share }) => {
+    row.forEach(({ text, kind, color, share, link }) => {
       const cell = document.createElement("td");
       if (color) {
         const swatch = document.createElement("span");
@@ -115,7 +123,9 @@ function fillTable(id, heads, rows, none) {
         swatch.style.background = color;
         cell.append(swatch);
       }
-      if (share === undefined) {
+      if (link) {
+        cell.append(Object.assign(document.createElement("a"), { href: link, textContent: text }));
+      } else if (share === undefined) {
         cell.append(text);
       } else {
         const meter = document.createElement("meter");
@@ -162,54 +172,48 @@ function showFigures(info) {
 }
 
 /**
- * Returns the p99 latency of the calls made between two snapshots of the histogram, as the upper bound of its bucket.
- * INFO's percentiles cover the whole uptime, so they would hide a spike.
- * @param {Fields} earlier @param {Fields} later @returns {number}
+ * Draws series from zero to their peak, with gaps where the node took no sample. Latency has a logarithmic scale.
+ * @param {Recording} recording @param {Plot} plot @returns {DocumentFragment}
  */
-function intervalP99(earlier, later) {
-  const buckets = [...later.keys()].map((bound) => [Number(bound), number(later, bound) - number(earlier, bound)]);
-  const total = buckets.reduce((sum, [, calls]) => sum + calls, 0);
-  if (total === 0 || buckets.some(([, calls]) => calls < 0)) return NaN;
-  let seen = 0;
-  return buckets.find(([, calls]) => (seen += calls) >= 0.99 * total)?.[0] ?? NaN;
-}
-
-/** @param {Fields} info @param {Fields | null} latency @param {number} at @returns {Sample} */
-function measure(info, latency, at) {
-  const sample = { at, throughput: NaN, p99: NaN, memory: number(info, "used_memory") };
-  // A restart or CONFIG RESETSTAT resets the counters.
-  if (!before || before.info.get("run_id") !== info.get("run_id")) return sample;
-  const commands = number(info, "total_commands_processed") - number(before.info, "total_commands_processed");
-  if (commands < 0) return sample;
-  const p99 = before.latency && latency ? intervalP99(before.latency, latency) : NaN;
-  return { ...sample, throughput: (1000 * commands) / (at - before.at), p99 };
-}
-
-/** @param {Sample} sample */
-function addSample(sample) {
-  samples = [...samples.filter(({ at }) => sample.at - at <= HISTORY_MS), sample];
-  plot("throughput", (value) => `${count(value)}/s`);
-  plot("p99", (value) => `≤ ${count(value)} µs`);
-  plot("memory", size);
-}
-
-/**
- * Draws a metric on a scale from zero to its peak, with gaps for unknown values.
- * @param {"throughput" | "p99" | "memory"} metric @param {(value: number) => string} format
- */
-function plot(metric, format) {
-  const latest = samples[samples.length - 1];
-  const peak = Math.max(0, ...samples.map((sample) => sample[metric]).filter(Number.isFinite));
-  const steps = samples.map((sample, index) => {
-    if (!Number.isFinite(sample[metric])) return "";
-    const [x, y] = [300 * (1 - (latest.at - sample.at) / HISTORY_MS), 100 * (1 - sample[metric] / (peak || 1))];
-    const point = `${x.toFixed(1)},${y.toFixed(1)}`;
+function drawPlot({ start_ms, end_ms, step_ms, series, stalls }, [title, format, name, thinName = ""]) {
+  const [times, values, thin, isLatency] = [series.time_ms, series[name], series[thinName] ?? [], name.endsWith("_us")];
+  const [peak, scale] = [Math.max(0, ...values, ...thin), isLatency ? Math.log1p : Number];
+  const x = (/** @type {number} */ time) => (300 * Math.min(1, Math.max(0, (time - start_ms) / (end_ms - start_ms)))).toFixed(1);
+  const isKnown = (/** @type {number} */ index) => values[index] > (isLatency ? 0 : -1);
+  const line = (/** @type {number[]} */ points) => points.map((value, index) => {
+    if (!isKnown(index)) return "";
+    const point = `${x(times[index])},${(100 * (1 - scale(value) / scale(peak || 1))).toFixed(1)}`;
     // "h0" makes an isolated sample visible as a dot.
-    return Number.isFinite(samples[index - 1]?.[metric]) ? `L${point}` : `M${point}h0`;
+    return isKnown(index - 1) && times[index] - times[index - 1] < 2 * step_ms ? `L${point}` : `M${point}h0`;
   });
-  element(`${metric}-line`).setAttribute("d", steps.join(""));
-  element(`${metric}-now`).textContent = Number.isFinite(latest[metric]) ? format(latest[metric]) : "–";
-  element(`${metric}-peak`).textContent = peak ? `peak ${format(peak)}` : "";
+  const marks = stalls.map(({ time_ms, duration_ms }) => `M${x(time_ms)},0V100H${x(time_ms + duration_ms)}V0z`);
+  const figure = document.importNode(/** @type {HTMLTemplateElement} */ (element("plot")).content, true);
+  const paths = [marks, line(thin), line(values)];
+  figure.querySelectorAll("path").forEach((path, index) => path.setAttribute("d", paths[index].join("")));
+  figure.querySelector("svg")?.setAttribute("aria-label", `${title} over time`);
+  const [latest, highest] = [document.createElement("b"), document.createElement("span")];
+  latest.textContent = isKnown(values.length - 1) ? format(values[values.length - 1]) : "–";
+  highest.textContent = peak ? `${isLatency ? "log, " : ""}peak ${format(peak)}` : "";
+  figure.querySelector("figcaption")?.append(`${title} `, latest, highest);
+  return figure;
+}
+
+/** Shows the period that the URL's fragment selects. */
+async function showHistory() {
+  /** @type {Recording} */
+  const recording = JSON.parse(await fetchText(`history?${location.hash.slice(1)}`));
+  const time = (/** @type {number} */ ms) => new Date(ms).toLocaleString();
+  element("period").textContent = `${time(recording.start_ms)} to ${time(recording.end_ms)}`;
+  element("plots").replaceChildren(...PLOTS.map((plot) => drawPlot(recording, plot)));
+  const rows = recording.stalls.map(({ time_ms, duration_ms, cause, detail, advice }) => [
+    { text: time(time_ms), link: `#seconds=300&until=${Math.round(time_ms / 1000) + 150}` },
+    { text: `${count(duration_ms)} ms`, kind: "number" },
+    { text: cause, kind: "bad" },
+    { text: detail },
+    { text: advice, kind: "advice" },
+  ]);
+  element("stalls-title").textContent = rows.length ? `Stalls (${count(recording.stall_count)})` : "Stalls";
+  fillTable("stalls", ["time", "duration", "cause", "detail", "advice"], rows, "None in this period.");
 }
 
 /** @param {Fields} info @param {number} at */
@@ -379,27 +383,25 @@ async function show() {
   try {
     const info = readInfo(await fetchText("info"));
     const at = performance.now();
-    const [health, nodes, slow, events, latency] = await Promise.all([
+    const [health, nodes, slow, events] = await Promise.all([
       fetchText("findings").then(JSON.parse),
       info.get("cluster_enabled") === "1" ? fetchText("nodes").then(readNodes) : [],
       // Ignore failures here, so that a user with permission only for INFO still sees the rest of the page.
       fetchText("slowlog").catch(() => ""),
       fetchText("events").catch(() => ""),
-      fetchText("latency").then(readInfo, () => null),
+      showHistory(),
     ]);
     showSummary(info, nodes, health);
     showFindings(health.findings);
     showFigures(info);
-    addSample(measure(info, latency, at));
     showCores(info, at);
     showCluster(nodes, health);
     showReplication(info);
     showCommands(info);
     showSlow(slow);
     showEvents(events);
-    before = { at, info, latency };
+    before = { at, info };
   } catch (error) {
-    addSample({ at: performance.now(), throughput: NaN, p99: NaN, memory: NaN });
     const summary = element("summary");
     summary.textContent = `Update failed: ${error instanceof Error ? error.message : error}. The values below are stale.`;
     summary.className = "bad";
@@ -407,4 +409,5 @@ async function show() {
   setTimeout(show, REFRESH_MS);
 }
 
+addEventListener("hashchange", showHistory);
 show();

@@ -149,6 +149,9 @@ pub(in super::super) const DOCS: &[Doc] = &[
     doc("hotkeys", "8.6.0", "Container for hot key tracking commands.")
         .complexity("Depends on subcommand.")
         .subcommands(&[
+            doc("hotkeys|cores", "8.6.0", "Returns the data core of each slot.")
+                .complexity("O(N) for N slots")
+                .args(&[integer("slot").multiple()]),
             doc("hotkeys|get", "8.6.0", "Returns the hottest keys so far.").complexity("O(K) for K keys"),
             doc("hotkeys|help", "8.6.0", "Lists the subcommands.").complexity("O(1)"),
             doc("hotkeys|reset", "8.6.0", "Clears the hot key statistics.").complexity("O(1)"),

@@ -72,6 +72,7 @@ pub(crate) const ROWS: &[Row] = &[
         .acl(acl::KEYSPACE | acl::DANGEROUS)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     container("hotkeys").subcommands(&[
+        row("hotkeys|cores", -3, ADMIN | NOSCRIPT).tips(&["nondeterministic_output"]),
         row("hotkeys|get", 2, ADMIN | NOSCRIPT).tips(&[
             "nondeterministic_output",
             "request_policy:special",

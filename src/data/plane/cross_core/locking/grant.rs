@@ -23,7 +23,7 @@ impl Plane {
     /// Releases this core's shard.
     pub(crate) fn unlock(&mut self) {
         if let Some(granted_ns) = self.cross_core.lock.stop_timer() {
-            self.stats.counters.holds.record(Source::ShardLock, (self.options.clock)().saturating_sub(granted_ns));
+            self.stats.record_wait(Source::ShardLock, granted_ns, (self.options.clock)());
         }
         self.cross_core.lock.release();
         self.sync_store();
