@@ -19,7 +19,9 @@ pub fn option(name: &'static str, value: &'static str, help: &'static str) -> Ar
 /// The credentials, TLS options and timeout for connecting to the nodes.
 #[derive(Clone)]
 pub struct Access {
-    login: Option<Vec<Vec<u8>>>,
+    user: Option<String>,
+    /// The passwords to try in turn. An empty one stands for no login.
+    passwords: Vec<String>,
     timeout: Duration,
     tls: Option<ClientOptions>,
     /// The prefix of the option names, for error messages: `from-` for the source of an import, otherwise empty.
@@ -63,13 +65,13 @@ impl Access {
     fn parse(options: &ArgMatches, prefix: &'static str, variable: &'static str) -> Access {
         let text = |name: &str| options.get_one::<String>(&format!("{prefix}{name}")).cloned();
         let flag = |name: &str| options.get_flag(&format!("{prefix}{name}"));
-        let password = text("pass").or_else(|| std::env::var(variable).ok()).filter(|text| !text.is_empty());
-        let login = password.map(|password| [Some("AUTH".into()), text("user"), Some(password)]);
+        let password = text("pass").or_else(|| std::env::var(variable).ok());
         let [cert, key, ca_file, ca_dir] =
             ["cert", "key", "cacert", "cacertdir"].map(|name| text(name).map(Into::into));
         let tls = ClientOptions { cert, key, ca_file, ca_dir, sni: text("sni"), insecure: flag("insecure") };
         Access {
-            login: login.map(|arguments| arguments.into_iter().flatten().map(String::into_bytes).collect()),
+            user: text("user"),
+            passwords: vec![password.unwrap_or_default()],
             tls: flag("tls").then_some(tls),
             prefix,
             variable,
@@ -82,6 +84,20 @@ impl Access {
         Access { timeout, ..self }
     }
 
+    /// Adds a password for the nodes that reject the others.
+    pub fn or_password(mut self, password: &str) -> Access {
+        self.passwords.push(password.into());
+        self
+    }
+
+    pub fn passwords(&self) -> &[String] {
+        &self.passwords
+    }
+
+    pub fn user(&self) -> &str {
+        self.user.as_deref().unwrap_or("default")
+    }
+
     /// Connects and authenticates. Also sends READONLY, so that the connection can read keys from a cluster replica.
     pub fn connect(&self, address: &str) -> Result<SimpleClient, String> {
         let mut client = SimpleClient::connect(address, self.timeout)
@@ -92,18 +108,23 @@ impl Access {
         if let Some(tls) = &self.tls {
             client.start_tls(tls).map_err(explain)?;
         }
-        let greeting: Vec<_> = self.login.iter().cloned().chain([vec![b"READONLY".to_vec()]]).collect();
-        match client.pipeline(&greeting).map_err(explain)?.remove(0) {
-            Reply::Error(error) if error.starts_with("DENIED") || error.starts_with("ERR max number") => {
-                Err(format!("{address}: {error}"))
+        let mut refusal = None;
+        for password in &self.passwords {
+            let login = ["AUTH"].into_iter().chain(self.user.as_deref()).chain([&**password]).map(Into::into).collect();
+            let greeting = [login, vec![b"READONLY".to_vec()]];
+            match client.pipeline(&greeting[usize::from(password.is_empty())..]).map_err(explain)?.remove(0) {
+                Reply::Error(error) if error.starts_with("DENIED") || error.starts_with("ERR max number") => {
+                    return Err(format!("{address}: {error}"));
+                }
+                Reply::Error(error) if !password.is_empty() || error.starts_with("NOAUTH") => {
+                    refusal = refusal.or(Some(error))
+                }
+                _ => return Ok(client),
             }
-            Reply::Error(error) if self.login.is_some() || error.starts_with("NOAUTH") => {
-                // A server that does not know the AUTH command echoes its arguments, so strip them to hide the password.
-                let error = error.split(", with args").next().unwrap_or_default();
-                Err(format!("{address}: {error} Check --{prefix}user, and --{prefix}pass or ${variable}"))
-            }
-            _ => Ok(client),
         }
+        // A server that does not know the AUTH command echoes its arguments, so strip them to hide the password.
+        let error = refusal.as_deref().and_then(|error| error.split(", with args").next()).unwrap_or_default();
+        Err(format!("{address}: {error} Check --{prefix}user, and --{prefix}pass or ${variable}"))
     }
 }
 

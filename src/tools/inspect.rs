@@ -1,10 +1,12 @@
 //! `coreslot check`: verifies data directories, backups and single files. It is read-only, and loads one key at a time.
 
+use super::archive::fetch::{Fetcher, newest_of_series};
 use super::archive::file::{DataFile, Entry};
+use super::archive::location::Location;
 use super::archive::renames::Renames;
 use super::archive::sources::{aof_files, backup_folder, has_extension, list};
 use super::archive::units::{self, Unit};
-use super::archive::{location, manifest};
+use super::archive::{manifest, series};
 use crate::base::{escape, text_file};
 use crate::cluster::nodes_conf::NodesConf;
 use crate::contract::topology::NodeFlags;
@@ -32,26 +34,47 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         .bin_name("coreslot check")
         .about("Verify files without changing them. Exits with 1 if any is damaged, unsupported or missing.")
         .after_help("For a running cluster, use coreslot cluster check HOST:PORT.")
-        .arg(paths.help("A backup, a data directory, an AOF directory, or an RDB, AOF or nodes.conf file"))
+        .arg(paths.help("A backup, a data directory, an AOF directory, or an RDB, AOF or nodes.conf file. Also s3://BUCKET/PATH or rclone://REMOTE/PATH"))
+.arg(super::access::option("max-age", "AGE", "Only check that the newest complete backup is at most this old, such as 26h")
+.value_parser(|text: &str| text.parse::<jiff::SignedDuration>().ok().filter(|age| age.is_positive()).ok_or("expected a duration such as 26h or 90m")))
         .arg(Renames::argument())
         .get_matches_from(arguments);
     let (mut status, renames) = (ExitCode::SUCCESS, Renames::from_options(&options));
     for path in options.get_many::<PathBuf>("PATH").into_iter().flatten() {
-        if let Err(error) = location::require_local(path) {
-            eprintln!("coreslot check: {}", escape::line(&error));
-            status = ExitCode::FAILURE;
-            continue;
-        }
-        let mut inspection = Inspection::start(path);
-        inspection.add_path(path, &renames);
-        inspection.is_whole &= inspection.has_data || (!path.is_dir() && inspection.lines.len() > 1);
-        if !inspection.is_whole {
+        let result = Location::parse(path).and_then(|location| match options.get_one("max-age") {
+            Some(limit) => check_age(&location, *limit),
+            None => check(location, &renames),
+        });
+        if result.inspect_err(|error| eprintln!("coreslot check: {}", escape::line(error))) != Ok(true) {
             status = ExitCode::FAILURE;
         }
-        // Ignore a closed pipe: the exit status still reports the result.
-        _ = write!(std::io::stdout(), "{}", inspection.finish());
     }
     status
+}
+
+/// Prints a report, and returns whether all files are valid. Of a remote series, it downloads only the newest backup.
+fn check(mut location: Location, renames: &Renames) -> super::Result<bool> {
+    if matches!(location, Location::Remote(..)) {
+        location = newest_of_series(&location)?.unwrap_or(location);
+    }
+    let mut fetcher = Fetcher::default();
+    let path = fetcher.fetch(&location)?;
+    let mut inspection = Inspection::start(&path);
+    inspection.add_path(&path, renames);
+    inspection.is_whole &= inspection.has_data || (!path.is_dir() && inspection.lines.len() > 1);
+    let inspection = inspection.finish();
+    // Ignore a closed pipe: the exit status still reports the result.
+    _ = write!(std::io::stdout(), "{}", fetcher.with_urls(inspection.to_string()));
+    Ok(inspection.is_whole)
+}
+
+fn check_age(location: &Location, limit: jiff::SignedDuration) -> super::Result<bool> {
+    let backup = series::newest(location)?;
+    let started = backup.manifest.started.parse().map_err(|_| backup.folder.explain("its start time is invalid"))?;
+    let age = jiff::SignedDuration::from_secs(jiff::Timestamp::now().duration_since(started).as_secs());
+    let verdict = if age.abs() > limit { ": check the job that makes the backups" } else { "" };
+    super::progress::print(format!("the newest complete backup, {}, is {age:#} old{verdict}", backup.folder));
+    Ok(verdict.is_empty())
 }
 
 /// The results of checking a set of files.

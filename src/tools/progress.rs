@@ -48,14 +48,19 @@ impl Progress {
 
 /// Polls `pending` until it returns `None`. Until then, it returns a status message. Fails if that message stays the same for
 /// `STEP_TIMEOUT`.
-pub fn wait_while(mut pending: impl FnMut() -> Result<Option<String>>) -> Result {
+pub fn wait_while(pending: impl FnMut() -> Result<Option<String>>) -> Result {
+    wait_at_most(STEP_TIMEOUT, pending)
+}
+
+/// Like [`wait_while`], with another timeout.
+pub fn wait_at_most(timeout: Duration, mut pending: impl FnMut() -> Result<Option<String>>) -> Result {
     let (mut progress, mut since, mut previous) = (Progress::start(), Instant::now(), String::new());
     while let Some(status) = pending()? {
         progress.report(&status);
         if status != previous {
             (since, previous) = (Instant::now(), status);
-        } else if since.elapsed() > STEP_TIMEOUT {
-            return Err(format!("no progress for {} s: {status}", STEP_TIMEOUT.as_secs()));
+        } else if since.elapsed() > timeout {
+            return Err(format!("no progress for {} s: {status}", timeout.as_secs()));
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -1,14 +1,18 @@
 //! Tests of `coreslot cluster`. The scripts that wrap it are tested in `moving_in` and `slot_migration`.
 
+mod admin;
 mod backup;
 mod compare;
 mod concurrent;
 mod fleet;
 mod import;
+mod keys;
 mod membership;
 mod mistakes;
 mod prechecks;
 mod rebalance;
+mod remote;
+mod restart;
 mod undo;
 mod versions;
 

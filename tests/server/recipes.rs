@@ -17,7 +17,9 @@ fn run_recipe(title: &str, block: usize, node: &Node, replacements: &[(&str, &st
 
 /// Like `run_recipe`, but runs in `directory` and returns the output.
 fn run_recipe_in(directory: &Path, title: &str, block: usize, node: &Node, replacements: &[(&str, &str)]) -> String {
-    let manual = ["operation", "security", "migration", "backup"].map(|page| read(format!("docs/{page}.md"))).concat();
+    let manual = ["operation", "security", "migration", "backup", "administration", "latency"]
+        .map(|page| read(format!("docs/{page}.md")))
+        .concat();
     let section = manual.split("\n## ").find(|section| section.starts_with(title));
     let mut blocks = section.expect(title).split("\n\n").filter(|block| block.starts_with("    "));
     let mut script = blocks.nth(block).expect("commands").to_owned();
@@ -55,15 +57,36 @@ fn await_reply(node: &Node, command: &str, part: &str) {
 }
 
 #[test]
-fn a_running_cluster_gets_a_password() {
+fn a_running_cluster_gets_a_password_and_rotates_it() {
     let [primary, replica] = start_primary_and_replica();
-    run_recipe("Passwords", 1, &primary, &[]);
+    run_recipe("Passwords", 1, &primary, &[("FILE", "- --no-persist <<< OLD")]);
+    (0..2).for_each(|block| {
+        run_recipe("Rotating a password", block, &primary, &[("FILE", "- --no-persist -a OLD <<< SECRET")])
+    });
+    run_recipe("Finding differences", 0, &primary, &[("diff", "diff -a SECRET")]);
+    assert!(primary.connect().run("AUTH OLD").starts_with(b"-WRONGPASS"));
     assert!(replica.connect().run("DBSIZE").starts_with(b"-NOAUTH"));
     let mut client = primary.connect();
     assert_eq!(client.run("AUTH SECRET"), "+OK\r\n");
     assert_eq!(client.run("CLIENT KILL TYPE replica").int(), 1);
     client.run("SET a 1");
     assert_eq!(client.run("WAIT 1 20000").int(), 1);
+}
+
+#[test]
+fn routine_work() {
+    let (file, dir) = (tempfile::NamedTempFile::new().unwrap(), tempfile::tempdir().unwrap());
+    let node = Node::start_with_file(file.path().to_str().unwrap(), &ARGS);
+    Node::form_cluster(&[&node], 1);
+    node.connect().run_all("SET only 1");
+    std::fs::write(dir.path().join("FILE"), "SECRET\n").unwrap();
+    std::fs::write(dir.path().join("library.lua"), "#!lua name=library\nredis.register_function('f', function() end)")
+        .unwrap();
+    for (title, shown) in
+        [("Changing every", "library library"), ("Nightly backups", "newest complete"), ("Hot and large", "\"only\"")]
+    {
+        assert!(run_recipe_in(dir.path(), title, 0, &node, &[]).contains(shown), "{title}");
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 tools=${target:?}/tools
-PATH=$PATH:$tools/bin:/usr/sbin
+PATH=$tools/rclone/bin:$PATH:$tools/bin:/usr/sbin
 
 install_nextest() {
   cargo nextest --version >/dev/null 2>&1 && return
@@ -54,6 +54,8 @@ install_for() {
       install_for quick
       command -v chromium >/dev/null || apt_install chromium
       install_promtool
+      # Debian 12's version cannot serve S3.
+      [[ -x $tools/rclone/bin/rclone ]] || conda_install "$tools/rclone" rclone
       scripts/check/stock-files >/dev/null
       ;;
     unstable) install_for sim && { command -v go >/dev/null || apt_install golang-go; } ;;

@@ -1,24 +1,219 @@
-//! Rejects remote locations, which the file system would take for relative paths.
+//! A file or directory on this machine, or one that [rclone](super::rclone) can reach.
 
+use super::rclone::Rclone;
+use crate::node::folder;
 use crate::tools::Result;
-use crate::tools::progress::print;
-use std::path::Path;
+use crate::tools::progress::{Progress, print, size};
+use std::fmt::{self, Display};
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 
-/// Fails if `path` is a URL, `-`, or clearly a location for scp. Warns if it could be one for scp or rclone.
-pub fn require_local(path: &Path) -> Result {
-    let text = path.to_string_lossy();
-    let remote = split_remote(&text);
-    if text != "-" && !remote.is_some_and(|(host, rest)| host.contains('@') || rest.starts_with(['/', '~'])) {
+const BLOCK: usize = 256 << 10;
+const MAX_LISTING: usize = 16 << 20;
+
+#[derive(Clone)]
+pub enum Location {
+    Local(PathBuf),
+    /// Its URL, and rclone's name for it.
+    Remote(String, String),
+}
+
+/// A file that is being written.
+pub enum Output {
+    Local(File),
+    Remote(Rclone),
+}
+
+impl Location {
+    /// Fails for `-`, other URLs and what is clearly a location for scp. Warns if a local path looks like one for scp or rclone.
+    pub fn parse(path: &Path) -> Result<Location> {
+        const FORMS: &str = "s3://BUCKET/PATH or rclone://REMOTE/PATH";
+        let text = path.to_string_lossy();
+        let remote = split_remote(&text);
+        if let Some((scheme, url)) = remote.and_then(|(scheme, rest)| Some((scheme, rest.strip_prefix("//")?))) {
+            let (host, rest) = url.split_once('/').unwrap_or((url, ""));
+            let is_name = !host.is_empty() && host.chars().all(|it| it.is_alphanumeric() || "._-+ ".contains(it));
+            let target = match &*scheme.to_ascii_lowercase() {
+                "s3" if is_name => format!(":s3:{url}"),
+                "rclone" if is_name => format!("{host}:{rest}"),
+                // The URL is not repeated, because it may have a password.
+                _ => {
+                    return Err(format!(
+                        "this {scheme} URL is not a local path, nor {FORMS}. Add remotes with rclone config"
+                    ));
+                }
+            };
+            return Ok(Location::Remote(text.trim_end_matches('/').into(), target));
+        }
+        if text == "-" || remote.is_some_and(|(host, rest)| host.contains('@') || rest.starts_with(['/', '~'])) {
+            return Err(format!(
+                "{text} is not a local path, nor {FORMS}. For a local path of this name, write ./{text}"
+            ));
+        }
         if remote.is_some() {
             let absolute = std::path::absolute(path).map_err(super::at(path))?;
-            print(format!("warning: remote locations are not supported, so {text} means {}", absolute.display()));
+            print(format!("warning: remote locations are {FORMS}, so {text} means {}", absolute.display()));
         }
-        return Ok(());
+        Ok(Location::Local(path.into()))
     }
-    Err(format!(
-        "{text} is not a local path: URLs, remote locations and pipes are not supported. Use a local directory, and copy it \
-         with another tool. For a local path of this name, write ./{text}"
-    ))
+
+    pub fn join(&self, name: &str) -> Location {
+        match self {
+            Location::Local(path) => Location::Local(path.join(name)),
+            Location::Remote(url, target) => {
+                let separator = if target.ends_with([':', '/']) { "" } else { "/" };
+                Location::Remote(format!("{url}/{name}"), format!("{target}{separator}{name}"))
+            }
+        }
+    }
+
+    pub fn explain(&self, error: impl Display) -> String {
+        format!("{self}: {error}")
+    }
+
+    /// Returns the sorted names in a directory, or none if it is missing. The names of subdirectories end with a slash.
+    pub fn list(&self) -> Result<Vec<String>> {
+        let mut names = match self {
+            Location::Local(path) if !path.exists() => Vec::new(),
+            Location::Local(path) => {
+                let entries = path.read_dir().and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+                let name = |entry: &fs::DirEntry| {
+                    let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+                    format!("{}{}", entry.file_name().display(), if is_directory { "/" } else { "" })
+                };
+                entries.map_err(|error| self.explain(error))?.iter().map(name).collect()
+            }
+            Location::Remote(_, target) => {
+                let (mut rclone, mut text) = (Rclone::start(&["lsf"], target, 0)?, Vec::new());
+                let listed = self.drain("listing", &mut rclone, |block| append(&mut text, block, MAX_LISTING));
+                listed.and_then(|()| rclone.finish()).map_err(|error| self.explain(error))?;
+                String::from_utf8_lossy(&text).lines().map(String::from).collect()
+            }
+        };
+        names.retain(|name| !name.starts_with('.') && !name.starts_with("temp-") && name != "lost+found/");
+        names.sort();
+        Ok(names)
+    }
+
+    /// Calls `visit` with each block of a file. `activity` is the label for progress reports.
+    pub fn read(&self, activity: &str, visit: impl FnMut(&[u8]) -> Result) -> Result {
+        let result = match self {
+            // Opening a FIFO would block.
+            Location::Local(path) if path.metadata().is_ok_and(|found| !found.is_file()) => {
+                Err("not a regular file".into())
+            }
+            Location::Local(path) => {
+                File::open(path).map_err(|it| it.to_string()).and_then(|file| self.drain(activity, file, visit))
+            }
+            Location::Remote(_, target) => {
+                let mut rclone = Rclone::start(&["cat"], target, 0)?;
+                self.drain(activity, &mut rclone, visit).and_then(|()| found(rclone.finish()?))
+            }
+        };
+        result.map_err(|error| self.explain(error))
+    }
+
+    /// Returns a file of at most `limit` bytes.
+    pub fn read_all(&self, limit: usize) -> Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        self.read("reading", |block| append(&mut bytes, block, limit)).map(|()| bytes)
+    }
+
+    fn drain(&self, activity: &str, mut input: impl Read, mut visit: impl FnMut(&[u8]) -> Result) -> Result {
+        let (mut block, mut total, mut progress) = (vec![0; BLOCK], 0, Progress::start());
+        while let count @ 1.. = input.read(&mut block).map_err(|error| error.to_string())? {
+            visit(&block[..count])?;
+            total += count as u64;
+            progress.report(&format!("{activity} {self}: {}", size(total)));
+        }
+        Ok(())
+    }
+
+    /// Starts a new private file of probably at most `size` bytes.
+    pub fn create(&self, size: u64) -> Result<Output> {
+        match self {
+            Location::Local(path) => File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)
+                .map(Output::Local)
+                .map_err(super::at(path)),
+            Location::Remote(_, target) => Rclone::start(&["rcat"], target, size).map(Output::Remote),
+        }
+    }
+
+    /// Replaces a small file in this directory, once the directory's other files are durable.
+    pub fn put(&self, name: &str, bytes: &[u8]) -> Result {
+        let Location::Local(directory) = self else {
+            let mut output = self.join(name).create(0)?;
+            return output.write(bytes).and_then(|()| output.finish()).map_err(|error| self.explain(error));
+        };
+        let replace = || {
+            let mut file = tempfile::NamedTempFile::new_in(directory)?;
+            file.write_all(bytes)?;
+            file.as_file().sync_all()?;
+            folder::sync(directory)?;
+            file.persist(directory.join(name))?;
+            folder::sync(directory)
+        };
+        replace().map_err(|error| self.explain(error))
+    }
+
+    /// Deletes a file.
+    pub fn remove(&self) -> Result {
+        match self {
+            Location::Local(path) => fs::remove_file(path).map_err(|error| self.explain(error)),
+            Location::Remote(_, target) => {
+                Rclone::start(&["deletefile"], target, 0)?.finish().map(drop).map_err(|error| self.explain(error))
+            }
+        }
+    }
+
+    /// Deletes a directory if it is empty. Object stores have none to delete.
+    pub fn remove_if_empty(&self) {
+        match self {
+            Location::Local(path) => _ = fs::remove_dir(path),
+            Location::Remote(_, target) => _ = Rclone::start(&["rmdir"], target, 0).and_then(|mut it| it.finish()),
+        }
+    }
+}
+
+impl Display for Location {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Location::Local(path) => path.display().fmt(out),
+            Location::Remote(url, _) => url.fmt(out),
+        }
+    }
+}
+
+impl Output {
+    pub fn write(&mut self, bytes: &[u8]) -> Result {
+        match self {
+            Output::Local(file) => file.write_all(bytes).map_err(|error| error.to_string()),
+            Output::Remote(rclone) => rclone.send(bytes),
+        }
+    }
+
+    /// Makes the file durable.
+    pub fn finish(self) -> Result {
+        match self {
+            Output::Local(file) => file.sync_all().map_err(|error| error.to_string()),
+            Output::Remote(mut rclone) => found(rclone.finish()?),
+        }
+    }
+}
+
+fn found(exists: bool) -> Result {
+    if exists { Ok(()) } else { Err("not found".into()) }
+}
+
+fn append(bytes: &mut Vec<u8>, block: &[u8], limit: usize) -> Result {
+    bytes.extend_from_slice(block);
+    if bytes.len() > limit { Err(format!("larger than {} MiB", limit >> 20)) } else { Ok(()) }
 }
 
 /// Splits text of the form `host:path`.

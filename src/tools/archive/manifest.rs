@@ -1,16 +1,18 @@
 //! `backup.json`, which lists the files of a backup. `docs/backup.md` has the format.
 
 use super::file::DataFile;
+use super::location::Location;
+use crate::base::checksum::Checksum;
 use crate::base::text_file;
-use crate::node::folder;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use crate::tools::Result;
 use serde_json::{Value, json};
-use std::io::{self, Write};
 use std::path::Path;
 
 pub const NAME: &str = "backup.json";
+/// The name of a remote manifest until its backup is complete. Remote stores cannot always replace a file.
+pub const UNFINISHED: &str = "unfinished.json";
 const FORMAT: &str = "coreslot-backup";
 const VERSION: u64 = 1;
 /// The size limit of a manifest. It is large enough to list one file per slot.
@@ -53,6 +55,21 @@ impl Part {
         })
     }
 
+    /// Reads the file back without storing it, and compares it with this entry.
+    pub fn verify(&self, folder: &Location) -> Result {
+        let (file, mut checksum, mut size) = (folder.join(&self.name), Checksum::default(), 0);
+        let mut trailer = Vec::<u8>::new();
+        file.read("verifying", |block| {
+            let (data, rest) = block.split_at(block.len().min(self.size.saturating_sub(size + 8) as usize));
+            checksum.update(data);
+            trailer.extend(rest.iter().take(8 - trailer.len()));
+            size += block.len() as u64;
+            Ok(())
+        })?;
+        let is_equal = (size, checksum.value()) == (self.size, self.checksum) && trailer == self.checksum.to_le_bytes();
+        if is_equal { Ok(()) } else { Err(file.explain("it differs from what was written: check the storage")) }
+    }
+
     /// Opens the file, and verifies its size and checksum against the manifest.
     pub fn open(&self, folder: &Path) -> Result<DataFile> {
         let file = DataFile::open(&folder.join(&self.name))?;
@@ -67,29 +84,73 @@ impl Part {
     }
 }
 
-/// Returns the parts without checking their slot coverage, or `None` if the backup was not finished.
-pub fn read_unchecked(folder: &Path) -> Result<Option<Vec<Part>>> {
-    let path = folder.join(NAME);
-    if DataFile::open(&path)?.size() > MAX_SIZE {
-        return Err(format!("larger than {} MiB, so not a backup manifest", MAX_SIZE >> 20));
+/// The contents of a manifest.
+pub struct Manifest {
+    pub started: String,
+    /// What identifies the source: the IDs of all its nodes, an address or a name. Older backups have none.
+    pub origin: Vec<String>,
+    /// `None` until the backup is complete.
+    pub parts: Option<Vec<Part>>,
+}
+
+impl Manifest {
+    /// Reads the manifest of the finished or unfinished backup in `folder`, whose files are `names`.
+    pub fn find(folder: &Location, names: &[String]) -> Result<Option<Manifest>> {
+        let Some(name) = names.iter().find(|name| [NAME, UNFINISHED].contains(&name.as_str())) else { return Ok(None) };
+        let file = folder.join(name);
+        Manifest::parse(file.read_all(MAX_SIZE as usize)?).map(Some).map_err(|error| file.explain(error))
     }
-    let text = text_file::read(&path).map_err(|error| error.to_string())?;
-    let manifest: Value = serde_json::from_slice(&text).map_err(|error| format!("invalid JSON: {error}"))?;
-    if manifest["format"] != FORMAT {
-        return Err("not a coreslot backup manifest".into());
+
+    fn parse(text: Vec<u8>) -> Result<Manifest> {
+        let text = text_file::decode(text).map_err(|error| error.to_string())?;
+        let manifest: Value = serde_json::from_slice(&text).map_err(|error| format!("invalid JSON: {error}"))?;
+        if manifest["format"] != FORMAT {
+            return Err("not a coreslot backup manifest".into());
+        }
+        if manifest["version"] != VERSION {
+            return Err(format!("version {} is not supported: use a newer coreslot", manifest["version"]));
+        }
+        let parse = |(part, number): (&Value, u32)| {
+            Part::parse(part).ok_or_else(|| format!("entry {number} of files is invalid"))
+        };
+        let parts = match &manifest["files"] {
+            Value::Null => None,
+            files => {
+                Some(files.as_array().ok_or("files is not a list")?.iter().zip(1..).map(parse).collect::<Result<_>>()?)
+            }
+        };
+        let origin =
+            manifest["origin"].as_array().into_iter().flatten().filter_map(Value::as_str).map(Into::into).collect();
+        Ok(Manifest { started: manifest["started"].as_str().unwrap_or_default().into(), origin, parts })
     }
-    if manifest["version"] != VERSION {
-        return Err(format!("version {} is not supported: use a newer coreslot", manifest["version"]));
+
+    /// Returns the name of this manifest's file in `folder`.
+    pub fn name(&self, folder: &Location) -> &'static str {
+        if self.parts.is_none() && matches!(folder, Location::Remote(..)) { UNFINISHED } else { NAME }
     }
-    let Some(files) = manifest.get("files").filter(|files| !files.is_null()) else { return Ok(None) };
-    let parse =
-        |(part, number): (&Value, u32)| Part::parse(part).ok_or_else(|| format!("entry {number} of files is invalid"));
-    files.as_array().ok_or("files is not a list")?.iter().zip(1..).map(parse).collect::<Result<_>>().map(Some)
+
+    pub fn write(&self, folder: &Location) -> Result {
+        let describe = |Part { name, node, node_id, slots, keys, size, checksum }: &Part| {
+            let (slots, crc64) = (slots.to_string(), format!("{checksum:016x}"));
+            json!({ "name": name, "node": node, "node_id": node_id, "slots": slots, "keys": keys, "size": size, "crc64": crc64 })
+        };
+        let (Manifest { started, origin, .. }, files) =
+            (self, self.parts.as_ref().map(|parts| Vec::from_iter(parts.iter().map(describe))));
+        let document =
+            json!({ "format": FORMAT, "version": VERSION, "started": started, "origin": origin, "files": files });
+        folder.put(self.name(folder), format!("{document:#}\n").as_bytes())
+    }
 }
 
 /// Returns the parts, after checking that they cover every slot exactly once.
 pub fn read(folder: &Path) -> Result<Vec<Part>> {
-    let parts = read_unchecked(folder)?.ok_or("the backup was not finished: run coreslot cluster backup again")?;
+    let path = folder.join(NAME);
+    if DataFile::open(&path)?.size() > MAX_SIZE {
+        return Err(format!("larger than {} MiB, so not a backup manifest", MAX_SIZE >> 20));
+    }
+    let parts = Manifest::parse(std::fs::read(path).map_err(|error| error.to_string())?)?
+        .parts
+        .ok_or("the backup was not finished: run coreslot cluster backup again")?;
     let mut missing = SlotSet::from_iter(Slot::all());
     for part in &parts {
         if let Some(slot) = part.slots.iter().find(|slot| !missing.remove(*slot)) {
@@ -97,21 +158,4 @@ pub fn read(folder: &Path) -> Result<Vec<Part>> {
         }
     }
     if missing.is_empty() { Ok(parts) } else { Err(format!("no file has the slots {missing}")) }
-}
-
-/// Replaces the manifest durably. Without `parts`, it marks the backup as unfinished.
-pub fn write(directory: &Path, started: &str, parts: Option<&[Part]>) -> io::Result<()> {
-    let describe = |Part { name, node, node_id, slots, keys, size, checksum }: &Part| {
-        let (slots, crc64) = (slots.to_string(), format!("{checksum:016x}"));
-        json!({ "name": name, "node": node, "node_id": node_id, "slots": slots, "keys": keys, "size": size, "crc64": crc64 })
-    };
-    let files = parts.map(|parts| Vec::from_iter(parts.iter().map(describe)));
-    let text = format!("{:#}\n", json!({ "format": FORMAT, "version": VERSION, "started": started, "files": files }));
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    // The directory entries of the RDB files must be durable before the manifest that lists them.
-    folder::sync(directory)?;
-    file.persist(directory.join(NAME))?;
-    folder::sync(directory)
 }

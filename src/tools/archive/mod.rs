@@ -3,13 +3,16 @@
 mod clock;
 pub mod cut;
 mod distinct;
+pub mod fetch;
 pub mod file;
 pub mod flushes;
 pub mod location;
 pub mod manifest;
+mod rclone;
 pub mod renames;
 pub mod replay;
 mod scratch;
+pub mod series;
 pub mod sources;
 pub mod units;
 

@@ -1,5 +1,6 @@
 //! `coreslot cluster add`: adds replicas or a new shard.
 
+use super::admin::copy;
 use super::compatibility::replica_problems;
 use super::member::{Access, Member, wait_for_membership};
 use super::rebalance::{Rebalance, tuning};
@@ -20,11 +21,12 @@ pub fn command() -> Command {
                 .conflicts_with("replica-of"),
         )
         .args(tuning())
-        .arg(force())
+        .args([copy::argument(), force()])
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
-    let (entry, new) = (access.member(&value::<String>(options, "cluster"))?, access.members(options, "NEW")?);
+    let (entry, new) =
+        (access.member(&value::<String>(options, "cluster"))?, copy::access(options, access).members(options, "NEW")?);
     let cluster = Survey::take_settled(&entry)?;
 
     new.iter().try_for_each(|member| cluster.check_new_node(member))?;
@@ -38,6 +40,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         let chosen = options.get_one::<String>("replica-of").map(|name| cluster.find(name, &entry)).transpose()?;
         (plan_replicas(&cluster, nodes, chosen)?, None)
     };
+    new.iter().try_for_each(|member| copy::run(options, &entry, member))?;
+    // Their connections may be logged in as a user that the copy has restricted.
+    plan.members().into_iter().filter(|member| cluster.get(&member.id).is_none()).for_each(Member::disconnect);
     let mut problems = plan.stolen_replicas(&cluster);
     for node in plan.nodes().iter().filter(|node| is_new(node) && node.row.primary.is_some()) {
         let primary = plan.get(node.shard()).ok_or_else(|| format!("{node} replicates an unknown node"))?;
@@ -48,7 +53,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let outcome = rebalance.as_ref().map_or(&plan, Rebalance::outcome);
     outcome.warn(&cluster)?;
     problems.extend(outcome.missing_acknowledgers(&cluster));
-    refuse(options, problems)?;
+    refuse(options, copy::remaining(options, problems))?;
     if options.get_flag("dry-run") {
         return Ok(());
     }

@@ -1,74 +1,130 @@
-//! `coreslot cluster backup`: saves all slots to RDB files.
+//! `coreslot cluster backup`: streams all slots to RDB files.
 //!
-//! A snapshot is valid for a slot only if the node owned that slot, and was not migrating it key by key, from the snapshot
-//! request until the snapshot was taken. Keys of other slots are omitted from the file, and further snapshots fetch the missing
-//! slots.
+//! A file omits the slots that moved while its snapshot was requested, and further snapshots fetch them.
 
-use super::download::{Offer, request_snapshot};
-use super::member::{Access, Member, Row};
+mod destination;
+mod owner;
+
+use super::download::Offer;
+use super::member::{Access, Member};
 use super::router::Router;
-use super::{Result, any_node, value};
+use super::{Result, any_node, option, switch, value};
 use crate::data::rdb::partition::Partition;
-use crate::node::folder;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
-use crate::tools::archive::manifest::{self, Part};
-use crate::tools::archive::{at, location, sources};
-use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print, size, time, unix_ms};
+use crate::tools::archive::location::Location;
+use crate::tools::archive::manifest::{Manifest, Part};
+use crate::tools::archive::{at, series};
+use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print, size, time};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, ArgMatches, Command, value_parser};
-use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use destination::Destination;
+use owner::Owner;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The maximum number of snapshots requested from one node.
 const MAX_ROUNDS: usize = 10;
-const SAVE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// Later rounds read from the primaries, in case the replicas are at fault.
+const REPLICA_ROUNDS: usize = 3;
 
 pub fn command() -> Command {
     Command::new("backup")
-        .about("Save every slot to RDB files with a manifest, while clients keep working")
+        .about("Save a cluster or a standalone server to RDB files with a manifest, while clients keep working")
         .arg(any_node())
         .arg(
             Arg::new("FOLDER")
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
-                .help("A new or empty local directory"),
+                .help("A new or empty directory: a local path, s3://BUCKET/PATH or rclone://REMOTE/PATH"),
+        )
+        .arg(
+            option("keep", "N", "Save to a dated subdirectory, then delete all but this cluster's newest N")
+                .value_parser(value_parser!(u32).range(1..)),
+        )
+        .arg(
+            option("name", "NAME", "Recognize this cluster's backups by a name, instead of its node IDs")
+                .value_parser(NonEmptyStringValueParser::new()),
+        )
+        .arg(switch("from-replicas", "Read each shard from a replica that is in sync, if it has one"))
+        .arg(
+            option("metrics-file", "FILE", "After a success, write its time and size for Prometheus")
+                .value_parser(value_parser!(PathBuf)),
         )
         .arg(super::seconds("wait", "60", "How long to wait for a failover or an open slot"))
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
-    let (folder, timeout) = (value::<PathBuf>(options, "FOLDER"), value(options, "wait"));
-    location::require_local(&folder)?;
-    let entry = access.member(&value::<String>(options, "cluster"))?;
-    leftovers(&folder)?;
-    let mut router = retry(timeout, || Router::new(&entry))?;
+    let (root, keep) = (Location::parse(&value::<PathBuf>(options, "FOLDER"))?, options.get_one::<u32>("keep"));
+    let (entry, started, metrics) =
+        (access.entry(options)?, jiff::Timestamp::now(), options.get_one::<PathBuf>("metrics-file"));
+    metrics.map(|path| temporary_beside(path)).transpose()?;
+    if keep.is_some() && series::Backup::find(root.clone())?.is_some() {
+        return Err(format!("{root} is a backup itself: with --keep, name a directory for all backups"));
+    }
+    let (name, origin) = (series::name(started), origin(options, &entry)?);
+    let folder = if keep.is_some() { root.join(&name) } else { root.clone() };
+    let obsolete = || keep.map_or(Ok(Vec::new()), |keep| series::obsolete(&root, &name, &origin, *keep));
+    Destination::check(&folder)?;
+    let router = retry(value(options, "wait"), || Router::new(&entry))?;
     if options.get_flag("dry-run") {
+        let copy = if options.get_flag("from-replicas") { "a replica of " } else { "" };
         for (node, slots) in router.shards() {
-            print(format!("would save {} slots with {} keys from {node}", slots.len(), node.info()?.keys()));
+            print(format!("would save {} slots with {} keys from {copy}{node}", slots.len(), node.info()?.keys()));
         }
+        obsolete()?.iter().for_each(|backup| print(format!("would then delete {}", backup.folder)));
         return Ok(());
     }
-    let started = time(unix_ms() / 1000);
-    let _lock = prepare(&folder, &started)?;
-    let (mut parts, mut missing, mut files) = (Vec::<Part>::new(), SlotSet::from_iter(Slot::all()), 1..);
-    for _ in 0..MAX_ROUNDS {
-        let owners = retry(timeout, || router.refresh().and_then(|()| find_owners(&router, &missing)))?;
-        let jobs = Vec::from_iter(owners.into_iter().zip(files.by_ref().map(manifest::part_name)));
-        for part in in_parallel(&jobs, |(owner, name)| save(owner.clone(), &folder, name))?.into_iter().flatten() {
+    let started = started.as_second() as u64;
+    let mut destination =
+        Destination::begin(&folder, Manifest { started: time(started), origin: origin.clone(), parts: None })?;
+    let parts = save_all(options, router, &folder, &mut destination)?;
+    let (keys, bytes) = parts.iter().fold((0, 0), |(keys, bytes), part| (keys + part.keys, bytes + part.size));
+    destination.complete(parts)?;
+    print(format!("the backup is complete: {keys} keys, {}, in {folder}", size(bytes)));
+    metrics.map_or(Ok(()), |path| write_metrics(path, &root, [started, keys, bytes]))?;
+    // The oldest go first, because they may be recognized only through later ones.
+    obsolete()?.into_iter().rev().try_for_each(|backup| {
+        print(format!("deleting {}", backup.folder));
+        backup.remove()
+    })
+}
+
+/// Returns what identifies the source of a backup.
+fn origin(options: &ArgMatches, entry: &Member) -> Result<Vec<String>> {
+    Ok(match options.get_one::<String>("name") {
+        Some(name) => vec![name.clone()],
+        None if entry.is_cluster() => {
+            entry.rows()?.into_iter().filter(|row| !row.is("handshake")).map(|row| row.id).collect()
+        }
+        None if entry.ip.is_loopback() => vec![format!("{}:{}", super::host_name(), entry.port())],
+        None => vec![format!("{}:{}", entry.ip, entry.port())],
+    })
+}
+
+fn save_all(
+    options: &ArgMatches,
+    mut router: Router,
+    folder: &Location,
+    destination: &mut Destination,
+) -> Result<Vec<Part>> {
+    let (mut parts, mut missing) = (Vec::new(), SlotSet::from_iter(Slot::all()));
+    for round in 0..MAX_ROUNDS {
+        let owners = retry(value(options, "wait"), || Owner::find_all(&mut router, &missing))?;
+        let jobs = Vec::from_iter(owners.into_iter().map(|owner| (owner, destination.new_name())));
+        let prefers_replica = options.get_flag("from-replicas") && round < REPLICA_ROUNDS;
+        for part in in_parallel(&jobs, |(owner, name)| save(owner.clone(), prefers_replica, folder, name))?
+            .into_iter()
+            .flatten()
+        {
             print(format!("{}: {} slots with {} keys from {}", part.name, part.slots.len(), part.keys, part.node));
             assert!(part.slots.without(&missing).is_empty(), "a slot is saved once");
             missing = missing.without(&part.slots);
             parts.push(part);
         }
         if missing.is_empty() {
-            in_parallel(&parts, |part| part.open(&folder).map(drop).map_err(at(&folder.join(&part.name))))?;
-            manifest::write(&folder, &started, Some(&parts)).map_err(at(&folder))?;
-            let (keys, bytes) = parts.iter().fold((0, 0), |(keys, bytes), part| (keys + part.keys, bytes + part.size));
-            print(format!("the backup is complete: {keys} keys, {}, in {}", size(bytes), folder.display()));
-            return Ok(());
+            return Ok(parts);
         }
         print(format!("{} slots were moving or unavailable, and will be fetched again", missing.len()));
     }
@@ -86,125 +142,56 @@ fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result
     }
 }
 
-/// Returns the RDB files left by an interrupted backup. Fails unless the directory is missing, is empty, or holds an unfinished
-/// backup.
-fn leftovers(folder: &Path) -> Result<Vec<PathBuf>> {
-    let mut paths = if folder.exists() { sources::list(folder)? } else { Vec::new() };
-    paths.retain(|path| !path.ends_with("lost+found"));
-    if !paths.is_empty() && !matches!(manifest::read_unchecked(folder), Ok(None)) {
-        return Err(format!(
-            "{} is not empty: choose a new directory, because a backup is never overwritten",
-            folder.display()
-        ));
-    }
-    paths.retain(|path| manifest::is_part(path));
-    Ok(paths)
-}
-
-/// Deletes the files of an interrupted backup, and writes a manifest that marks the new backup as unfinished. Returns the handle
-/// that holds the directory's lock.
-fn prepare(directory: &Path, started: &str) -> Result<File> {
-    directory.parent().map_or(Ok(()), fs::create_dir_all).map_err(at(directory))?;
-    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    let lock = created.and_then(|()| File::open(directory)).map_err(at(directory))?;
-    // Ignore other locking errors, because some network file systems cannot lock a directory.
-    if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
-        return Err(at(directory)("another backup is writing there"));
-    }
-    leftovers(directory)?.iter().try_for_each(fs::remove_file).map_err(at(directory))?;
-    manifest::write(directory, started, None).map_err(at(directory))?;
-    directory.parent().map_or(Ok(()), folder::sync).map_err(at(directory))?;
-    Ok(lock)
-}
-
-/// A node, and the slots that it has owned without interruption.
-#[derive(Clone)]
-struct Owner {
-    node: Member,
-    slots: SlotSet,
-    last: Row,
-}
-
-impl Owner {
-    fn poll(&mut self) -> Result {
-        let row = self.node.myself()?;
-        // If the node has a new config epoch but no new slots, some slots may have migrated away and back since the last poll. It
-        // is unknown which ones, so treat all slots as lost.
-        let is_unexplained = row.epoch != self.last.epoch && row.slots.without(&self.last.slots).is_empty();
-        let lost = if is_unexplained { self.slots.clone() } else { self.slots.without(&row.slots) };
-        (self.slots, self.last) = (self.slots.without(&lost).without(&row.open), row);
-        Ok(())
-    }
-
-    /// Waits for a running snapshot to finish. The node might otherwise serve our request from that snapshot, whose data predates
-    /// the request.
-    fn wait_for_save(&mut self) -> Result {
-        let (started, mut progress) = (Instant::now(), Progress::start());
-        while self.node.field("INFO persistence", "rdb_bgsave_in_progress")? == "1" {
-            if started.elapsed() > SAVE_TIMEOUT {
-                return Err(format!("{} has not finished its snapshot: check its log", self.node));
-            }
-            progress.report(&format!("waiting for {} to finish another snapshot", self.node));
-            std::thread::sleep(POLL_INTERVAL);
-            self.poll()?;
-        }
-        Ok(())
-    }
-}
-
-/// Returns the nodes that can supply some of the `missing` slots. Each slot is assigned to at most one node.
-fn find_owners(router: &Router, missing: &SlotSet) -> Result<Vec<Owner>> {
-    let rows = router.primaries().iter().map(Member::myself).collect::<Result<Vec<_>>>()?;
-    // Skip slots that any node marks as migrating or importing: an importing node may hold keys even if the owner shows no
-    // migration.
-    let available = rows.iter().fold(missing.clone(), |slots, row| slots.without(&row.open));
-    let owners = router.shards().zip(rows).map(|((node, slots), last)| {
-        let slots = slots.iter().filter(|slot| available.has(*slot) && last.slots.has(*slot)).collect();
-        Owner { node: node.clone(), slots, last }
-    });
-    let owners = Vec::from_iter(owners.filter(|owner| !owner.slots.is_empty()));
-    if owners.is_empty() {
-        return Err(format!("the slots {missing} are being migrated: finish that first (redis-cli --cluster fix)"));
-    }
-    Ok(owners)
-}
-
 /// Saves one snapshot. Returns `None` after a retryable failure.
-fn save(mut owner: Owner, folder: &Path, name: &str) -> Result<Option<Part>> {
-    let (node, path) = (owner.node.clone(), folder.join(name));
+fn save(mut owner: Owner, prefers_replica: bool, folder: &Location, name: &str) -> Result<Option<Part>> {
     let give_up = |error: String| {
         print(format!("warning: {error}"));
         Ok(None)
     };
-    let download = match owner.wait_for_save().and_then(|()| request_snapshot(&node, false, || owner.poll())) {
-        Ok(Offer::Forbidden(error)) => return Err(format!("{node}: {error}. A backup needs +psync and +replconf")),
+    let (file, memory) = (folder.join(name), owner.node.info().map_or(0, |info| info.number("used_memory")));
+    let (node, download) = match owner.request(prefers_replica) {
+        Ok((node, Offer::Forbidden(error))) => {
+            return Err(format!("{node}: {error}. A backup needs +psync and +replconf"));
+        }
         Ok(_) if owner.slots.is_empty() => return Ok(None),
-        Ok(Offer::Snapshot(download)) => download,
+        Ok((node, Offer::Snapshot(download))) => (node, download),
         Err(error) => return give_up(error),
     };
-    let mut file =
-        File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).map_err(at(&path))?;
+    // Packed JSON and shared field names can make a file several times larger than the data in memory.
+    let (mut output, mut size, mut checksum) = (file.create(5 * memory)?, 0, 0_u64);
     let (mut partition, mut stored) = (Partition::new(1, |slot| owner.slots.has(slot).then_some(0)), Ok(()));
     let unreadable = |error| format!("cannot read the snapshot of {node}: {error}");
     let received = download.receive(|bytes| {
-        stored =
-            partition.push(bytes).map_err(unreadable).and_then(|parts| file.write_all(&parts[0]).map_err(at(&path)));
+        stored = partition.push(bytes).map_err(unreadable).and_then(|parts| {
+            size += parts[0].len() as u64;
+            // The last 8 bytes of an RDB file are its checksum, in little endian.
+            checksum = parts[0].iter().rev().take(8).rfold(checksum, |sum, byte| sum >> 8 | u64::from(*byte) << 56);
+            output.write(&parts[0]).map_err(|error| file.explain(error))
+        });
         stored.clone()
     });
     if let Err(error) = received {
-        return stored.and(fs::remove_file(&path).map_err(at(&path))).and_then(|()| give_up(error));
+        let freed = if let Location::Local(_) = file { file.remove() } else { Ok(()) };
+        return stored.and(freed).and_then(|()| give_up(error));
     }
-    let (keys, size, mut checksum) =
-        (partition.keys().map_err(unreadable)?, file.metadata().map_err(at(&path))?.len(), [0; 8]);
-    file.read_exact_at(&mut checksum, size - 8).and_then(|()| file.sync_all()).map_err(at(&path))?;
-    let checksum = u64::from_le_bytes(checksum);
-    Ok(Some(Part {
-        name: name.into(),
-        node: node.to_string(),
-        node_id: Some(node.id.clone()),
-        slots: owner.slots,
-        keys,
-        size,
-        checksum,
-    }))
+    let (keys, node_id) = (partition.keys().map_err(unreadable)?, node.is_cluster().then(|| node.id.clone()));
+    output.finish().map_err(|error| file.explain(error))?;
+    Ok(Some(Part { name: name.into(), node: node.to_string(), node_id, slots: owner.slots, keys, size, checksum }))
+}
+
+fn temporary_beside(path: &Path) -> Result<tempfile::NamedTempFile> {
+    let directory = path.parent().filter(|_| !path.is_dir()).ok_or_else(|| at(path)("expected the name of a file"))?;
+    tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o644)).tempfile_in(directory).map_err(at(path))
+}
+
+fn write_metrics(path: &Path, root: &Location, values: [u64; 3]) -> Result {
+    let label = crate::base::escape::line(&root.to_string()).replace('\\', "\\\\").replace('"', "\\\"");
+    let metrics = [("timestamp_seconds", "Start time"), ("keys", "Keys"), ("bytes", "Size")].into_iter().zip(values);
+    let text = String::from_iter(metrics.map(|((name, help), value)| {
+        let name = format!("coreslot_backup_{name}");
+        format!("# HELP {name} {help} of the last verified backup.\n# TYPE {name} gauge\n{name}{{folder=\"{label}\"}} {value}\n")
+    }));
+    let file = temporary_beside(path)?;
+    std::fs::write(&file, text).map_err(at(path))?;
+    file.persist(path).map(drop).map_err(at(path))
 }

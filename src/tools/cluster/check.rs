@@ -5,7 +5,7 @@ use crate::base::escape;
 use crate::node::health::report::{Contact, Node};
 use crate::node::health::survey::{Depth, Surveyor};
 use crate::node::health::{self, Finding, Severity, load};
-use crate::tools::access::{Access, option, switch};
+use crate::tools::access::{Access, option};
 use clap::{ArgAction, ArgMatches, Command};
 use std::io::{self, Write};
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub fn command() -> Command {
         .about("Report each problem of a cluster, with the command that fixes it")
         .after_help("The exit status is 1 if there is a problem. Advice on load does not count.")
         .arg(any_node())
-        .arg(switch("json", "Print the report as JSON"))
+        .arg(super::json())
         .arg(seconds("timeout", "3", "How long to wait for each reply"))
         .arg(
             option("ignore", "RULE,...", "Do not apply these rules")

@@ -30,6 +30,8 @@ fn conflicts(wanted: &str, running: &str) -> bool {
     match (wanted, running) {
         // The failure that needs recovery may have left the other command stuck, or cut off its machine.
         ("recover", _) => running == "recover",
+        // The other command may be stuck until a setting or password is corrected.
+        ("config" | "acl" | "function", "restore" | "import" | "rebalance") => false,
         // Loading keys follows slot migrations, and may need more shards.
         ("restore" | "import", "add" | "rebalance") | ("add" | "rebalance", "restore" | "import") => false,
         _ => true,
@@ -39,7 +41,7 @@ fn conflicts(wanted: &str, running: &str) -> bool {
 /// Returns whether `wanted` waits for `running` by default. Scripts run some subcommands in parallel, one per node or file. The
 /// others fail instead, because they could undo a command whose outcome their operator has not seen.
 fn queues(wanted: &str, running: &str) -> bool {
-    let is_per_node = |command| ["create", "add", "remove", "replace"].contains(&command);
+    let is_per_node = |command| ["create", "add", "remove", "replace", "config", "acl", "function"].contains(&command);
     is_per_node(wanted) || is_per_node(running) || wanted == "restore"
 }
 
@@ -67,8 +69,7 @@ impl Lock {
         if options.get_flag("dry-run") || options.get_flag("no-lock") {
             return Ok(None);
         }
-        let (random, host) = (RandomState::new(), std::fs::read_to_string("/proc/sys/kernel/hostname"));
-        let host = host.unwrap_or_default().replace(|c: char| !c.is_ascii_graphic(), "");
+        let (random, host) = (RandomState::new(), super::host_name());
         let name = format!("{PREFIX}{command}:{:x}:{}@{host}", random.hash_one(0), std::process::id());
         let (start, mut progress, mut attempts) = (Instant::now(), Progress::start(), 0);
         loop {

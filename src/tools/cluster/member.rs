@@ -62,6 +62,23 @@ impl Access {
         Ok(if member.is_cluster { Member { id: member.call("CLUSTER MYID")?.text(), ..member } } else { member })
     }
 
+    /// Connects to the cluster node or standalone server on the command line. Rejects a proxy port, which only looks standalone.
+    pub fn entry(&self, options: &ArgMatches) -> Result<Member> {
+        let member = self.server(&super::value::<String>(options, "cluster"))?;
+        if !member.is_cluster && member.info()?.is_coreslot() {
+            let direct = member.clone();
+            if let Err(error) = direct.call("CLIENT ROUTE direct")
+                && error.contains("NOPERM")
+            {
+                return Err(error);
+            }
+            if direct.field("INFO cluster", "cluster_enabled")? == "1" {
+                return Err(format!("{member} is a proxy port: use the node's main port"));
+            }
+        }
+        Ok(member)
+    }
+
     /// Like `server`, but leaves the node ID empty, so that the user needs no permission for CLUSTER.
     pub fn unidentified(&self, address: &str) -> Result<Member> {
         let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
@@ -179,6 +196,10 @@ impl Member {
         self.is_cluster
     }
 
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     pub fn access(&self) -> &Access {
         &self.access
     }
@@ -186,6 +207,11 @@ impl Member {
     /// Opens another connection.
     pub fn connect(&self) -> Result<SimpleClient> {
         self.access.connect(&self.address)
+    }
+
+    /// Makes the next command log in again.
+    pub fn disconnect(&self) {
+        *lock(&self.connection) = None;
     }
 
     /// Runs `work` on the cached connection, with database `db` selected. An error closes the connection.

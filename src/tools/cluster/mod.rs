@@ -3,6 +3,7 @@
 //! Every subcommand checks the current state before it changes anything, so that running it again resumes after a failure.
 
 mod add;
+mod admin;
 mod backup;
 mod capacity;
 mod census;
@@ -13,6 +14,7 @@ mod create;
 mod download;
 mod formats;
 mod import;
+mod keys;
 mod lock;
 mod member;
 mod move_in;
@@ -20,7 +22,9 @@ mod rebalance;
 mod recover;
 mod remove;
 mod replace;
+mod restart;
 mod restore;
+mod roster;
 mod router;
 mod settings;
 mod survey;
@@ -28,7 +32,7 @@ mod upload;
 
 use super::Result;
 use super::access::{option, switch};
-use super::progress::print;
+use super::progress::{print, time, unix_ms};
 use crate::base::escape;
 use clap::{Arg, ArgMatches, Command};
 use lock::Lock;
@@ -48,6 +52,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (replace::command, replace::run),
     (rebalance::command, rebalance::run),
     (recover::command, recover::run),
+    (restart::command, restart::run),
+    (admin::config::command, admin::config::run),
+    (admin::acl::command, admin::acl::run),
+    (admin::function::command, admin::function::run),
+    (keys::command, keys::run),
     (backup::command, backup::run),
     (restore::command, restore::run),
     (import::command, import::run),
@@ -55,7 +64,9 @@ const SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 /// The subcommands that never change a cluster. All others run under a [`Lock`].
-const READ_ONLY: [&str; 3] = ["check", "compare", "backup"];
+const READ_ONLY: [&str; 4] = ["check", "compare", "backup", "keys"];
+/// The subcommands that take the lock themselves, once they know that they will change something and can connect.
+const SELF_LOCKING: [&str; 4] = ["create", "config", "acl", "function"];
 
 /// Runs `coreslot cluster`. The first of the `arguments` is the program name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
@@ -75,7 +86,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             Access::arguments()
                 .map(|argument| argument.global(true).help_heading("Connection options, as in redis-cli")),
         )
-        .get_matches_from(arguments);
+        .get_matches_from(admin::words::protect(arguments));
     let (name, options) = matches.subcommand().expect("clap requires a subcommand");
     let (_, run) = SUBCOMMANDS
         .iter()
@@ -84,9 +95,11 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     // A large cluster needs many connections. If the limit cannot be raised, the connection that exceeds it reports the error.
     _ = rlimit::increase_nofile_limit(1 << 16);
     let access = Access::from_options(options);
-    // `create` takes the lock itself, once its nodes have started.
-    let lock =
-        if READ_ONLY.contains(&name) || name == "create" { Ok(None) } else { Lock::take(name, options, &access) };
+    let lock = if READ_ONLY.contains(&name) || SELF_LOCKING.contains(&name) {
+        Ok(None)
+    } else {
+        Lock::take(name, options, &access)
+    };
     match lock.and_then(|_lock| run(options, &access)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -104,6 +117,31 @@ fn seconds(name: &'static str, default: &'static str, help: &'static str) -> Arg
             .ok_or("expected a number of seconds")
     };
     option(name, "SECONDS", help).default_value(default).value_parser(parse)
+}
+
+fn parse_time(text: &str) -> Result<u64> {
+    let seconds = text.parse().ok().or_else(|| text.parse::<jiff::Timestamp>().ok()?.as_second().try_into().ok());
+    match seconds.ok_or("expected Unix seconds, or a time with its offset, such as 2026-12-31T14:05:00Z")? {
+        seconds if seconds > unix_ms() / 1000 + 60 => {
+            Err(format!("that is in the future: it is now {}", time(unix_ms() / 1000)))
+        }
+        seconds => Ok(seconds),
+    }
+}
+
+fn host_name() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .unwrap_or_default()
+        .replace(|c: char| !c.is_ascii_graphic(), "")
+}
+
+fn json() -> Arg {
+    switch("json", "Print the report as JSON")
+}
+
+fn print_json(report: &serde_json::Value) -> Result {
+    use std::io::Write;
+    writeln!(std::io::stdout(), "{report:#}").map_err(|error| format!("cannot write the report: {error}"))
 }
 
 fn any_node() -> Arg {

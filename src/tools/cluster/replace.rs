@@ -1,6 +1,7 @@
 //! `coreslot cluster replace`: replaces a live or dead node with an empty one.
 
 use super::add::join;
+use super::admin::copy;
 use super::capacity::memory_shortfall;
 use super::compatibility::replica_problems;
 use super::formats::check_promotions;
@@ -20,12 +21,14 @@ pub fn command() -> Command {
         .arg(any_node())
         .arg(Arg::new("OLD").required(true).help("An address or a node ID. If it is alive, it is reset at the end"))
         .arg(Arg::new("NEW").required(true).help("An empty node with cluster-enabled yes, as HOST:PORT"))
-        .arg(force())
+        .args([copy::argument(), force()])
 }
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
-    let (entry, new) =
-        (access.member(&value::<String>(options, "cluster"))?, access.member(&value::<String>(options, "NEW"))?);
+    let (entry, new) = (
+        access.member(&value::<String>(options, "cluster"))?,
+        copy::access(options, access).member(&value::<String>(options, "NEW"))?,
+    );
     let (cluster, node) = (Survey::take_settled(&entry)?, Node::of(&new)?);
 
     cluster.check_new_node(&new)?;
@@ -38,6 +41,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
     let mut plan = cluster.clone();
     let primary = choose_primary(&cluster, &old, &node, &entry)?;
+    copy::run(options, &entry, &new)?;
     let mut problems = Vec::new();
     if primary.row.id != new.id {
         print(format!("{new}: replica of {primary}"));
@@ -59,7 +63,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     outcome.warn(&cluster)?;
     problems.extend(outcome.missing_acknowledgers(&cluster));
     problems.extend(check_promotions(&cluster, &outcome).err());
-    refuse(options, problems)?;
+    refuse(options, copy::remaining(options, problems))?;
     if options.get_flag("dry-run") {
         return Ok(());
     }

@@ -8,21 +8,22 @@ use super::member::{Access, keyed};
 use super::recover::confirm;
 use super::router::Router;
 use super::upload::upload;
-use super::{Result, any_node, force, option, refuse, switch, value};
+use super::{Result, any_node, force, option, parse_time, refuse, switch, value};
 use crate::slot::set::SlotSet;
 use crate::slot::{Slot, hash_tag};
 use crate::tools::archive::cut::Aof;
+use crate::tools::archive::fetch::{Fetcher, newest_of_series};
 use crate::tools::archive::file::DataFile;
-use crate::tools::archive::location::require_local;
+use crate::tools::archive::location::Location;
 use crate::tools::archive::manifest::{self, Part};
 use crate::tools::archive::renames::Renames;
 use crate::tools::archive::sources::{self, Source};
-use crate::tools::progress::{in_parallel, print, time, unix_ms};
+use crate::tools::progress::{in_parallel, print};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rewind::Rewind;
 use std::ffi::OsString;
 use std::io::IsTerminal;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 pub fn command() -> Command {
     Command::new("restore")
@@ -33,7 +34,7 @@ pub fn command() -> Command {
                 .num_args(1..)
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
-                .help("A backup directory, RDB files, or the AOF directory of one node per shard"),
+                .help("A backup directory, RDB files, or the AOF directory of one node per shard. Also s3://BUCKET/PATH or rclone://REMOTE/PATH"),
         )
         .arg(switch("replace", "Overwrite existing keys, instead of keeping them"))
         .arg(
@@ -77,19 +78,23 @@ fn parse_flushes(text: &str) -> Result<Vec<usize>> {
         .ok_or_else(|| "expected a number from 1 to 65535, or a list such as 2,1,0".into())
 }
 
-fn parse_time(text: &str) -> Result<u64> {
-    let seconds = text.parse().ok().or_else(|| text.parse::<jiff::Timestamp>().ok()?.as_second().try_into().ok());
-    match seconds.ok_or("expected Unix seconds, or a time with its offset, such as 2026-12-31T14:05:00Z")? {
-        seconds if seconds > unix_ms() / 1000 + 60 => {
-            Err(format!("that is in the future: it is now {}", time(unix_ms() / 1000)))
-        }
-        seconds => Ok(seconds),
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    let locations = options.get_many::<PathBuf>("SOURCE").into_iter().flatten().map(|path| Location::parse(path));
+    let (locations, mut fetcher) = (locations.collect::<Result<Vec<_>>>()?, Fetcher::default());
+    let mut target = Router::new(&access.entry(options)?)?;
+    let fetch = |location: &Location| match newest_of_series(location)? {
+        Some(newest) => Err(format!("{location} is a series of backups: name one, such as the newest, {newest}")),
+        None => fetcher.fetch(location),
+    };
+    let paths = locations.iter().map(fetch).collect::<Result<Vec<_>>>()?;
+    if locations.iter().any(|location| matches!(location, Location::Remote(..))) {
+        // The download may have taken long.
+        target = Router::new(&access.entry(options)?)?;
     }
+    restore(options, &paths, target).map_err(|error| fetcher.with_urls(error))
 }
 
-pub fn run(options: &ArgMatches, access: &Access) -> Result {
-    paths(options).try_for_each(require_local)?;
-    let mut target = Router::new(&access.member(&value::<String>(options, "cluster"))?)?;
+fn restore(options: &ArgMatches, paths: &[PathBuf], mut target: Router) -> Result {
     let patterns = options.get_many::<OsString>("match").into_iter().flatten();
     let selection = Selection {
         slots: options.get_many::<SlotSet>("slots").map(|sets| sets.flat_map(SlotSet::iter).collect()),
@@ -101,7 +106,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         || selection.db.is_some()
         || options.contains_id("before-flush");
     let ignored = ignored_slots(&selection);
-    let ((files, rewind), replaces) = (open(options, &target, &ignored)?, options.get_flag("replace"));
+    let ((files, rewind), replaces) = (open(options, paths, &target, &ignored)?, options.get_flag("replace"));
     let mut census = Census::take(&files, &selection)?;
     if census.keys() == 0 && (is_partial || census.libraries().next().is_none()) {
         return Err("there are no keys to restore: check the source and the options".into());
@@ -122,7 +127,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         refuse(options, census.problems(&target, false)?)?;
     }
     refuse(options, census.rejections(&files, &selection, &target)?)?;
-    let is_suspect = describe_target(options, &target)?;
+    let is_suspect = describe_target(options, paths, &target)?;
 
     if options.get_flag("dry-run") {
         let (shards, existing) = (target.primaries().len(), if replaces { "overwrite" } else { "keep" });
@@ -160,7 +165,12 @@ fn ignored_slots(selection: &Selection) -> SlotSet {
 }
 
 /// Opens the sources as snapshots. Snapshots converted from AOFs come first.
-fn open(options: &ArgMatches, target: &Router, ignored: &SlotSet) -> Result<(Vec<DataFile>, Rewind)> {
+fn open(
+    options: &ArgMatches,
+    paths: &[PathBuf],
+    target: &Router,
+    ignored: &SlotSet,
+) -> Result<(Vec<DataFile>, Rewind)> {
     let node = target.primaries()[0].clone();
     let renames = Renames::from_options(options).or_ask(move |name| {
         let reply = node.pipeline(&[keyed("COMMAND INFO", name, "")]).ok()?.pop()?;
@@ -168,7 +178,7 @@ fn open(options: &ArgMatches, target: &Router, ignored: &SlotSet) -> Result<(Vec
     });
     let (until, db) = (options.get_one("until").copied(), options.get_one("db").copied());
     let (mut snapshots, mut aofs) = (Vec::new(), Vec::new());
-    for path in paths(options) {
+    for path in paths {
         for source in sources::open(path)? {
             match source {
                 Source::Snapshot(file) if rewinds(options) => {
@@ -190,17 +200,13 @@ fn open(options: &ArgMatches, target: &Router, ignored: &SlotSet) -> Result<(Vec
     Ok((snapshots, rewind))
 }
 
-fn paths(options: &ArgMatches) -> impl Iterator<Item = &Path> {
-    options.get_many::<PathBuf>("SOURCE").into_iter().flatten().map(PathBuf::as_path)
-}
-
 /// Returns whether an earlier state of the AOFs is requested.
 fn rewinds(options: &ArgMatches) -> bool {
     options.contains_id("until") || options.contains_id("before-flush")
 }
 
 /// Prints the size of the target. Returns whether the keys may be going to the wrong database or cluster.
-fn describe_target(options: &ArgMatches, target: &Router) -> Result<bool> {
+fn describe_target(options: &ArgMatches, paths: &[PathBuf], target: &Router) -> Result<bool> {
     let keys: u64 = in_parallel(target.primaries(), |node| Ok(node.info()?.keys()))?.iter().sum();
     print(format!("the target has {keys} keys in {} shards", target.primaries().len()));
     if let Some(db @ 1..) = options.get_one::<u32>("db").copied().filter(|_| keys > 0 && rewinds(options)) {
@@ -209,10 +215,13 @@ fn describe_target(options: &ArgMatches, target: &Router) -> Result<bool> {
         ));
         return Ok(true);
     }
-    let rows = target.primaries()[0].rows()?;
-    let is_member =
-        |part: &Part| rows.iter().any(|row| part.node_id.as_ref().map_or(row.address == part.node, |id| row.id == *id));
-    for folder in paths(options).filter_map(sources::backup_folder).filter(|_| keys > 0) {
+    let node = &target.primaries()[0];
+    let rows = if node.is_cluster() { node.rows()? } else { Vec::new() };
+    let is_member = |part: &Part| {
+        !node.is_cluster() && part.node == node.to_string()
+            || rows.iter().any(|row| part.node_id.as_ref().map_or(row.address == part.node, |id| row.id == *id))
+    };
+    for folder in paths.iter().filter_map(|path| sources::backup_folder(path)).filter(|_| keys > 0) {
         let parts = manifest::read(folder)?;
         if !parts.iter().any(is_member) {
             let (folder, origin) = (folder.display(), &parts[0].node);

@@ -13,7 +13,15 @@ use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 /// The timeout for probing a node that the cluster reports as unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The settings that make writes depend on replicas.
+const ACKNOWLEDGEMENTS: [&str; 2] = ["min-replicas-to-write", "ack-policy"];
+
+/// Returns the number of replicas in a value of `min-replicas-to-write` or `ack-policy`.
+pub fn replicas_needed(value: &str) -> usize {
+    value.split(' ').find_map(|word| word.parse().ok()).unwrap_or(0)
+}
 
 #[derive(Clone)]
 pub struct Node {
@@ -39,6 +47,12 @@ impl Node {
     pub fn live(&self) -> Result<&Member> {
         let remedy = "wait for its failover, or use coreslot cluster recover";
         self.member.as_ref().ok_or_else(|| format!("{self} is unreachable: {remedy}"))
+    }
+
+    /// Returns the names of its settings that need more than `count` replicas.
+    pub fn unmet_acknowledgements(&self, count: usize) -> Vec<&'static str> {
+        let value = |name| self.member.as_ref().and_then(|member| member.setting(name)).unwrap_or_default();
+        ACKNOWLEDGEMENTS.into_iter().filter(|name| replicas_needed(&value(name)) > count).collect()
     }
 
     /// Returns the ID of its shard's primary.
@@ -277,13 +291,10 @@ impl Survey {
         for primary in self.primaries() {
             let (id, count) = (&primary.row.id, self.copies(&primary.row.id).len());
             let is_unchanged = before.primaries().any(|old| old.row.id == *id) && before.copies(id).len() <= count;
-            for name in ["min-replicas-to-write", "ack-policy"].into_iter().filter(|_| !is_unchanged) {
-                let value = primary.member.as_ref().and_then(|member| member.setting(name)).unwrap_or_default();
-                if value.split(' ').any(|token| token.parse().is_ok_and(|needed: usize| needed > count)) {
-                    problems.push(format!(
-                        "{primary} would reject writes with {count} replicas: lower its {name}, or add some"
-                    ));
-                }
+            for name in if is_unchanged { Vec::new() } else { primary.unmet_acknowledgements(count) } {
+                problems.push(format!(
+                    "{primary} would reject writes with {count} replicas: lower its {name}, or add some"
+                ));
             }
         }
         problems

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/cluster_tool/backup-v1");
+pub const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/cluster_tool/backup-v1");
 
 pub fn check(path: impl AsRef<Path>) -> Result<String, String> {
     outcome(Command::new(program()).arg("check").arg(path.as_ref()))
@@ -199,13 +199,13 @@ fn a_key_that_the_target_rejects_is_named_before_any_write() {
 }
 
 #[test]
-fn backups_are_local_and_private() {
+fn local_backups_are_private_and_not_mistaken_for_remote_ones() {
     let (fleet, folder) = (Fleet::new(), tempfile::tempdir().unwrap());
     let nodes = fleet.cluster(1, 0, &[]);
     let run = |tool: &str, path: &str| {
         outcome(fleet.command(&format!("{tool} {} {path}", at(&nodes[0]))).current_dir(&folder))
     };
-    for path in ["s3://bucket/night", "me@host:backups", "host:/backups", "-"] {
+    for path in ["ftp://host/night", "me@host:backups", "host:/backups", "-"] {
         [run("backup", path), run("restore", path), check(path)]
             .into_iter()
             .for_each(|it| fails(it, "not a local path"));

@@ -25,7 +25,13 @@ impl Fleet {
 
     pub fn start(&self, args: &[&str]) -> Node {
         let defaults = ["--user default on nopass ~* &* +@all -@admin", "--enable-debug-command yes", "--pin-cores no"];
-        Node::start_secure(&self.0, &[&ARGS[..], &SECURE, &defaults, args].concat())
+        self.start_open(&[&SECURE[2..], &defaults, args].concat())
+    }
+
+    /// Starts a node without users, and with an empty configuration file.
+    pub fn start_open(&self, args: &[&str]) -> Node {
+        let (_, file) = tempfile::NamedTempFile::new_in(self.0.path("")).unwrap().keep().unwrap();
+        Node::start_secure_with_file(file.to_str().unwrap(), &self.0, &[&ARGS[..], &SECURE[..2], args].concat())
     }
 
     pub fn cluster(&self, shards: usize, replicas: usize, args: &[&str]) -> Vec<Node> {

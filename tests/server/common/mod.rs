@@ -88,19 +88,29 @@ impl Node {
 
     /// Starts coreslot with both a plaintext and a TLS port.
     pub fn start_secure(files: &Certificates, args: &[&str]) -> Node {
-        Node::spawn_secure(&program(), files, args)
+        Node::spawn_secure(&program(), &[], files, args)
+    }
+
+    /// Like `start_secure`, with a configuration file.
+    pub fn start_secure_with_file(path: &str, files: &Certificates, args: &[&str]) -> Node {
+        Node::spawn_secure(&program(), &[path], files, args)
+    }
+
+    /// Starts the release that `$CORESLOT_PREVIOUS` names, or else this build. A restart upgrades it to this build.
+    pub fn start_previous(args: &[&str]) -> Node {
+        Node::spawn(&std::env::var("CORESLOT_PREVIOUS").unwrap_or_else(|_| program()), Ports::reserve(), args).ready()
     }
 
     /// Starts redis-server with both a plaintext and a TLS port.
     pub fn redis_secure(files: &Certificates, args: &[&str]) -> Node {
-        Node::spawn_secure("redis-server", files, args)
+        Node::spawn_secure("redis-server", &[], files, args)
     }
 
-    fn spawn_secure(program: &str, files: &Certificates, args: &[&str]) -> Node {
+    fn spawn_secure(program: &str, leading_args: &[&str], files: &Certificates, args: &[&str]) -> Node {
         let ports = Ports::reserve();
         let defaults = [vec!["--tls-port".to_owned(), ports.tls().to_string()], files.directives("node")].concat();
         let defaults: Vec<&str> = defaults.iter().map(String::as_str).collect();
-        Node::spawn(program, ports, &[&defaults[..], args].concat()).ready()
+        Node::spawn_with(program, leading_args, ports, &[&defaults[..], args].concat()).ready()
     }
 
     /// Starts coreslot with the configuration file `path`, followed by `args`.

@@ -1,0 +1,101 @@
+//! Compares or changes what every node keeps for itself: settings, ACL users and function libraries.
+//!
+//! A change is first applied to a model of each node, then to one node, and then to the others. Each step can be repeated.
+
+pub mod acl;
+pub mod config;
+pub mod copy;
+pub mod function;
+mod model;
+mod report;
+mod safety;
+pub mod words;
+
+use super::lock::Lock;
+use super::member::{Access, Member};
+use super::roster::Roster;
+use super::{Result, any_node, force, json, switch};
+use crate::tools::progress::print;
+use clap::{Arg, ArgMatches, Command};
+
+/// Returns a subcommand whose `actions` are described one per line.
+fn subcommand(name: &'static str, about: &'static str, actions: &'static str) -> Command {
+    Command::new(name).about(about).arg(any_node()).arg(Arg::new("ACTION").num_args(0..).help(actions)).args([
+        json(),
+        switch("no-persist", "Change only the running nodes, not their files"),
+        force(),
+    ])
+}
+
+/// A change in progress. It holds the cluster's lock.
+struct Rollout<'a> {
+    options: &'a ArgMatches,
+    roster: Roster,
+    _lock: Option<Lock>,
+}
+
+impl<'a> Rollout<'a> {
+    fn begin(name: &str, options: &'a ArgMatches, access: &Access) -> Result<Rollout<'a>> {
+        if options.get_flag("json") {
+            return Err("--json applies only to reports: omit it".into());
+        }
+        let (entry, lock) = (access.entry(options)?, Lock::take(name, options, access)?);
+        Ok(Rollout { options, roster: Roster::connect(&entry)?, _lock: lock })
+    }
+
+    /// Applies a validated change. `saving` returns the commands that persist it on a node. They also run beforehand, so that a
+    /// read-only file is found before anything has changed.
+    fn apply(
+        mut self,
+        what: &str,
+        saving: impl Fn(&Member) -> Result<Vec<&'static str>> + Sync,
+        change: impl Fn(&Member) -> Result + Sync,
+    ) -> Result {
+        let (is_dry, persists) = (self.options.get_flag("dry-run"), !self.options.get_flag("no-persist"));
+        let save = |node: &Member| {
+            let commands = if persists { saving(node)? } else { Vec::new() };
+            commands.into_iter().filter(|_| !is_dry).try_for_each(|command| node.call(command).map(drop))
+        };
+        crate::tools::progress::in_parallel(self.roster.members(), save).map_err(|error| {
+            format!("{error}. Nothing was changed. For a change that lasts until a restart, add --no-persist")
+        })?;
+        if let Some(first) = self.roster.members().first().filter(|_| !is_dry) {
+            change(first).map_err(|error| format!("{error}. No other node was changed"))?;
+            let first = first.to_string();
+            self.roster
+                .each(|node| if node.to_string() == first { Ok(()) } else { change(node) }.and_then(|()| save(node)))?;
+        }
+        self.finish(what)
+    }
+
+    fn finish(self, what: &str) -> Result {
+        let (verb, lack) =
+            if self.options.get_flag("dry-run") { ("would change", "would lack") } else { ("changed", "lack") };
+        print(format!("{verb} {what} on {} nodes", self.roster.members().len()));
+        self.roster.finish(&format!("these nodes {lack} the change"))
+    }
+}
+
+/// Returns the commands that persist a node's settings, its users, or both.
+fn saving(node: &Member, settings: bool, users: bool) -> Result<Vec<&'static str>> {
+    let has_acl_file = users && node.setting("aclfile").is_some_and(|path| !path.is_empty());
+    let rewrites = settings || !has_acl_file;
+    if rewrites && node.field("INFO server", "config_file")?.is_empty() {
+        return Err(format!("{node} runs without a configuration file"));
+    }
+    Ok([has_acl_file.then_some("ACL SAVE"), rewrites.then_some("CONFIG REWRITE")].into_iter().flatten().collect())
+}
+
+/// Runs `command` with `arguments` that may be secret. An error leaves out those that the server quotes, except for names.
+fn call(node: &Member, command: &str, arguments: &[String]) -> Result {
+    let request = [super::member::request(command), arguments.iter().map(|it| it.clone().into()).collect()].concat();
+    let crate::node::simple_client::Reply::Error(error) = node.pipeline(&[request])?.remove(0) else { return Ok(()) };
+    let error = error.split(", with args").next().unwrap_or_default().to_owned();
+    let private = arguments
+        .iter()
+        .filter(|it| crate::node::config::table::find(it.as_bytes()).is_none() && !it.starts_with(['+', '-']));
+    Err(format!(
+        "{command} failed on {node}: {}",
+        private.fold(error, |error, it| error.replace(&format!("'{it}'"), "'...'"))
+    ))
+}

@@ -1,0 +1,79 @@
+//! `--copy` of `add` and `replace`: gives an empty node the cluster's settings, users and function libraries.
+
+use super::model::{self, Settings};
+use super::{acl, call, config, saving};
+use crate::node::config::table;
+use crate::tools::Result;
+use crate::tools::access::switch;
+use crate::tools::cluster::member::{Access, Member};
+use crate::tools::progress::print;
+use clap::{Arg, ArgMatches};
+
+pub fn argument() -> Arg {
+    switch("copy", "First copy the settings, users and functions of HOST:PORT to the new nodes")
+}
+
+/// Returns the way to connect to new nodes, which may have no password until it is copied.
+pub fn access(options: &ArgMatches, access: &Access) -> Access {
+    if options.get_flag("copy") { access.clone().or_password("") } else { access.clone() }
+}
+
+/// Copies from `source` to `new`, if that was requested and `new` has not joined yet.
+pub fn run(options: &ArgMatches, source: &Member, new: &Member) -> Result {
+    if !options.get_flag("copy") || source.row_of(&new.id)?.is_some() {
+        return Ok(());
+    }
+    let (wanted, libraries, mut users) = (model::settings(source, "*")?, source.libraries()?, model::rules(source)?);
+    let (settings, [theirs, own]) = (differences(&wanted, new)?, [acl::items(source)?, acl::items(new)?]);
+    users.retain(|name, _| name == "default" || theirs.get(name) != own.get(name));
+    let verb = if options.get_flag("dry-run") { "would copy" } else { "copying" };
+    for (kind, names) in [
+        ("settings", Vec::from_iter(settings.keys())),
+        ("users", users.keys().collect()),
+        ("libraries", libraries.keys().collect()),
+    ] {
+        if !names.is_empty() {
+            print(format!("{new}: {verb} the {kind} {}", Vec::from_iter(names.into_iter().cloned()).join(" ")));
+        }
+    }
+    own.keys()
+        .filter(|name| !theirs.contains_key(*name))
+        .for_each(|name| print(format!("warning: only {new} has the user {name}")));
+    if options.get_flag("dry-run") {
+        return Ok(());
+    }
+    libraries.values().try_for_each(|code| new.load_library(code, true))?;
+    let set_user = |name: &str, rules: &[String]| {
+        call(new, "ACL SETUSER", &[&[name.into(), "reset".into(), "resetchannels".into()], rules].concat())
+    };
+    // The default user goes last: the tool may be logged in as it, and `requirepass` replaces its passwords.
+    let default = users.remove("default");
+    users.iter().try_for_each(|(name, rules)| set_user(name, rules))?;
+    // Other defaults follow `maxmemory`, and need not be set afterwards.
+    config::send(new, &settings.into_iter().filter(|(name, _)| name == "maxmemory").collect())?;
+    config::send(new, &differences(&wanted, new)?)?;
+    default.map_or(Ok(()), |rules| set_user("default", &rules))?;
+    new.disconnect();
+    let saved = saving(new, true, true).and_then(|commands| commands.iter().try_for_each(|it| new.call(it).map(drop)));
+    saved.unwrap_or_else(|error| print(format!("warning: the copy lasts only until a restart, because {error}")));
+    Ok(())
+}
+
+/// Returns the shared settings that `new` lacks and can take. It keeps a `maxmemory` of its own, and its TLS settings.
+fn differences(wanted: &Settings, new: &Member) -> Result<Settings> {
+    let (own, mut wanted) = (model::settings(new, "*")?, wanted.clone());
+    wanted.retain(|name, value| {
+        let is_settable = table::find(name.as_bytes()).is_some_and(|row| row.mutable && !row.protected);
+        let differs = own.get(name).is_some_and(|own| own != value && (name != "maxmemory" || own == "0"));
+        differs && is_settable && model::is_shared(name) && !name.starts_with("tls-") && name != "repl-sync-spool-size"
+    });
+    Ok(wanted)
+}
+
+/// Returns the problems that stop a plan. A dry run has copied nothing, so it only prints them.
+pub fn remaining(options: &ArgMatches, mut problems: Vec<String>) -> Vec<String> {
+    if options.get_flag("copy") && options.get_flag("dry-run") {
+        problems.drain(..).for_each(|problem| print(format!("warning: before the copy, {problem}")));
+    }
+    problems
+}

@@ -1,0 +1,153 @@
+//! Finds what a change of settings or users would break. What is broken already does not count.
+
+use super::model::Model;
+use crate::base::ids::DbContext;
+use crate::data::acl::User;
+use crate::data::command::spec;
+use crate::tools::cluster::survey::replicas_needed;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the tool needs in order to undo a change.
+const TOOL: [&str; 10] = [
+    "info",
+    "cluster nodes",
+    "cluster myid",
+    "config get a",
+    "config set a b",
+    "config rewrite",
+    "acl list",
+    "acl setuser a",
+    "acl save",
+    "client route a",
+];
+const REPLICA: [&str; 4] = ["ping", "replconf", "psync a b", "cluster syncslots a"];
+
+/// Returns the problems that `after` has and `before` lacks. `passwords` are those that the tool can try.
+pub fn new_problems(before: &[Model], after: &[Model], passwords: &[String]) -> Vec<String> {
+    let mut found = BTreeMap::<String, BTreeSet<&str>>::new();
+    let logins = BTreeSet::from_iter(before.iter().zip(after).map(|(old, new)| [old, new].map(replica_login)));
+    for (old, new) in before.iter().zip(after) {
+        let mut add = |[known, all]: [Vec<String>; 2]| {
+            all.into_iter()
+                .filter(|it| !known.contains(it))
+                .for_each(|it| _ = found.entry(it).or_default().insert(&new.address));
+        };
+        add([old, new].map(|node| tool_problems(node, passwords)));
+        add([old, new].map(setting_problems));
+        if new.is_cluster {
+            logins.iter().for_each(|[was, is]| add([replica_problems(old, *was), replica_problems(new, *is)]));
+        } else {
+            add([Vec::new(), Vec::from_iter(standalone_problem(old, new).map(Into::into))]);
+        }
+    }
+    let describe = |(problem, nodes): (String, BTreeSet<&str>)| {
+        format!("{}: {problem}", super::report::list(&Vec::from_iter(nodes)))
+    };
+    found.into_iter().map(describe).collect()
+}
+
+/// Returns the user and password with which a node logs in to its primary.
+fn replica_login(node: &Model) -> (&str, &str) {
+    let password = node.text("masterauth");
+    (if password.is_empty() { "" } else { node.text("masteruser") }, password)
+}
+
+/// Returns whether a login succeeds. AUTH without a user name fails if no password is needed.
+fn accepts(user: &User, is_named: bool, password: &str) -> bool {
+    match password {
+        "" => user.is_open(),
+        _ => user.accepts(password.as_bytes()) && (is_named || !user.is_without_password()),
+    }
+}
+
+/// Returns the names of the `commands` that a user may not run.
+fn denied<'a>(user: &'a User, commands: &'a [&str]) -> impl Iterator<Item = &'static str> + 'a {
+    commands.iter().filter_map(|line| {
+        let args = Vec::from_iter(line.split(' ').map(str::as_bytes));
+        spec::lookup(&args)
+            .filter(|spec| user.check(spec, &args, DbContext::default()).is_err())
+            .map(spec::Spec::full_name)
+    })
+}
+
+fn tool_problems(node: &Model, passwords: &[String]) -> Vec<String> {
+    let name = &node.own_user;
+    let Some(user) = node.users.get(name).filter(|user| user.is_enabled()) else {
+        return vec![format!("this tool would be locked out without its user {name}: connect as another user")];
+    };
+    let mut problems = Vec::from_iter(
+        denied(user, &TOOL).map(|it| format!("this tool would be locked out of {it}: connect as another user")),
+    );
+    if !passwords.iter().any(|password| accepts(user, true, password)) {
+        problems.push("this tool would be locked out: add the new password first, and connect with it".into());
+    }
+    if !node.is_loopback
+        && node.text("protected-mode") == "yes"
+        && node.users.get("default").is_some_and(User::is_without_password)
+    {
+        problems.push(
+            "protected-mode would lock out remote clients and replicas: keep a password for the default user".into(),
+        );
+    }
+    problems
+}
+
+fn replica_problems(primary: &Model, (name, password): (&str, &str)) -> Vec<String> {
+    let user = primary.users.get(if name.is_empty() { "default" } else { name });
+    match user.filter(|user| accepts(user, !name.is_empty(), password)) {
+        None => vec![
+            "replication would break, because masteruser and masterauth would be rejected: add the new password, set \
+            masterauth, and then remove the old one"
+                .into(),
+        ],
+        Some(user) => {
+            denied(user, &REPLICA).map(|it| format!("replication would break: its user needs +{it}")).collect()
+        }
+    }
+}
+
+/// Judges a standalone server, whose peers are not read.
+fn standalone_problem(old: &Model, new: &Model) -> Option<&'static str> {
+    let may_replicate = |user: &&User| user.is_enabled() && denied(user, &REPLICA[..3]).next().is_none();
+    let is_kept = |(name, was): (&String, &User)| {
+        new.users.get(name).filter(may_replicate).is_some_and(|is| {
+            was.is_without_password() == is.is_without_password()
+                && was.passwords().all(|hash| is.passwords().any(|it| it == hash))
+        })
+    };
+    match new.replicas {
+        None => (replica_login(old) != replica_login(new))
+            .then_some("replication would break, unless the primary accepts this login"),
+        Some(0) => None,
+        Some(_) => (!old.users.iter().filter(|(_, user)| may_replicate(user)).all(is_kept))
+            .then_some("replication would break if a replica uses the old login"),
+    }
+}
+
+fn setting_problems(node: &Model) -> Vec<String> {
+    let needs_more = |name| node.replicas.is_some_and(|count| replicas_needed(node.text(name)) as u64 > count);
+    let rules = [
+        (
+            node.is_cluster && node.text("tls-replication") != node.text("tls-cluster"),
+            "replication would break unless tls-replication equals tls-cluster",
+        ),
+        (
+            node.number("repl-timeout") <= node.number("repl-ping-replica-period"),
+            "replication would break unless repl-timeout exceeds repl-ping-replica-period",
+        ),
+        (
+            node.is_cluster && node.number("cluster-node-timeout") < 500,
+            "healthy nodes would be taken for failed: cluster-node-timeout is in milliseconds",
+        ),
+        (
+            needs_more("min-replicas-to-write"),
+            "writes would fail, because min-replicas-to-write exceeds the number of replicas",
+        ),
+        (needs_more("ack-policy"), "writes would fail, because ack-policy needs more replicas"),
+        (
+            (1..node.used_memory / 20 * 19).contains(&node.number("maxmemory")),
+            "keys would be evicted or writes rejected, because maxmemory is below used_memory",
+        ),
+    ];
+    rules.into_iter().filter(|(applies, _)| *applies).map(|(_, problem)| problem.into()).collect()
+}
