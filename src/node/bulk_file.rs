@@ -4,7 +4,7 @@
 //! Only the start of the file therefore goes through the page cache. The rest is copied into aligned buffers, which a background
 //! thread writes with `O_DIRECT` if the file system supports it.
 
-use crate::config::memory::usable_memory;
+use crate::config::memory::{free_memory, memory_reserve, takes_memory, usable_memory};
 use coreslot_base::pages::Pages;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_cores::unpinned;
@@ -36,14 +36,22 @@ pub struct BulkFile {
     /// The number of bytes left to write through the page cache before switching to `O_DIRECT`.
     cached: usize,
     direct: Option<Direct>,
+    /// If the file takes memory, the bytes that were appended since the free memory was last checked.
+    unchecked: Option<usize>,
 }
 
 impl BulkFile {
     /// Starts writing an empty file.
     pub fn new(file: Arc<File>, policy: Policy) -> BulkFile {
         let cached = if policy.is_read_soon { usable_memory() as usize / 8 } else { 0 };
+        let unchecked = rustix::fs::fstatfs(&file).is_ok_and(takes_memory).then_some(0);
         let output = Output { file, syncs: policy.syncs, unsynced: 0, is_direct: false };
-        BulkFile { output, cached: cached.max(1).next_multiple_of(Threshold::DirectBlock.get()), direct: None }
+        BulkFile {
+            output,
+            cached: cached.max(1).next_multiple_of(Threshold::DirectBlock.get()),
+            direct: None,
+            unchecked,
+        }
     }
 
     /// Appends bytes.
@@ -51,6 +59,7 @@ impl BulkFile {
     /// # Errors
     /// If this write or an earlier one has failed.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.check_memory(bytes.len())?;
         let (cached, rest) = bytes.split_at(self.cached.min(bytes.len()));
         self.cached -= cached.len();
         self.output.write(cached)?;
@@ -59,6 +68,22 @@ impl BulkFile {
             Some(direct) => direct.append(rest),
             None => self.direct.insert(Direct::start(self.output.clone())?).append(rest),
         }
+    }
+
+    /// Fails before a file in memory gets the process killed.
+    fn check_memory(&mut self, added: usize) -> io::Result<()> {
+        const CHECK_EVERY: usize = 1 << 20;
+        let Some(unchecked) = &mut self.unchecked else { return Ok(()) };
+        *unchecked += added;
+        if *unchecked >= CHECK_EVERY {
+            *unchecked = 0;
+            if free_memory().is_some_and(|free| free < memory_reserve() / 2 + added as u64) {
+                let reason =
+                    "a file on tmpfs takes memory, which is nearly exhausted. Put 'dir' on a disk, or set save \"\"";
+                return Err(io::Error::new(ErrorKind::StorageFull, reason));
+            }
+        }
+        Ok(())
     }
 
     /// Writes any buffered bytes, and fsyncs the file.

@@ -104,10 +104,9 @@ impl Config {
     }
 }
 
-/// Returns whether `dir` is on tmpfs or ramfs, whose files count against the memory of the process that writes them.
+/// Returns whether `dir` is on tmpfs or ramfs.
 fn is_in_memory(dir: &Path) -> bool {
-    // Source: statfs(2).
-    rustix::fs::statfs(dir).is_ok_and(|system| matches!(system.f_type, 0x0102_1994 | 0x8584_58f6))
+    rustix::fs::statfs(dir).is_ok_and(super::memory::takes_memory)
 }
 
 /// Returns the default number of data cores, at least 1. One CPU is left for the bus core and the kernel.

@@ -44,6 +44,12 @@ pub(crate) fn memory_reserve() -> u64 {
     (usable_memory() / 16).clamp(32 << 20, 4 << 30)
 }
 
+/// Returns whether a file system is tmpfs or ramfs, whose files count against the memory of the process that writes them.
+pub(crate) fn takes_memory(system: rustix::fs::StatFs) -> bool {
+    // Source: statfs(2).
+    matches!(system.f_type, 0x0102_1994 | 0x8584_58f6)
+}
+
 pub(crate) fn read(path: &Path) -> String {
     std::fs::read_to_string(path).unwrap_or_default()
 }

@@ -32,3 +32,19 @@ fn percentage_limit_applies_without_meminfo() {
         assert_eq!(info(&node, "maxmemory"), limit / 100 * 75);
     }
 }
+
+#[test]
+fn a_save_to_tmpfs_fails_when_memory_is_short() {
+    let script = r#"mkdir data && mount -t tmpfs none data && cat /proc/meminfo >meminfo &&
+        mount --bind meminfo /proc/meminfo && exec "$0" "$@""#;
+    if !std::process::Command::new("unshare").args(["-rm", "true"]).status().unwrap().success() {
+        return eprintln!("skipped: this host does not allow mount namespaces");
+    }
+    let args = ["--dir data", "--rdbcompression no"];
+    let node = Node::spawn_under(&["unshare", "-rm", "sh", "-c", script], &args).ready();
+    let mut client = node.connect();
+    client.run_all("SETRANGE key 5000000 x; SAVE");
+    std::fs::write(node.folder().join("meminfo"), "MemAvailable: 9000 kB\n").unwrap();
+    assert!(client.run("SAVE").starts_with(b"-"));
+    crate::common::eventually("the log says what to change", || node.log().contains("Put 'dir' on a disk"));
+}

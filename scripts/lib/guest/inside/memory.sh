@@ -1,6 +1,6 @@
 # A full sync stalls while all data is overwritten. The old values fit neither under the cgroup's limit nor in a spool, so the node
 # must abort the transfer (docs/snapshots.md).
-# Each node must be done before its first save point, at 60 s: a save fits in neither directory.
+# A save fits in neither directory, and must fail cleanly. The save point is late, because writes are then rejected.
 # shellcheck shell=bash
 
 limit=$((300 << 20))
@@ -18,7 +18,7 @@ count_keys() { seq -f %06g 0 $((keys - 1)) | xargs -n 5000 timeout 30 redis-cli 
 # stall_sync NAME REMEDY: runs a node in /mnt/NAME. This shell is the receiver, and is outside the node's cgroup.
 stall_sync() {
   local name=$1 remedy=$2 cgroup=/sys/fs/cgroup/system.slice/$1.service
-  systemd-run --quiet --unit "$name" -p MemoryMax=$limit -p MemorySwapMax=0 /check/coreslot --dir "/mnt/$name"
+  systemd-run --quiet --unit "$name" -p MemoryMax=$limit -p MemorySwapMax=0 /check/coreslot --dir "/mnt/$name" --save 3600 1
   within 10 "$name: the node starts" '^PONG$' cli ping
   expect "$name: the cgroup has the limit" "^$limit$" cat "$cgroup/memory.max"
   expect "$name: the data is written" "^errors: 0, replies: $keys$" write_all 1
@@ -36,6 +36,9 @@ stall_sync() {
   expect "$name: the receiver is disconnected" '^0$' info connected_slaves
   expect "$name: every key has its new value" "^$keys$" count_keys 2
   within 5 "$name: the old values are freed" '^0$' info mem_snapshot
+  cli bgsave >/dev/null
+  within 20 "$name: a save fails" '^err$' info rdb_last_bgsave_status
+  expect "$name: the log says why" "tmpfs takes memory|No space left" log_of "$name"
   expect "$name: there is no OOM kill" '^oom_kill 0$' cat "$cgroup/memory.events"
   exec 3>&-
 

@@ -156,6 +156,11 @@ replace! {
         Ok(0)
     }
 
+    fn fstatfs64(fd: c_int, status: *mut libc::statfs64) -> c_int {
+        status.write_bytes(0, 1);
+        Ok(0)
+    }
+
     fn lseek64(fd: c_int, distance: i64, from: c_int) -> i64 {
         call(|kernel| {
             let OpenFile { inode, offset, .. } = *kernel.process().file(fd)?;
