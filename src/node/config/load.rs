@@ -24,15 +24,19 @@ impl Config {
         let path = std::path::absolute(path).map_err(|error| cannot_open(path, &error))?;
         let mut text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
         text.push(b'\n');
+        let own_lines = text.iter().filter(|byte| **byte == b'\n').count();
         text.extend(more);
         self.file = Some(path);
-        self.load_text(&text)
+        self.load_lines(&text, own_lines)
     }
 
     /// Loads directives from `text`, which has the format of redis.conf.
     pub fn load_text(&mut self, text: &[u8]) -> Result<(), ConfigError> {
-        let mut loader = Loader { config: self, save_seen: false, depth: 0 };
-        loader.text(text)?;
+        self.load_lines(text, usize::MAX)
+    }
+
+    fn load_lines(&mut self, text: &[u8], own_lines: usize) -> Result<(), ConfigError> {
+        Loader { config: self, save_seen: false, depth: 0, users: Vec::new() }.text(text, own_lines)?;
         self.check_consistency()
     }
 
@@ -55,14 +59,22 @@ struct Loader<'c> {
     /// Whether a `save` line has been read. The first one replaces the default save points, and later ones add more.
     save_seen: bool,
     depth: usize,
+    /// The users of the current file. They replace those of other sources, which CONFIG REWRITE copies to the main file.
+    users: Vec<user::Declared>,
 }
 
 impl Loader<'_> {
-    fn text(&mut self, text: &[u8]) -> Result<(), ConfigError> {
+    /// Loads a file of `own_lines` lines, which the command line may follow.
+    fn text(&mut self, text: &[u8], own_lines: usize) -> Result<(), ConfigError> {
+        let outer_users = std::mem::take(&mut self.users);
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
+            if index == own_lines {
+                self.users.clear();
+            }
             let line = line.trim_ascii();
             self.line(line).map_err(|error| error.at(index + 1, line))?;
         }
+        self.users = outer_users;
         Ok(())
     }
 
@@ -107,8 +119,10 @@ impl Loader<'_> {
             (Line::Include, [pattern]) => self.include(pattern),
             (Line::RenameCommand, [command, name]) => self.rename(command, name).map_err(ConfigError::new),
             (Line::User, [name, rules @ ..]) => {
-                let declared = user::read(name, rules, &self.config.users).map_err(ConfigError::new)?;
-                self.config.users.push(declared);
+                let declared = user::read(name, rules, &self.users).map_err(ConfigError::new)?;
+                self.config.users.retain(|(known, _)| known != name);
+                self.config.users.push(declared.clone());
+                self.users.push(declared);
                 Ok(())
             }
             (Line::LoadModule, [path, args @ ..]) => self.module(path, args),
@@ -149,7 +163,7 @@ impl Loader<'_> {
         for path in paths.into_iter().filter(|path| !path.is_dir()) {
             let text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
             self.depth += 1;
-            self.text(&text).map_err(|mut error| {
+            self.text(&text, usize::MAX).map_err(|mut error| {
                 error.included.get_or_insert(path);
                 error
             })?;
@@ -207,6 +221,21 @@ mod tests {
         let mut config = Config::default();
         config.load_text(text.as_bytes()).unwrap_or_else(|error| panic!("{error}"));
         config
+    }
+
+    #[test]
+    fn users_of_includes_and_arguments_load_again_after_a_rewrite() {
+        let [main, included] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&included, "user app off").unwrap();
+        std::fs::write(
+            &main,
+            format!("include {}\nuser app on\nuser ops off\nuser default on >old", included.path().display()),
+        )
+        .unwrap();
+        let mut config = Config::default();
+        config.load_file(main.path(), b"user ops on\nrequirepass new").unwrap();
+        assert!(config.initial_users().unwrap().iter().all(|user| user.is_enabled()));
+        assert!(config.password_warning().unwrap().contains("that password is rejected"));
     }
 
     fn load_error(text: &str) -> String {

@@ -52,18 +52,22 @@ impl Config {
             .map_err(|errors| format!("Aborting Redis startup because of ACL errors: {errors}"))
     }
 
-    /// Returns a warning if `requirepass` is set but would be overridden at startup, so that clients would need no password.
+    /// Returns a warning if `requirepass` is set but would be overridden at startup.
     pub(crate) fn password_warning(&self) -> Option<String> {
-        if self.text(key!("requirepass")).is_empty()
-            || !self.initial_users().is_ok_and(|it| it.default_user().is_open())
-        {
-            return None;
-        }
+        let password = Some(self.text(key!("requirepass"))).filter(|password| !password.is_empty())?;
+        let default = self.initial_users().ok()?.default_user().clone();
         let (source, fix) = match self.path(key!("aclfile")) {
             Some(_) => ("aclfile", "Give the user 'default' a password in that file"),
             None => ("the line 'user default'", "Replace nopass with a password in that line"),
         };
-        Some(format!("WARNING: {source} overrides requirepass at startup, so clients need no password. {fix}."))
+        let effect = if default.is_open() {
+            format!("clients need no password. {fix}")
+        } else if default.is_enabled() && !default.accepts(password) {
+            "that password is rejected. Make them agree".into()
+        } else {
+            return None;
+        };
+        Some(format!("WARNING: {source} overrides requirepass at startup, so {effect}."))
     }
 
     /// Reads the ACL file and returns the table that replaces `users`. On failure, the message lists all errors in the file.
