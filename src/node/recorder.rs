@@ -1,5 +1,5 @@
-//! The thread of the [flight recorder](coreslot_plane::recorder). It completes the samples, and looks for CPU throttling. It waits
-//! for nothing else in the node, so if it wakes up late, the whole process was probably not running.
+//! The thread of the [flight recorder](coreslot_plane::recorder). It completes the samples, and looks for CPU throttling. It
+//! waits for nothing else in the node, so if it wakes up late, the whole process was probably not running.
 
 use crate::config::memory::{MOUNT, memberships, read, statistic};
 use crate::memory_monitor::resident;
@@ -30,6 +30,9 @@ fn run(recorder: &Recorder) {
         if late >= MIN_PAUSE_NS {
             // The pause began at some point during the sleep.
             recorder.add_evidence(Cause::Paused, now_ns - late - late.min(INTERVAL_NS)..now_ns);
+        }
+        if late >= 2 * INTERVAL_NS {
+            recorder.add_pause(now_ns, late);
         }
         let before = std::mem::replace(&mut throttled, throttled_ns(&groups));
         if throttled > before {

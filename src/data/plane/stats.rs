@@ -278,8 +278,11 @@ impl Stats {
     #[doc(hidden)]
     #[inline(always)]
     pub fn record_replies(&mut self, client: &mut Client, now_ns: u64) {
-        let is_waiting = client.awaits_reply();
-        self.probe.answered(&mut client.wait, is_waiting, now_ns);
+        // A subscriber's output need not answer its input.
+        if !client.session.is_listening() {
+            let is_waiting = client.awaits_reply();
+            self.probe.answered(&mut client.wait, is_waiting, now_ns);
+        }
     }
 
     /// Records that a turn's replies have waited for a commit.

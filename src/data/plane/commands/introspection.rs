@@ -143,7 +143,7 @@ fn latency_report(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> D
         let now = plane.now.unix_ms;
         let mut doctor = latency::doctor::report(&monitor, &plane.settings, now);
         if name == "latency|doctor" {
-            doctor += &plane.options.common.recorder.describe(plane.now.mono_ns, now);
+            doctor.insert_str(0, &plane.options.common.recorder.describe(plane.now.mono_ns, now));
         }
         let mut reply = plane.reply(at);
         match name {

@@ -76,6 +76,10 @@ impl Cause {
             Cause::Sleep | Cause::Command | Cause::SpreadCommand => {
                 ("slow_command", "SLOWLOG GET has its arguments and client.")
             }
+            Cause::Hold(index) if CAUSES[usize::from(index)].is_requested() => (
+                CAUSES[usize::from(index)].name,
+                "CLIENT PAUSE, a manual failover, a shutdown or a reload held commands.",
+            ),
             Cause::Hold(index) => (CAUSES[usize::from(index)].name, CAUSES[usize::from(index)].advice),
             Cause::Busy => {
                 ("busy_core", "A core had much work at once. Look for deep pipelines, large values or hot keys.")

@@ -53,6 +53,14 @@ impl Recorder {
         lock(&self.0).stalls.add_evidence(cause, span);
     }
 
+    /// Records a pause of the process, which idle cores with a low `hz` may have slept through.
+    pub fn add_pause(&self, now_ns: u64, length: u64) {
+        let mut history = lock(&self.0);
+        if length >= history.threshold_ns {
+            history.stalls.add(Stall::new(Cause::Paused, now_ns, length));
+        }
+    }
+
     /// Records that the cgroup was throttled during `span`, for `total_ns` summed over its CPUs.
     pub fn add_throttling(&self, span: Range<u64>, total_ns: u64) {
         let (mut history, length) = (lock(&self.0), span.end - span.start);
@@ -94,7 +102,7 @@ impl Recorder {
         if total == 0 {
             return String::new();
         }
-        let mut text = format!("\nStalls in the last 24 hours: {total}. The newest and longest are:\n\n");
+        let mut text = format!("Stalls in the last 24 hours: {total}. The newest and longest are:\n\n");
         for stall in &stalls {
             let seconds = unix_ms.saturating_sub(now_ns.saturating_sub(stall.span.start) / 1_000_000) / 1000;
             let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
@@ -107,6 +115,6 @@ impl Recorder {
         {
             text += &format!("- {name}: {advice}\n");
         }
-        text
+        text + "\nThe latency monitor is separate:\n"
     }
 }

@@ -1,4 +1,4 @@
-//! One core's measurements for the recorder. Latency is measured per batch of replies, with clock readings that the core has anyway.
+//! One core's measurements for the recorder. Latency is measured per batch of replies, without extra clock readings.
 
 use super::cause::Cause;
 use super::histogram::Histogram;

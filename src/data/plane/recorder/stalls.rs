@@ -131,7 +131,7 @@ impl Stalls {
         settled.into_iter().for_each(|stall| self.archive(stall));
     }
 
-    /// Adds an entry. If the period has too many, merges two: the shortest that has a longer one of its kind, or else of any kind.
+    /// Adds an entry. If the period has too many, merges a short one into a longer one, preferably of its kind.
     fn archive(&mut self, stall: Stall) {
         let mut entries =
             Vec::from_iter(self.archive.drain(self.archive.len().saturating_sub(self.period.1)..).chain([stall]));
@@ -140,7 +140,9 @@ impl Stalls {
             let kind =
                 |at: usize| (entries[at].cause, entries[at].command.filter(|_| entries[at].cause >= Cause::Command));
             let mut pairs = (0..PER_PERIOD).flat_map(|short| (short + 1..=PER_PERIOD).map(move |long| (short, long)));
-            let (short, long) = pairs.find(|(short, long)| kind(*short) == kind(*long)).unwrap_or((0, 1));
+            let (short, long) = pairs
+                .find(|(short, long)| kind(*short) == kind(*long) && entries[*short].length() < 4 * entries[0].length())
+                .unwrap_or((0, 1));
             entries[long].count += entries[short].count;
             entries.remove(short);
         }

@@ -23,7 +23,7 @@ const PLOTS = [
   ["Throughput", (value) => `${count(value)}/s`, "commands"],
   ["Latency p99 (thin: max)", (us) => (us < 10000 ? `${count(us)} µs` : `${count(us / 1000)} ms`), "p99_us", "max_us"],
   ["Busiest core", (value) => `${value} %`, "core_cpu_percent"],
-  ["Memory (thin: RSS)", (kib) => size(1024 * kib), "memory_kib", "rss_kib"],
+  ["Data (thin: RSS)", (kib) => size(1024 * kib), "memory_kib", "rss_kib"],
   ["Replication lag", (kib) => size(1024 * kib), "lag_kib"],
   ["Clients", count, "clients"],
 ];
@@ -177,7 +177,8 @@ function showFigures(info) {
  */
 function drawPlot({ start_ms, end_ms, step_ms, series, stalls }, [title, format, name, thinName = ""]) {
   const [times, values, thin, isLatency] = [series.time_ms, series[name], series[thinName] ?? [], name.endsWith("_us")];
-  const [peak, scale] = [Math.max(0, ...values, ...thin), isLatency ? Math.log1p : Number];
+  const peak = Math.max(0, ...values, ...thin);
+  const scale = (/** @type {number} */ value) => (isLatency ? Math.log1p(value / 20) : value);
   const x = (/** @type {number} */ time) => (300 * Math.min(1, Math.max(0, (time - start_ms) / (end_ms - start_ms)))).toFixed(1);
   const isKnown = (/** @type {number} */ index) => values[index] > (isLatency ? 0 : -1);
   const line = (/** @type {number[]} */ points) => points.map((value, index) => {
@@ -205,14 +206,15 @@ async function showHistory() {
   const time = (/** @type {number} */ ms) => new Date(ms).toLocaleString();
   element("period").textContent = `${time(recording.start_ms)} to ${time(recording.end_ms)}`;
   element("plots").replaceChildren(...PLOTS.map((plot) => drawPlot(recording, plot)));
-  const rows = recording.stalls.map(({ time_ms, duration_ms, cause, detail, advice }) => [
+  const longest = recording.stalls.sort((a, b) => b.duration_ms - a.duration_ms);
+  const rows = longest.map(({ time_ms, duration_ms, cause, detail, advice }) => [
     { text: time(time_ms), link: `#seconds=300&until=${Math.round(time_ms / 1000) + 150}` },
     { text: `${count(duration_ms)} ms`, kind: "number" },
     { text: cause, kind: "bad" },
     { text: detail },
     { text: advice, kind: "advice" },
   ]);
-  element("stalls-title").textContent = rows.length ? `Stalls (${count(recording.stall_count)})` : "Stalls";
+  element("stalls-title").textContent = rows.length ? `Stalls (${count(recording.stall_count)}), longest first` : "Stalls";
   fillTable("stalls", ["time", "duration", "cause", "detail", "advice"], rows, "None in this period.");
 }
 
