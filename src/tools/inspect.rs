@@ -34,9 +34,17 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         .bin_name("coreslot check")
         .about("Verify files without changing them. Exits with 1 if any is damaged, unsupported or missing.")
         .after_help("For a running cluster, use coreslot cluster check HOST:PORT.")
-        .arg(paths.help("A backup, a data directory, an AOF directory, or an RDB, AOF or nodes.conf file. Also s3://BUCKET/PATH or rclone://REMOTE/PATH"))
-.arg(super::access::option("max-age", "AGE", "Only check that the newest complete backup is at most this old, such as 26h")
-.value_parser(|text: &str| text.parse::<jiff::SignedDuration>().ok().filter(|age| age.is_positive()).ok_or("expected a duration such as 26h or 90m")))
+        .arg(
+            paths.help("A backup, a data or AOF directory, or an RDB, AOF or nodes.conf file; also s3:// or rclone://"),
+        )
+        .arg(
+            super::access::option(
+                "max-age",
+                "AGE",
+                "Only check that the newest complete backup is at most this old, such as 26h",
+            )
+            .value_parser(parse_age),
+        )
         .arg(Renames::argument())
         .get_matches_from(arguments);
     let (mut status, renames) = (ExitCode::SUCCESS, Renames::from_options(&options));
@@ -66,6 +74,11 @@ fn check(mut location: Location, renames: &Renames) -> super::Result<bool> {
     // Ignore a closed pipe: the exit status still reports the result.
     _ = write!(std::io::stdout(), "{}", fetcher.with_urls(inspection.to_string()));
     Ok(inspection.is_whole)
+}
+
+fn parse_age(text: &str) -> Result<jiff::SignedDuration, &'static str> {
+    let age = text.parse::<jiff::Span>().and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()));
+    age.ok().filter(|age| age.is_positive()).ok_or("expected a duration such as 90m, 26h or 2d")
 }
 
 fn check_age(location: &Location, limit: jiff::SignedDuration) -> super::Result<bool> {

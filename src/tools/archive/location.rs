@@ -4,6 +4,7 @@ use super::rclone::Rclone;
 use crate::node::folder;
 use crate::tools::Result;
 use crate::tools::progress::{Progress, print, size};
+use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -34,10 +35,14 @@ impl Location {
         let remote = split_remote(&text);
         if let Some((scheme, url)) = remote.and_then(|(scheme, rest)| Some((scheme, rest.strip_prefix("//")?))) {
             let (host, rest) = url.split_once('/').unwrap_or((url, ""));
+            let (root, rest) = (
+                if rest.starts_with('/') { "/" } else { "" },
+                Vec::from_iter(rest.split('/').filter(|it| !it.is_empty())).join("/"),
+            );
             let is_name = !host.is_empty() && host.chars().all(|it| it.is_alphanumeric() || "._-+ ".contains(it));
             let target = match &*scheme.to_ascii_lowercase() {
-                "s3" if is_name => format!(":s3:{url}"),
-                "rclone" if is_name => format!("{host}:{rest}"),
+                "s3" if is_name => format!(":s3:{host}/{rest}"),
+                "rclone" if is_name => format!("{host}:{root}{rest}"),
                 // The URL is not repeated, because it may have a password.
                 _ => {
                     return Err(format!(
@@ -75,26 +80,31 @@ impl Location {
 
     /// Returns the sorted names in a directory, or none if it is missing. The names of subdirectories end with a slash.
     pub fn list(&self) -> Result<Vec<String>> {
-        let mut names = match self {
-            Location::Local(path) if !path.exists() => Vec::new(),
+        Ok(self.sizes()?.into_keys().collect())
+    }
+
+    /// Like `list`, with the size of each file if the store reports it.
+    pub fn sizes(&self) -> Result<BTreeMap<String, Option<u64>>> {
+        let mut entries = match self {
+            Location::Local(path) if !path.exists() => BTreeMap::new(),
             Location::Local(path) => {
                 let entries = path.read_dir().and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
-                let name = |entry: &fs::DirEntry| {
-                    let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
-                    format!("{}{}", entry.file_name().display(), if is_directory { "/" } else { "" })
+                let describe = |entry: &fs::DirEntry| {
+                    let end = if entry.file_type().is_ok_and(|kind| kind.is_dir()) { "/" } else { "" };
+                    (format!("{}{end}", entry.file_name().display()), entry.path().metadata().ok().map(|it| it.len()))
                 };
-                entries.map_err(|error| self.explain(error))?.iter().map(name).collect()
+                entries.map_err(|error| self.explain(error))?.iter().map(describe).collect()
             }
             Location::Remote(_, target) => {
-                let (mut rclone, mut text) = (Rclone::start(&["lsf"], target, 0)?, Vec::new());
+                let (mut rclone, mut text) = (Rclone::start(&["lsf", "--format=sp"], target, 0)?, Vec::new());
                 let listed = self.drain("listing", &mut rclone, |block| append(&mut text, block, MAX_LISTING));
                 listed.and_then(|()| rclone.finish()).map_err(|error| self.explain(error))?;
-                String::from_utf8_lossy(&text).lines().map(String::from).collect()
+                let parse = |line: &str| line.split_once(';').map(|(size, name)| (name.to_owned(), size.parse().ok()));
+                String::from_utf8_lossy(&text).lines().filter_map(parse).collect()
             }
         };
-        names.retain(|name| !name.starts_with('.') && !name.starts_with("temp-") && name != "lost+found/");
-        names.sort();
-        Ok(names)
+        entries.retain(|name, _| !name.starts_with('.') && !name.starts_with("temp-") && name != "lost+found/");
+        Ok(entries)
     }
 
     /// Calls `visit` with each block of a file. `activity` is the label for progress reports.

@@ -3,6 +3,8 @@
 use crate::tools::Result;
 use std::io::{self, ErrorKind, Read, Seek, Write};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::Duration;
 
 /// The exit statuses for a missing directory and a missing file.
 const NOT_FOUND: [i32; 2] = [3, 4];
@@ -12,6 +14,8 @@ const MAX_MESSAGE: u64 = 1 << 20;
 pub struct Rclone {
     child: Child,
     log: std::fs::File,
+    /// Dropping this ends the reminders.
+    _running: Sender<()>,
 }
 
 impl Rclone {
@@ -21,9 +25,13 @@ impl Rclone {
         let mut command = Command::new("rclone");
         command.args(arguments).args(["--ask-password=false", "--progress=false", "--", target]);
         command.envs(defaults(target, size).into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+        // Older versions fail if this is set. `defaults` passes it on under rclone's name.
+        if target.starts_with(':') {
+            command.env_remove("AWS_CA_BUNDLE");
+        }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log.try_clone().map_err(super::no_scratch_space)?);
         match command.spawn() {
-            Ok(child) => Ok(Rclone { child, log }),
+            Ok(child) => Ok(Rclone { child, log, _running: remind(format!("rclone {} {target}", arguments[0])) }),
             Err(error) if error.kind() == ErrorKind::NotFound => Err(
                 "remote locations need rclone on PATH: run apt-get install rclone, or see https://rclone.org/install"
                     .into(),
@@ -65,6 +73,19 @@ impl Drop for Rclone {
     }
 }
 
+/// Reports at growing intervals that `command` still runs. rclone retries an unreachable server silently, for minutes.
+fn remind(command: String) -> Sender<()> {
+    let (running, ended) = channel();
+    std::thread::spawn(move || {
+        let mut interval = Duration::from_secs(10);
+        while ended.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+            _ = writeln!(io::stderr(), "  waiting for {}", crate::base::escape::line(&command));
+            interval *= 2;
+        }
+    });
+    running
+}
+
 /// Returns the settings that apply unless the environment has others. A target that starts with a colon has no configuration.
 fn defaults(target: &str, size: u64) -> Vec<(&'static str, String)> {
     // S3 allows 10,000 chunks, which are 5 MiB by default.
@@ -78,6 +99,7 @@ fn defaults(target: &str, size: u64) -> Vec<(&'static str, String)> {
             ("RCLONE_S3_ENV_AUTH", first(&["RCLONE_S3_ACCESS_KEY_ID"]).is_none().to_string()),
             ("RCLONE_S3_NO_CHECK_BUCKET", "true".into()),
         ]);
+        settings.extend(first(&["AWS_CA_BUNDLE"]).map(|path| ("RCLONE_CA_CERT", path)));
         settings.extend(endpoint.map(|url| ("RCLONE_S3_ENDPOINT", url)));
         settings.extend(first(&["AWS_REGION", "AWS_DEFAULT_REGION"]).map(|region| ("RCLONE_S3_REGION", region)));
     }

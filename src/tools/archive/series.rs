@@ -4,27 +4,35 @@ use super::location::Location;
 use super::manifest::{self, Manifest};
 use crate::tools::Result;
 use crate::tools::progress::{in_parallel, print};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const FORMAT: &str = "%Y-%m-%dT%H%M%S%.3fZ";
 
-/// A backup, with the names of its files.
+/// A backup, with the names and sizes of its files.
 pub struct Backup {
     pub folder: Location,
     pub manifest: Manifest,
-    files: Vec<String>,
+    files: BTreeMap<String, Option<u64>>,
 }
 
 impl Backup {
     pub fn find(folder: Location) -> Result<Option<Backup>> {
-        let files = folder.list()?;
-        Ok(Manifest::find(&folder, &files)?.map(|manifest| Backup { folder, manifest, files }))
+        let files = folder.sizes()?;
+        Ok(Manifest::find(&folder, &Vec::from_iter(files.keys().cloned()))?.map(|manifest| Backup {
+            folder,
+            manifest,
+            files,
+        }))
     }
 
     /// Returns whether it was finished, and still has all its files.
     fn is_complete(&self) -> bool {
-        self.manifest.parts.as_ref().is_some_and(|parts| parts.iter().all(|part| self.files.contains(&part.name)))
+        self.manifest.parts.as_ref().is_some_and(|parts| {
+            parts
+                .iter()
+                .all(|part| self.files.get(&part.name).is_some_and(|size| size.is_none_or(|size| size == part.size)))
+        })
     }
 
     /// Deletes the backup's own files. If interrupted, it leaves an unfinished backup, which the next pruning recognizes.
@@ -37,8 +45,8 @@ impl Backup {
         if before != marker {
             self.folder.join(before).remove()?;
         }
-        self.files.retain(|name| manifest::is_part(Path::new(name)));
-        in_parallel(&self.files, |name| self.folder.join(name).remove())?;
+        let parts = Vec::from_iter(self.files.keys().filter(|name| manifest::is_part(Path::new(name))));
+        in_parallel(&parts, |name| self.folder.join(name).remove())?;
         self.folder.join(marker).remove().map(|()| self.folder.remove_if_empty())
     }
 }

@@ -17,6 +17,7 @@ use super::roster::Roster;
 use super::{Result, any_node, force, json, switch};
 use crate::tools::progress::print;
 use clap::{Arg, ArgMatches, Command};
+use std::collections::BTreeMap;
 
 /// Returns a subcommand whose `actions` are described one per line.
 fn subcommand(name: &'static str, about: &'static str, actions: &'static str) -> Command {
@@ -25,6 +26,31 @@ fn subcommand(name: &'static str, about: &'static str, actions: &'static str) ->
         switch("no-persist", "Change only the running nodes, not their files"),
         force(),
     ])
+}
+
+/// A node's users and settings, without those that the tool may not read.
+pub struct Profile {
+    users: BTreeMap<String, report::Item>,
+    settings: model::Settings,
+}
+
+impl Profile {
+    pub fn read(node: &Member) -> Profile {
+        Profile {
+            users: acl::items(node).unwrap_or_default(),
+            settings: model::settings(node, "*").unwrap_or_default(),
+        }
+    }
+
+    /// Returns the names of the users and of the shared settings that differ in `later`.
+    pub fn changes(&self, later: &Profile) -> [Vec<&str>; 2] {
+        let users = self.users.iter().filter(|(name, user)| later.users.get(*name) != Some(user));
+        let settings = self
+            .settings
+            .iter()
+            .filter(|(name, value)| model::is_shared(name) && later.settings.get(*name).is_some_and(|it| it != *value));
+        [users.map(|(name, _)| name.as_str()).collect(), settings.map(|(name, _)| name.as_str()).collect()]
+    }
 }
 
 /// A change in progress. It holds the cluster's lock.
@@ -60,7 +86,7 @@ impl<'a> Rollout<'a> {
             format!("{error}. Nothing was changed. For a change that lasts until a restart, add --no-persist")
         })?;
         if let Some(first) = self.roster.members().first().filter(|_| !is_dry) {
-            change(first).map_err(|error| format!("{error}. No other node was changed"))?;
+            change(first).map_err(|error| format!("{error}. Check {first}; no other node was changed"))?;
             let first = first.to_string();
             self.roster
                 .each(|node| if node.to_string() == first { Ok(()) } else { change(node) }.and_then(|()| save(node)))?;

@@ -128,7 +128,7 @@ fn save_all(
         }
         print(format!("{} slots were moving or unavailable, and will be fetched again", missing.len()));
     }
-    Err(format!("the slots {missing} are still missing after {MAX_ROUNDS} attempts: run coreslot cluster check"))
+    Err(format!("the slots {missing} are still missing after {MAX_ROUNDS} attempts: see the warnings above"))
 }
 
 fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
@@ -181,7 +181,7 @@ fn save(mut owner: Owner, prefers_replica: bool, folder: &Location, name: &str) 
 
 fn temporary_beside(path: &Path) -> Result<tempfile::NamedTempFile> {
     let directory = path.parent().filter(|_| !path.is_dir()).ok_or_else(|| at(path)("expected the name of a file"))?;
-    tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o644)).tempfile_in(directory).map_err(at(path))
+    tempfile::NamedTempFile::new_in(directory).map_err(at(path))
 }
 
 fn write_metrics(path: &Path, root: &Location, values: [u64; 3]) -> Result {
@@ -193,5 +193,6 @@ fn write_metrics(path: &Path, root: &Location, values: [u64; 3]) -> Result {
     }));
     let file = temporary_beside(path)?;
     std::fs::write(&file, text).map_err(at(path))?;
+    std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).map_err(at(path))?;
     file.persist(path).map(drop).map_err(at(path))
 }

@@ -8,7 +8,7 @@ use super::{Result, any_node, json, option, print_json, switch, value};
 use crate::base::escape;
 use crate::node::simple_client::Reply;
 use crate::slot::Slot;
-use crate::tools::progress::{Progress, print, size};
+use crate::tools::progress::{self, Progress, print};
 use clap::{ArgMatches, Command, value_parser};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 /// The most keys that HOTKEYS reports.
 const MAX_COUNT: i64 = 64;
 const MAX_SHOWN_BYTES: usize = 200;
+/// Quoting characters, and those that change the direction of text.
+const ESCAPED: [char; 6] = ['"', '\\', '\u{202b}', '\u{202d}', '\u{202e}', '\u{2067}'];
 const SCAN_BATCH: u32 = 200;
 
 /// One list of the report: its name in JSON, its title, the name of its amount in JSON, and the text of an amount.
@@ -95,7 +97,7 @@ fn start_tracking(node: &Member, seconds: u32) -> Result {
     match node.call(&format!("HOTKEYS START METRICS 2 CPU NET COUNT {MAX_COUNT} DURATION {seconds}")) {
         Err(error) if error.contains("in progress") => {
             eprintln!(
-                "warning: {} is already tracking hot keys, so that session is reported",
+                "warning: {} reports a session that is already running: end it with HOTKEYS STOP",
                 escape::line(&node.to_string())
             );
             Ok(())
@@ -184,6 +186,10 @@ fn is_permitted(reply: &Reply) -> Result<bool> {
     }
 }
 
+fn size(bytes: u64) -> String {
+    if bytes < 1024 { format!("{bytes} B") } else { progress::size(bytes) }
+}
+
 fn number(reply: &Reply) -> Option<u64> {
     reply.text().parse().ok()
 }
@@ -197,7 +203,10 @@ impl Key {
         let Key { name, amount, node, db, kind, core } = self;
         let (key, hex) =
             (String::from_utf8_lossy(name), String::from_iter(name.iter().map(|byte| format!("{byte:02x}"))));
-        json!({ "key": key, "key_hex": hex, unit: amount, "slot": self.slot(), "node": node, "core": core, "db": db, "type": kind })
+        json!({
+            "key": key, "key_hex": hex, unit: amount, "db": db, "type": kind,
+            "slot": self.slot(), "node": node, "core": core,
+        })
     }
 }
 
@@ -206,7 +215,7 @@ fn print_list((_, title, _, show): &List, keys: &[Key]) {
     print(format!("{title:<18}  {:>5}  {:<width$}  core  key", "slot", "node"));
     for key in keys {
         let (start, rest) = key.name.split_at(key.name.len().min(MAX_SHOWN_BYTES));
-        let name = format!("\"{}\"{}", escape::field(start, &['"', '\\']), if rest.is_empty() { "" } else { "..." });
+        let name = format!("\"{}\"{}", escape::field(start, &ESCAPED), if rest.is_empty() { "" } else { "..." });
         let db = key.db.filter(|db| *db > 0).map_or(String::new(), |db| format!(" in database {db}"));
         let (kind, core) =
             (key.kind.as_deref().unwrap_or_default(), key.core.map_or("-".into(), |core| core.to_string()));

@@ -2,6 +2,7 @@
 
 mod monitor;
 
+use super::admin::Profile;
 use super::member::{Access, Member, take_over};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, force, option, refuse, seconds, switch, value};
@@ -41,7 +42,11 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         node.row.check()?;
         // The uptime is rounded down, so a node that started just before that time must not be skipped.
         let started = (unix_ms() / 1000).saturating_sub(member.info()?.number("uptime_in_seconds") + 1);
-        nodes.extend(since.is_none_or(|since| started < *since).then_some(node));
+        if since.is_none_or(|since| started < *since) {
+            nodes.push(node)
+        } else {
+            print(format!("skipping {node}, which started at {}", time(started)))
+        }
     }
     nodes.sort_by_key(|node| !node.row.slots.is_empty());
     refuse(options, nodes.iter().flat_map(|node| problems(&cluster, node)).collect())?;
@@ -93,9 +98,15 @@ fn roll(options: &ArgMatches, monitor: &mut Monitor, id: &str) -> Result {
         None if is_primary && !options.get_flag("force") => return Err("it no longer has a replica".into()),
         None => {}
     }
-    let run_id = node.field("INFO server", "run_id")?;
+    let (run_id, before) = (node.field("INFO server", "run_id")?, Profile::read(&node));
     execute(&value::<String>(options, "exec"), &node)?;
     let (node, peers) = monitor.healthy_shard(id, Some(&run_id))?;
+    let [users, settings] = before.changes(&Profile::read(&node));
+    if !settings.is_empty() {
+        print(format!("warning: the restart has changed {}", settings.join(", ")));
+    }
+    let lost = |name| format!("the restart has removed or changed the user {name}: save it with coreslot cluster acl");
+    refuse(options, users.iter().map(lost).collect())?;
     if heir.is_some() && !options.get_flag("no-failback") {
         promote(monitor, &node, &node, &peers)?;
         monitor.healthy_shard(id, None)?;

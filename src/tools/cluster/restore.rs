@@ -34,7 +34,7 @@ pub fn command() -> Command {
                 .num_args(1..)
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
-                .help("A backup directory, RDB files, or the AOF directory of one node per shard. Also s3://BUCKET/PATH or rclone://REMOTE/PATH"),
+                .help("A backup, RDB files, or the AOF directory of one node per shard; also s3:// or rclone://"),
         )
         .arg(switch("replace", "Overwrite existing keys, instead of keeping them"))
         .arg(

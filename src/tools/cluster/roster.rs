@@ -46,6 +46,10 @@ impl Roster {
         &self.members
     }
 
+    pub fn is_complete(&self) -> bool {
+        self.failures.is_empty()
+    }
+
     /// Runs `work` on all members, and drops those on which it fails. Returns the results of the others, in order.
     pub fn each<T: Send>(&mut self, work: impl Fn(&Member) -> Result<T> + Sync) -> Result<Vec<T>> {
         let (progress, mut values) = (Mutex::new((Progress::start(), 0)), Vec::new());

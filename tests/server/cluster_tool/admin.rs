@@ -27,7 +27,12 @@ fn a_setting_is_validated_applied_and_persisted() {
         ("min-replicas-to-write 3", "writes would fail"),
         ("maxmemory 1", "below used_memory"),
         ("tls-port 0", "one node at a time"),
-        ("maxclients 1", "was reverted"),
+        ("maxclients 1", "would be rejected"),
+        ("ack-policy disk", "needs appendonly"),
+        ("maxmemory-clients 1", "add a unit"),
+        ("cluster-preferred-endpoint-type hostname", "name no host"),
+        ("tls-ca-cert-dir /", "try one replica"),
+        ("tls-protocols TLSv1.2 tls-ciphers PSK", "was reverted"),
         ("masterauth {secret}", "--secret-file"),
         ("timeout", "expected"),
     ] {
@@ -46,6 +51,7 @@ fn a_setting_is_validated_applied_and_persisted() {
     );
     kill(&mut nodes[2]);
     fails(config("set hz 13"), &format!("lack the change: {}.", at(&nodes[2])));
+    fails(fleet.run(&format!("acl {entry} setuser ops nopass")), "an unreachable node may");
     assert!(file_of(&nodes[1]).contains("\nhz 13\n"));
 }
 

@@ -98,7 +98,7 @@ fn replicas_are_backed_up_to_s3_and_restore_equal() {
     writer.finish(&old[0]);
     let [foreign, own] = &s3.backups()[..] else { panic!("{report}") };
     assert!(*foreign == before[0] && *own > before[1]);
-    prints(s3.run("check s3://bucket/nightly"), "a backup of all slots, with 2300 keys");
+    prints(s3.run("check s3://bucket//nightly/"), "a backup of all slots, with 2300 keys");
     prints(s3.run(&format!("check {}/backup-0002.rdb", url(own))), "All files are valid");
     fails(run(format!("restore {} s3://bucket/nightly", at(&new[0]))), &url(own));
     fails(run(format!("backup {} {}", at(&old[0]), url(own))), "never overwritten");
@@ -145,7 +145,7 @@ fn a_standalone_server_keeps_a_series_and_reports_its_age() {
     [&other, &node, &node].into_iter().for_each(|node| prints(backup(node, ""), "complete"));
     let before = backups(&folder.path().join("series"));
     // A damaged backup does not count, and a file of the operator stays.
-    fs::rename(before[2].join("backup-0001.rdb"), before[2].join("notes")).unwrap();
+    ["backup-0001.rdb", "notes"].iter().for_each(|name| fs::write(before[2].join(name), "").unwrap());
     prints(backup(&node, "--from-replicas --metrics-file a.prom"), &format!("from {}", plain(&replica)));
     assert_eq!(Vec::from_iter(before.iter().map(|it| it.read_dir().unwrap().count())), [2, 2, 1]);
     assert!(
@@ -153,7 +153,7 @@ fn a_standalone_server_keeps_a_series_and_reports_its_age() {
             .unwrap()
             .contains("coreslot_backup_keys{folder=\"series\"} 2\n")
     );
-    prints(run("check --max-age 1h series"), "old");
+    prints(run("check --max-age 2d series"), "old");
     fails(run(&format!("check --max-age 1h {}", super::backup::SAMPLE)), "check the job");
     prints(run(&format!("cluster restore {} {}", plain(&other), before[1].display())), "restored 2 keys");
     assert_eq!(other.connect().run("DEBUG DIGEST").text(), node.connect().run("DEBUG DIGEST").text());

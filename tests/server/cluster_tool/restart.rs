@@ -72,3 +72,17 @@ fn it_stops_at_the_first_unhealthy_node() {
     fails(restart(&nodes[0], "true --force"), &at(&nodes[1]));
     assert!(is_primary(&nodes[0]));
 }
+
+#[test]
+fn it_stops_if_a_restart_loses_a_user() {
+    let mut nodes = [(); 2].map(|()| Node::start(&ARGS));
+    tool("create --replicas 1", &nodes).unwrap();
+    nodes.iter().for_each(|node| node.connect().run_all("ACL SETUSER unsaved on"));
+    let mut command = Command::new(program());
+    command.args(["cluster", "restart", &plain(&nodes[0]), "--exec", "redis-cli -p $CORESLOT_PORT shutdown"]);
+    let running = std::thread::spawn(move || outcome(&mut command));
+    nodes[1].wait();
+    nodes[1].relaunch(&ARGS);
+    fails(running.join().unwrap(), "changed the user unsaved");
+    assert!(is_primary(&nodes[0]));
+}

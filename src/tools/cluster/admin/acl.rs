@@ -64,7 +64,7 @@ fn set(options: &ArgMatches, access: &Access, name: &str, rules: &[String]) -> R
     let mut after = before.clone();
     let needed = after.iter_mut().map(|node| Ok((node.address.clone(), node.set_user(name, rules)?)));
     let needed = needed.collect::<Result<BTreeMap<_, _>>>()?;
-    refuse(options, safety::new_problems(&before, &after, access.passwords()))?;
+    refuse(options, safety::new_problems(&before, &after, access.passwords(), rollout.roster.is_complete()))?;
     if rules.iter().any(|rule| rule.starts_with(['<', '!']) && needed.values().all(|own| !own.contains(rule))) {
         print("warning: no node has the password to remove. Check the remaining ones with list");
     }
@@ -80,7 +80,7 @@ fn delete(options: &ArgMatches, access: &Access, name: &str) -> Result {
     if after.iter_mut().filter_map(|node| node.users.remove(name)).count() == 0 {
         print(format!("warning: no node has the user {name}"));
     }
-    refuse(options, safety::new_problems(&before, &after, access.passwords()))?;
+    refuse(options, safety::new_problems(&before, &after, access.passwords(), rollout.roster.is_complete()))?;
     rollout.apply(
         &format!("user {name}"),
         |node| saving(node, false, true),

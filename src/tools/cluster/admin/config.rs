@@ -76,7 +76,7 @@ fn set(options: &ArgMatches, access: &Access, words: &[String]) -> Result {
     wanted.iter().try_for_each(|(name, value)| validate(name, value, &before))?;
     let mut after = before.clone();
     after.iter_mut().for_each(|node| wanted.iter().for_each(|(name, value)| node.set(name, value)));
-    let mut problems = safety::new_problems(&before, &after, access.passwords());
+    let mut problems = safety::new_problems(&before, &after, access.passwords(), rollout.roster.is_complete());
     let own = wanted
         .keys()
         .filter(|name| model::is_identity(name) && !name.starts_with("http-") && !name.starts_with("proxy-"));

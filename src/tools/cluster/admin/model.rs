@@ -82,6 +82,7 @@ pub struct Model {
     pub is_loopback: bool,
     pub is_cluster: bool,
     pub used_memory: u64,
+    pub clients: u64,
     /// The number of replicas, if it is a primary.
     pub replicas: Option<u64>,
     /// The user that the tool is logged in as.
@@ -99,6 +100,7 @@ impl Model {
             is_loopback: node.ip.is_loopback(),
             is_cluster: node.is_cluster(),
             used_memory: info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict")),
+            clients: info.number("connected_clients"),
             replicas: (info.text("role") == "master").then(|| info.number("connected_slaves")),
             own_user: node.call("ACL WHOAMI").map_or_else(|_| node.access().user().into(), |name| name.text()),
             settings: settings(node, "*")?,
@@ -118,7 +120,8 @@ impl Model {
         if let Some(user) = self.users.get_mut("default").filter(|_| name == "requirepass") {
             user.set_only_password(value.as_bytes());
         }
-        self.settings.insert(name.into(), normalize(name, value.into()));
+        let value = if name == "ack-policy" { value.to_lowercase() } else { value.into() };
+        self.settings.insert(name.into(), normalize(name, value));
     }
 
     /// Applies ACL SETUSER. Returns the rules to send, without those that an earlier run has applied and that cannot be repeated.

@@ -21,9 +21,12 @@ const TOOL: [&str; 10] = [
     "client route a",
 ];
 const REPLICA: [&str; 4] = ["ping", "replconf", "psync a b", "cluster syncslots a"];
+const REJECTED_LOGIN: &str = "replication would break, because masterauth would be rejected. Set requirepass and \
+    masterauth in one command, or add the new password, set masterauth, and then remove the old one";
 
 /// Returns the problems that `after` has and `before` lacks. `passwords` are those that the tool can try.
-pub fn new_problems(before: &[Model], after: &[Model], passwords: &[String]) -> Vec<String> {
+/// `is_complete` is whether these are all the nodes.
+pub fn new_problems(before: &[Model], after: &[Model], passwords: &[String], is_complete: bool) -> Vec<String> {
     let mut found = BTreeMap::<String, BTreeSet<&str>>::new();
     let logins = BTreeSet::from_iter(before.iter().zip(after).map(|(old, new)| [old, new].map(replica_login)));
     for (old, new) in before.iter().zip(after) {
@@ -34,6 +37,23 @@ pub fn new_problems(before: &[Model], after: &[Model], passwords: &[String]) -> 
         };
         add([old, new].map(|node| tool_problems(node, passwords)));
         add([old, new].map(setting_problems));
+        let used = [&*old.own_user, Some(old.text("masteruser")).filter(|it| !it.is_empty()).unwrap_or("default")];
+        if !is_complete && loses_login(old, new, |name| used.contains(&name)) {
+            add([
+                Vec::new(),
+                vec!["an unreachable node may still need the old password: repair or remove it first".into()],
+            ]);
+        }
+        let changes_trust = new
+            .settings
+            .iter()
+            .any(|(name, value)| name.starts_with("tls-") && name.contains("cert") && old.text(name) != value);
+        if changes_trust && new.text("tls-replication") == "yes" {
+            add([
+                Vec::new(),
+                vec!["replication would break if the certificates do not match: try one replica first".into()],
+            ]);
+        }
         if new.is_cluster {
             logins.iter().for_each(|[was, is]| add([replica_problems(old, *was), replica_problems(new, *is)]));
         } else {
@@ -95,19 +115,15 @@ fn tool_problems(node: &Model, passwords: &[String]) -> Vec<String> {
 fn replica_problems(primary: &Model, (name, password): (&str, &str)) -> Vec<String> {
     let user = primary.users.get(if name.is_empty() { "default" } else { name });
     match user.filter(|user| accepts(user, !name.is_empty(), password)) {
-        None => vec![
-            "replication would break, because masteruser and masterauth would be rejected: add the new password, set \
-            masterauth, and then remove the old one"
-                .into(),
-        ],
+        None => vec![REJECTED_LOGIN.into()],
         Some(user) => {
             denied(user, &REPLICA).map(|it| format!("replication would break: its user needs +{it}")).collect()
         }
     }
 }
 
-/// Judges a standalone server, whose peers are not read.
-fn standalone_problem(old: &Model, new: &Model) -> Option<&'static str> {
+/// Returns whether a selected user that may replicate loses a password, or that permission.
+fn loses_login(old: &Model, new: &Model, is_selected: impl Fn(&str) -> bool) -> bool {
     let may_replicate = |user: &&User| user.is_enabled() && denied(user, &REPLICA[..3]).next().is_none();
     let is_kept = |(name, was): (&String, &User)| {
         new.users.get(name).filter(may_replicate).is_some_and(|is| {
@@ -115,18 +131,45 @@ fn standalone_problem(old: &Model, new: &Model) -> Option<&'static str> {
                 && was.passwords().all(|hash| is.passwords().any(|it| it == hash))
         })
     };
+    !old.users.iter().filter(|(name, user)| is_selected(name) && may_replicate(user)).all(is_kept)
+}
+
+/// Judges a standalone server, whose peers are not read.
+fn standalone_problem(old: &Model, new: &Model) -> Option<&'static str> {
     match new.replicas {
         None => (replica_login(old) != replica_login(new))
             .then_some("replication would break, unless the primary accepts this login"),
         Some(0) => None,
-        Some(_) => (!old.users.iter().filter(|(_, user)| may_replicate(user)).all(is_kept))
-            .then_some("replication would break if a replica uses the old login"),
+        Some(_) => loses_login(old, new, |_| true).then_some("replication would break if a replica uses the old login"),
     }
 }
 
 fn setting_problems(node: &Model) -> Vec<String> {
-    let needs_more = |name| node.replicas.is_some_and(|count| replicas_needed(node.text(name)) as u64 > count);
+    let needs_more = |value: &str| node.replicas.is_some_and(|count| replicas_needed(value) as u64 > count);
+    let is_tiny = |size: &str| size.parse().is_ok_and(|bytes: u64| (1..1 << 20).contains(&bytes));
+    let limits = Vec::from_iter(node.text("client-output-buffer-limit").split(' '));
+    let of_users = node.users.values().flat_map(User::flags).map(|flag| flag.replace(':', " "));
+    let policies = Vec::from_iter(of_users.chain([node.text("ack-policy").into()]));
     let rules = [
+        (
+            policies.iter().any(|it| it.contains("disk"))
+                && [node.text("appendonly"), node.text("appendfsync")].contains(&"no"),
+            "writes would fail, because an ack-policy needs appendonly and appendfsync",
+        ),
+        (
+            is_tiny(node.text("maxmemory-clients"))
+                || limits.chunks(4).flat_map(|class| class.iter().skip(1).take(2)).any(|it| is_tiny(it)),
+            "clients or replicas would be disconnected at under 1 MiB: add a unit such as mb",
+        ),
+        (
+            node.number("maxclients") <= node.clients,
+            "new clients would be rejected, because maxclients is below their number",
+        ),
+        (
+            node.text("cluster-preferred-endpoint-type") == "hostname"
+                && node.text("cluster-announce-hostname").is_empty(),
+            "redirects would name no host: set cluster-announce-hostname first",
+        ),
         (
             node.is_cluster && node.text("tls-replication") != node.text("tls-cluster"),
             "replication would break unless tls-replication equals tls-cluster",
@@ -140,10 +183,10 @@ fn setting_problems(node: &Model) -> Vec<String> {
             "healthy nodes would be taken for failed: cluster-node-timeout is in milliseconds",
         ),
         (
-            needs_more("min-replicas-to-write"),
+            needs_more(node.text("min-replicas-to-write")),
             "writes would fail, because min-replicas-to-write exceeds the number of replicas",
         ),
-        (needs_more("ack-policy"), "writes would fail, because ack-policy needs more replicas"),
+        (policies.iter().any(|it| needs_more(it)), "writes would fail, because ack-policy needs more replicas"),
         (
             (1..node.used_memory / 20 * 19).contains(&node.number("maxmemory")),
             "keys would be evicted or writes rejected, because maxmemory is below used_memory",

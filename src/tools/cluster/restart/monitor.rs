@@ -9,6 +9,8 @@ use crate::tools::progress::{size, wait_at_most};
 use std::time::Duration;
 
 const WITNESSES: usize = 12;
+/// A node does not vote in its first 2 s, which would prolong the write pause of the next failover.
+const MIN_UPTIME: u64 = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Monitor {
@@ -82,6 +84,8 @@ fn check_node(node: &Member) -> Result {
         || !node.is_cluster_ok()?
     {
         Err(format!("{node} is unhealthy: see coreslot cluster check"))
+    } else if info.number("uptime_in_seconds") < MIN_UPTIME {
+        Err(format!("{node} has just started"))
     } else {
         Ok(())
     }
