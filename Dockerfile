@@ -15,7 +15,8 @@ ARG CORESLOT_COMMIT
 RUN cargo build --release --locked
 
 FROM docker.io/library/debian:bookworm-slim
-RUN apt-get update && apt-get install --yes --no-install-recommends libssl3 && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install --yes --no-install-recommends libssl3 rclone ca-certificates \
+  && rm -rf /var/lib/apt/lists/* \
   && useradd --system --uid 999 --home-dir /data coreslot && install -d -o coreslot /data
 COPY --from=build /source/target/release/coreslot /usr/local/bin/
 COPY tuning/container/ /usr/local/bin/

@@ -80,6 +80,7 @@ install_for() {
       install_redis
       apt_install iproute2 nftables
       if [[ $1 == network-smoke ]]; then install_pip; fi
+      if [[ $1 == upgrade ]]; then install_for sim; fi
       ;;
     suite* | cluster*)
       install_redis

@@ -25,7 +25,7 @@ in_tree() { DEBIAN_FRONTEND=noninteractive LC_ALL=C chroot "$tree" "$@"; }
 
 install_debian() {
   # The namespace keeps an interrupted run from leaving mounts behind.
-  unshare --mount debootstrap --variant=minbase --include=libssl3 bookworm "$tree"
+  unshare --mount debootstrap --variant=minbase --include=libssl3,rclone,ca-certificates bookworm "$tree"
   in_tree apt-get clean
   # The substitute for debian:bookworm-slim. Without apt sources, the Dockerfile's `apt-get update` needs no network.
   tar -cf "$image/base.tar" -C "$tree" --exclude=./etc/apt/sources.list --exclude='./var/lib/apt/lists/*' \

@@ -80,6 +80,27 @@ check_numa() {
   systemctl restart coreslot
 }
 
+check_backup() {
+  local state=/var/lib/coreslot-backup
+  expect "the backup units can be linked" '' systemctl link /usr/share/coreslot/coreslot-backup.*
+  printf 'FOLDER=rclone://store/%s/series\nRCLONE_CONFIG_STORE_TYPE=local\n' $state | install -m 600 /dev/stdin /etc/default/coreslot-backup
+  cli config set repl-diskless-sync-delay 0 >/dev/null
+  expect "the backup service succeeds" '' systemctl start coreslot-backup || log_of coreslot-backup | indent
+  expect "the backup is valid" 'with 1000 keys' coreslot check $state/series
+  expect "other users cannot read it" '' test -z "$(find $state/series -type f -perm -o=r)"
+  expect "other users can read its metrics" '^coreslot_backup_keys.* 1000$' runuser -u nobody cat $state/backup.prom
+  expect "the timer can be enabled" '' systemctl enable --now coreslot-backup.timer
+  expect "it is due at night" ' 03:' property coreslot-backup.timer NextElapseUSecRealtime
+}
+
+check_throttling() {
+  systemctl set-property --runtime coreslot CPUQuota=20%
+  systemctl restart coreslot
+  timeout 3 redis-benchmark -q -t get -P 16 -n 100000000 >/dev/null
+  within 5 "the flight recorder reports a CPU quota" 'ms cpu_throttling' cli latency doctor
+  systemctl set-property --runtime coreslot CPUQuota=
+}
+
 check_removal() {
   expect "the package can be removed" 'Removing coreslot' dpkg --remove coreslot
   expect "the node has stopped" '' test -z "$(pgrep -x coreslot)"
@@ -95,4 +116,6 @@ log_of coreslot | indent
 check_pinning
 check_restarts
 check_numa
+check_backup
+check_throttling
 check_removal
