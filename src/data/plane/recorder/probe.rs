@@ -38,6 +38,8 @@ pub struct Probe {
     pending: Vec<Stall>,
     /// The estimated arrival of the input that this turn handles.
     arrival_ns: u64,
+    /// Whether the last turn began late. A wait that a pause has interrupted returns no input, so the next turn gets it.
+    was_late: bool,
     /// The end and the duration of the last turn.
     last_turn: (u64, u64),
     /// When the CPU clock was last read, and its value.
@@ -55,6 +57,7 @@ impl Probe {
             latency,
             pending,
             arrival_ns: 0,
+            was_late: false,
             last_turn: (u64::MAX, 0),
             cpu,
             reported,
@@ -79,7 +82,10 @@ impl Probe {
         // Input that arrived while the core could not read it has waited for half of that time, on average.
         let unattended = if self.is_stall(late) {
             self.note_unresponsive(now_ns, late);
+            self.was_late = true;
             late
+        } else if std::mem::take(&mut self.was_late) && now_ns.saturating_sub(ended) < AWAKE_NS {
+            2 * (now_ns - self.arrival_ns)
         } else if now_ns.saturating_sub(ended) < AWAKE_NS {
             took
         } else {

@@ -80,3 +80,17 @@ fn latency_includes_the_wait_for_a_busy_core_but_not_blocking() {
     recorder.sample(2 * SECOND, 0);
     assert_eq!(recorder.samples(&ALL, 1)[0].values, [3, 0, 2, 4, 0, 0, 6292, 15_000, 15_000]);
 }
+
+#[test]
+fn input_that_waited_through_a_pause_counts_from_its_middle() {
+    let (recorder, mut probe, mut wait) = (Recorder::default(), Probe::new(|| 0), Wait::default());
+    for due in [SECOND, 4 * SECOND] {
+        probe.end_turn(due.min(3 * SECOND), 0);
+        probe.begin_turn(3 * SECOND, due);
+    }
+    probe.received(&mut wait, false);
+    probe.answered(&mut wait, false, 3 * SECOND);
+    probe.report(&recorder, 0, [0; 3]);
+    recorder.sample(4 * SECOND, 0);
+    assert_eq!((recorder.samples(&ALL, 1)[0].values[8], causes(&recorder)), (1_000_000, vec![("off_cpu", 2000)]));
+}
