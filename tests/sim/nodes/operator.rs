@@ -84,6 +84,29 @@ pub fn start(round: &Arc<Round>, chance: &mut Chance) -> JoinHandle<()> {
     })
 }
 
+/// Writes to a full cache while its data cores are slow. Most of the memory is evictable keys, on several cores, so that a core
+/// has the choice not to wait for another's eviction.
+fn fill_cache(node: Node, round: &Round) -> Result<(), String> {
+    let (mut client, pid) = (round.fleet.connect(node)?.quiet(), round.fleet.pid(node));
+    let write = |number: u32| format!("PSETEX cached{number} 500 {}", "v".repeat(3000));
+    (0..80).try_for_each(|number| client.run(&write(number)).map(drop))?;
+    let info = client.fields("INFO memory")?;
+    let used = info
+        .number("used_memory")
+        .ok_or("no INFO")?
+        .saturating_sub(info.number("mem_not_counted_for_evict").unwrap_or(0));
+    client.run(&format!("CONFIG SET maxmemory {}", used - used / 8))?;
+    let set_lag = |lag| {
+        if !round.has_fault(|fault| matches!(fault, Fault::SlowThread | Fault::SlowBusCore)) {
+            kernel::with(|kernel| kernel.set_lag(pid, "data-", lag));
+        }
+    };
+    set_lag(MS / 50);
+    let written = (80..120).try_for_each(|number| client.run(&write(number)).map(drop));
+    set_lag(0);
+    Ok(written?)
+}
+
 fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance) -> Result<(), String> {
     let fleet = &*round.fleet;
     let run = |line: &str| fleet.run(node, line).map(drop);
@@ -108,6 +131,7 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
             Ok(fleet.connect(node)?.call(command).map(drop)?)
         }
         Operation::Resize => run(&format!("CONFIG SET data-cores {}", chance.within(1..=4))),
+        Operation::LimitMemory if fleet.plan.has_core_ports && !chance.once_in(4) => fill_cache(node, round),
         Operation::LimitMemory => {
             let used = fleet.connect(node)?.quiet().fields("INFO memory")?.number("used_memory").ok_or("no INFO")?;
             if round.erases_all {

@@ -87,7 +87,7 @@ impl Round {
         let Events { faults, mut operations, victim, source, durations, end } =
             Events::choose(plan, &layout, start, chance);
         let erases_all = chance.once_in(12);
-        if chance.once_in(if erases_all { 2 } else { 5 }) {
+        if chance.once_in(if erases_all || plan.has_core_ports { 2 } else { 5 }) {
             operations.insert(0, (start, Operation::LimitMemory));
         }
         let is_near = |tag: &usize| source % plan.shards == layout.owners[*tag] % plan.shards;
