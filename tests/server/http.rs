@@ -206,8 +206,9 @@ fn status_page_renders_cluster_and_escapes_user_input() {
     client.call(&["CLIENT", "SETNAME", "<u>name</u>"]);
     client.call(&["SET", "<img/src=key>", "1"]);
     client.run("CONFIG SET slowlog-log-slower-than -1");
+    eventually("the history has a sample", || !get(port, "/history").contains(r#""time_ms":[]"#));
     let page = render(&format!("http://127.0.0.1:{port}/"), 3);
-    assert!(page.contains(r#"id="memory-line" d="M"#), "{page}");
+    assert!(page.contains(r#"<path d="M"#), "{page}");
     for shown in ["&lt;u&gt;name&lt;/u&gt;", "&lt;img/src=key&gt;", &format!(":{}", node.port())] {
         assert!(page.contains(shown), "no {shown} in {page}");
     }
@@ -225,9 +226,9 @@ fn protected_mode_serves_only_monitoring_routes_to_unknown_host_names() {
     client.run(&format!("CONFIG SET http-port {port}"));
     for host in ["other.example", "localhost.example:80", "127.0.0.1.example", "notlocalhost"] {
         assert_eq!(
-            ["/", "/info", "/nodes", "/slowlog", "/events", "/latency", "/findings"]
+            ["/", "/info", "/nodes", "/slowlog", "/events", "/latency", "/findings", "/history"]
                 .map(|path| status(port, path, host)),
-            ["403"; 7]
+            ["403"; 8]
         );
         assert_eq!(["/metrics", "/healthz"].map(|path| status(port, path, host)), ["200"; 2]);
     }

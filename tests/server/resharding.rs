@@ -94,7 +94,7 @@ fn an_import_of_confirmed_writes_waits_for_a_disconnected_replica() {
     assert_eq!(target.connect().run("CLIENT KILL TYPE replica"), ":1\r\n");
     eventually("the target knows its replica", || target.connect().run("CLUSTER NODES").contains("slave"));
     ok(&mut from, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 15495 15495 NODE {}", target.id()));
-    eventually("the import waits", || target.log().contains("0 of 1 are connected"));
+    eventually("the import waits", || target.log().contains("0 of 1 are in sync"));
     assert_eq!(from.run("GET {a}1"), "$5\r\nvalue\r\n");
     assert_eq!(replica.connect().call(&["CONFIG", "SET", "masteruser", "", "masterauth", ""]), "+OK\r\n");
     eventually("the slot has moved", || from.run("GET {a}1").starts_with(b"-MOVED"));

@@ -76,7 +76,8 @@ fn a_reload_never_removes_authentication() {
         assert_eq!(admin.run("ACL LOAD"), "+OK\r\n");
         assert_eq!(is_open(), !default.is_empty(), "only an explicit nopass opens the node");
         admin.run("ACL SAVE");
-        assert_eq!(String::from_utf8_lossy(&check()).contains(WARNING), is_open());
+        let effect = if is_open() { "clients need no password" } else { "that password is rejected" };
+        assert!(String::from_utf8_lossy(&check()).contains(&format!("{WARNING} at startup, so {effect}")));
     }
 }
 
