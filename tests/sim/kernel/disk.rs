@@ -7,7 +7,7 @@
 use super::{Errno, MS, US};
 use crate::chance::Chance;
 use libc::{EEXIST, EIO, EISDIR, ENOENT, ENOSPC, ENOTDIR, ENOTEMPTY};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ffi::{OsStr, OsString};
 use std::path::{Component, Path};
 
@@ -105,6 +105,8 @@ pub struct Disk {
     health: Health,
     /// The first inode that was created after the last change of `health`.
     first_new: Inode,
+    /// The files whose fsync has failed. Linux may drop their dirty pages, so a later fsync proves nothing.
+    pub suspect: BTreeSet<Inode>,
     sync_time: u64,
     /// The machine's wall clock, as Unix time in nanoseconds.
     time: u64,
@@ -113,7 +115,8 @@ pub struct Disk {
 impl Disk {
     pub(super) fn new(mut chance: Chance) -> Disk {
         let sync_time = chance.pick(&[50 * US, MS, 10 * MS]);
-        let mut disk = Disk { nodes: Vec::new(), chance, health: Health::Good, first_new: 0, sync_time, time: 0 };
+        let (nodes, health, suspect) = Default::default();
+        let mut disk = Disk { nodes, chance, health, first_new: 0, suspect, sync_time, time: 0 };
         disk.add(Content::Directory(BTreeMap::new()));
         disk
     }
@@ -322,7 +325,10 @@ impl Disk {
     }
 
     pub(super) fn finish_sync(&mut self, inode: Inode, changes: usize) -> Result<(), Errno> {
-        self.check_call(Call::Sync, inode)?;
+        if let Err(error) = self.check_call(Call::Sync, inode) {
+            self.suspect.extend((changes > self.nodes[inode].synced).then_some(inode));
+            return Err(error);
+        }
         self.persist(inode, changes);
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::loss::Protection;
 use super::operator::Operation;
 use super::oracle::{self, Place};
 use super::plan::{DATABASES, Persistence};
-use super::round::{Round, TAGS, slot_of};
+use super::round::{Round, TAGS, slot_of, slots_of};
 use super::workload::ledger;
 use crate::chance::Chance;
 use crate::kernel::{self, MS, SECOND};
@@ -236,7 +236,12 @@ impl Checkpoints {
             // A slow fsync can outlast its fault.
             kernel::sleep(SLOWEST_DISK_CALL.saturating_sub(round.time_since_healed()));
         }
+        check_confirmations(fleet, &layout);
+        if plan.persistence == Persistence::Snapshots && plan.saves_often && !round.may_change_roles() {
+            layout.primaries.iter().for_each(|node| await_automatic_save(fleet, *node));
+        }
         check_files(fleet);
+        check_foreign_keys(fleet, &layout);
         load_files(fleet, round.target(chance));
         layout
     }
@@ -283,6 +288,41 @@ fn check_call_counts(fleet: &Fleet) {
     assert!(counted <= sent, "the nodes count {counted} calls of EVAL, but only {sent} were sent");
 }
 
+fn await_automatic_save(fleet: &Fleet, node: Node) {
+    eventually("a save point has saved all changes", || {
+        require_zero(node, &info(fleet, node)?, &["rdb_changes_since_last_save", "rdb_bgsave_in_progress"])
+    });
+    oracle::check_acknowledged(fleet.host(node), Place::Dump);
+}
+
+/// Checks that no migration has left keys on a node that does not own them. They would return with their slot.
+fn check_foreign_keys(fleet: &Fleet, layout: &Layout) {
+    for node in layout.primaries.iter().filter(|_| fleet.plan.shards > 1) {
+        let used = oracle::slots(fleet.host(*node), durable_place(fleet));
+        for tag in (0..TAGS.len()).filter(|tag| layout.owners[*tag] != *node) {
+            let found = used.iter().find(|slot| slots_of(tag).any(|it| it == slot.number()));
+            assert_eq!(found, None, "node{node} has keys in a slot of node{}", layout.owners[tag]);
+        }
+    }
+}
+
+/// Checks that healthy nodes confirm a write in each way that their settings allow.
+fn check_confirmations(fleet: &Fleet, layout: &Layout) {
+    let replicas = fleet.plan.replicas;
+    let wait = if fleet.plan.syncs_aof() { "WAITAOF 1" } else { "WAIT" };
+    for (tag, owner) in TAGS.iter().zip(&layout.owners).step_by(2) {
+        let mut client = fleet.connect(*owner).expect("a healthy node");
+        for line in [format!("SET {{{tag}}}probe 1"), format!("{wait} {replicas} 0")] {
+            let reply = client.run(&line);
+            assert!(reply.as_ref().is_ok_and(|it| !it.is_error()), "node{owner} answers {line} with {reply:?}");
+        }
+    }
+}
+
+pub fn durable_place(fleet: &Fleet) -> Place {
+    if fleet.plan.has_aof() { Place::Aof } else { Place::Dump }
+}
+
 /// Makes all writes durable, in the way that the persistence mode requires.
 fn make_durable(fleet: &Fleet) {
     match fleet.plan.persistence {
@@ -304,7 +344,7 @@ fn check_files(fleet: &Fleet) {
         make_durable(fleet);
         fleet.nodes().for_each(|node| oracle::check_disk(fleet.host(node)));
         require(before == digests(Place::Memory)?, || "keys have expired".into())?;
-        let durable = digests(if fleet.plan.has_aof() { Place::Aof } else { Place::Dump })?;
+        let durable = digests(durable_place(fleet))?;
         assert_eq!(durable, before, "the files of a node do not have its data");
         Ok(())
     });

@@ -96,7 +96,6 @@ impl Client {
 
     /// Returns the next reply or push message.
     pub fn read(&mut self, timeout: u64) -> Result<Value, Lost> {
-        let mut buffer = [0; 16 * 1024];
         loop {
             let length = self.framer.length(&self.input);
             let length = length.unwrap_or_else(|_| panic!("{} sent {}", self.address, self.input.escape_ascii()));
@@ -107,13 +106,20 @@ impl Client {
                 }
                 return Ok(value);
             }
-            self.stream.set_read_timeout(Some(Duration::from_nanos(timeout.max(kernel::US)))).unwrap();
-            match self.stream.read(&mut buffer) {
-                Ok(count @ 1..) => self.input.extend(&buffer[..count]),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(Lost::Timeout),
-                _ => return Err(Lost::Closed),
-            }
+            self.receive(timeout)?;
         }
+    }
+
+    /// Waits for more input, and returns all that has not been parsed.
+    pub fn receive(&mut self, timeout: u64) -> Result<&[u8], Lost> {
+        let mut buffer = [0; 16 * 1024];
+        self.stream.set_read_timeout(Some(Duration::from_nanos(timeout.max(kernel::US)))).unwrap();
+        match self.stream.read(&mut buffer) {
+            Ok(count @ 1..) => self.input.extend(&buffer[..count]),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(Lost::Timeout),
+            _ => return Err(Lost::Closed),
+        }
+        Ok(&self.input)
     }
 
     /// Sends a command and reads its reply. After a timeout, drop the connection: the late reply could still arrive.

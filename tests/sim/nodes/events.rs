@@ -59,6 +59,9 @@ impl Events {
         if plan.shards > 1 && chance.once_in(6) {
             return Events::cut_handover(layout, start, chance);
         }
+        if plan.has_automatic_failover() && chance.once_in(5) {
+            return Events::outage(layout, start, chance);
+        }
         let usual = if plan.shards > 1 && chance.once_in(2) { Focus::Migration } else { Focus::Replication };
         if !chance.once_in(if plan.focus.is_some() { 5 } else { 3 }) {
             return Events::drill(plan.focus.unwrap_or(usual), plan, layout, start, chance);
@@ -140,6 +143,14 @@ impl Events {
         let faults = vec![(began, chance.pick(&[BlockBus, BlockBus, Isolate, Pause, SlowDisk, Crash, PowerLoss]))];
         let (operations, end) = (vec![(began, Operation::MoveSlot)], began + chance.pick(&[SECOND, 4 * SECOND]));
         Events { faults, operations, victim: Some(victim), source, durations: Durations::FromHandover, end }
+    }
+
+    /// A primary fails for good, perhaps during a migration.
+    fn outage(layout: &Layout, start: u64, chance: &mut Chance) -> Events {
+        let (began, [victim, source]) = (start + 100 * MS, [(); 2].map(|()| chance.pick(&layout.primaries)));
+        let operations = vec![(began, chance.pick(&[Operation::MoveSlot, Operation::MoveSlot, Operation::Save]))];
+        let (faults, end) = (vec![(began, Fault::Outage)], began + chance.pick(&[500 * MS, 2 * SECOND]));
+        Events { faults, operations, victim: Some(victim), source, durations: Durations::Any, end }
     }
 
     /// A series of short trials. In each, the operator starts an operation, perhaps under a fault, and a fault or a second operation

@@ -1,12 +1,13 @@
 //! Injects the faults of a simulation *round* (a few seconds of client traffic, faults and operator commands), records the data
 //! loss that they may cause, and removes the faults again.
 
+use super::checkpoint::durable_place;
 use super::client::{self, Client};
 use super::events::Durations;
 use super::fleet::{BUS_PORT, Fleet, Node, PORT, eventually, set_shortage};
 use super::loss::Stop;
 use super::operator::Operation;
-use super::oracle::{self, Place};
+use super::oracle;
 use super::plan::Plan;
 use super::round::Round;
 use super::steps;
@@ -51,8 +52,10 @@ pub enum Fault {
     SlowBusCore,
     /// Idle connections use up `maxclients` and the descriptors.
     ConnectionFlood,
-    /// A standalone replica is promoted, as Sentinel would do.
+    /// A replica is promoted without its primary's consent, as by Sentinel or `CLUSTER FAILOVER TAKEOVER`.
     Promote,
+    /// A primary stays down until its replica has taken over.
+    Outage,
 }
 
 impl Fault {
@@ -75,7 +78,7 @@ impl Fault {
         add_if(plan.open_files < 1000, &[ConnectionFlood]);
         add_if(plan.nodes() > 1, &[Isolate, OneWayPartition, Split, PacketLoss, SlowLink]);
         add_if(plan.replicas > 0, &[BlockReplication; 6]);
-        add_if(plan.replicas > 0 && !plan.is_cluster, &[Promote; 8]);
+        add_if(plan.replicas > 0 && plan.shards == 1, &[Promote; 8]);
         add_if(plan.shards > 1, &[BlockBus, Crash, CleanRestart]);
         add_if(plan.shards > 2 && !has_one_victim, &[SwapAddresses, SwapAddresses]);
         add_if(plan.has_automatic_failover() && has_one_victim, &[ReturnEmpty, ReturnEmpty]);
@@ -83,7 +86,7 @@ impl Fault {
     }
 
     pub fn is_stop(self) -> bool {
-        matches!(self, Fault::Crash | Fault::PowerLoss | Fault::CleanRestart | Fault::ReturnEmpty)
+        matches!(self, Fault::Crash | Fault::PowerLoss | Fault::CleanRestart | Fault::ReturnEmpty | Fault::Outage)
     }
 }
 
@@ -181,7 +184,7 @@ impl<'a> Injector<'a> {
             }
         }
         self.restart_exited();
-        if self.has_promoted || self.round.has_operation(Operation::Rechain) {
+        if self.has_promoted && !self.fleet.plan.is_cluster || self.round.has_operation(Operation::Rechain) {
             self.fleet.nodes().for_each(|node| _ = self.fleet.run_until_ok(node, &self.replicaof(node)));
         }
         self.erased.iter().for_each(|node| self.readmit(*node));
@@ -224,7 +227,7 @@ impl<'a> Injector<'a> {
             Fault::ReturnEmpty => {
                 let stop = self.chance.pick(&[Stop::Crash, Stop::PowerLoss]);
                 let repairs = self.stop(node, stop);
-                self.round.risks().erase();
+                self.round.risks().wait_for_election();
                 self.erased.insert(node);
                 kernel::with(|kernel| kernel.disk(host).erase());
                 repairs
@@ -258,6 +261,7 @@ impl<'a> Injector<'a> {
             }
             Fault::SlowLink => self.throttle(self.round.source),
             Fault::Promote => self.promote(),
+            Fault::Outage => self.await_failover(node),
             _ => self.impair_machine(fault, node),
         }
     }
@@ -337,14 +341,8 @@ impl<'a> Injector<'a> {
 
     /// However slow its disk, a primary that exits cleanly has made all acknowledged writes durable.
     fn check_final_files(&self, node: Node) {
-        let may_be_demoted = self.has_promoted
-            || self.round.has_operation(Operation::Failover)
-            || self.fleet.plan.has_automatic_failover();
-        if self.round.layout.primaries.contains(&node) && !may_be_demoted {
-            oracle::check_acknowledged(
-                self.fleet.host(node),
-                if self.fleet.plan.has_aof() { Place::Aof } else { Place::Dump },
-            );
+        if self.round.layout.primaries.contains(&node) && !self.round.may_change_roles() {
+            oracle::check_acknowledged(self.fleet.host(node), durable_place(self.fleet));
         }
     }
 
@@ -476,9 +474,12 @@ impl<'a> Injector<'a> {
     }
 
     fn promote(&mut self) -> Vec<Repair> {
-        if !std::mem::replace(&mut self.has_promoted, true) {
-            let primary = self.chance.pick(&self.fleet.siblings(self.fleet.standalone_primary()));
-            self.round.risks().force_failover();
+        let is_first = !std::mem::replace(&mut self.has_promoted, true);
+        let primary = self.chance.pick(&self.fleet.siblings(self.round.route(0)));
+        self.round.risks().force_failover();
+        if self.fleet.plan.is_cluster {
+            _ = self.fleet.run(primary, self.chance.pick(&["CLUSTER FAILOVER TAKEOVER", "CLUSTER FAILOVER FORCE"]));
+        } else if is_first {
             self.fleet.set_standalone_primary(primary);
             // `heal` reconfigures the nodes that are left out or do not answer. Until then, the histories diverge.
             let is_late = self.chance.once_in(2);
@@ -488,6 +489,18 @@ impl<'a> Injector<'a> {
             }
         }
         Vec::new()
+    }
+
+    fn await_failover(&mut self, primary: Node) -> Vec<Repair> {
+        let is_silent = self.fleet.plan.times_out() && self.chance.once_in(2);
+        let repairs = self.stop(primary, if is_silent { Stop::PowerLoss } else { Stop::Crash });
+        self.round.risks().wait_for_election();
+        eventually("a replica has taken over", || {
+            let role = |node| self.fleet.run(node, "ROLE").map(|role| role.items()[0].text().to_owned());
+            let roles = Vec::from_iter(self.fleet.siblings(primary).into_iter().map(role));
+            roles.contains(&Ok("master".into())).then_some(()).ok_or(format!("{roles:?}"))
+        });
+        repairs
     }
 
     /// Re-adds a node that lost its files. Waits until another node of its shard (a primary and its replicas) is the primary,

@@ -32,7 +32,9 @@ impl Focus {
 
     pub fn operations(self) -> &'static [Operation] {
         match self {
-            Focus::Persistence => &[Rewrite, Rewrite, Rewrite, Save, Save, Reload, RestartAof, RestartAof, FullSync],
+            Focus::Persistence => {
+                &[Rewrite, Rewrite, Rewrite, Save, Save, Reload, RestartAof, RestartAof, FullSync, ChangeFsync]
+            }
             Focus::Replication => &[Reconnect, Reconnect, FullSync, FullSync, Failover, Failover, Rechain],
             Focus::Migration => &[MoveSlot, MoveSlot, MoveKeys, MoveKeysAcrossFailover, MoveKeysAcrossFailover],
             Focus::Cores => &[Resize, Resize, Resize, Resize, Save, Reload, PauseClients, KillClients, ChangeUsers],

@@ -102,8 +102,8 @@ impl Risks {
         self.disrupt(node, is_replica, plan);
     }
 
-    /// Records that a primary has lost its files, so a replica must be elected however far it lags.
-    pub fn erase(&mut self) {
+    /// Records that a primary does not return with its data, so a replica must be elected however far it lags.
+    pub fn wait_for_election(&mut self) {
         self.exposures.push(Exposure::Failover { since: 0 });
     }
 

@@ -35,6 +35,7 @@ pub enum Operation {
     RestartAof,
     Rechain,
     ChangeUsers,
+    ChangeFsync,
 }
 
 impl Operation {
@@ -52,6 +53,7 @@ impl Operation {
         let mut add_if = |condition: bool, more: &[Operation]| choices.extend(more.iter().filter(|_| condition));
         add_if(true, &[FlushDatabase, FlushDatabase, ChangeUsers]);
         add_if(plan.has_aof(), &[Rewrite, Rewrite, Rewrite]);
+        add_if(plan.has_aof() && plan.persistence != Persistence::AofAlways, &[ChangeFsync]);
         add_if(plan.replicas > 0, &[Reconnect, FullSync, FullSync]);
         add_if(plan.has_automatic_failover() || plan.replicas > 0 && is_gentle, &[Failover; 4]);
         add_if(plan.replicas == 2 && !plan.is_cluster, &[Rechain, Rechain]);
@@ -168,6 +170,16 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
         Operation::MoveSlot => move_slot(round, chance),
         Operation::MoveKeys => move_keys(round, false, chance),
         Operation::MoveKeysAcrossFailover => move_keys(round, true, chance),
+        Operation::ChangeFsync => {
+            round.risks().impair_disk(node);
+            let usual = if fleet.plan.syncs_aof() { "everysec" } else { "no" };
+            run(chance.pick(&["CONFIG SET appendfsync always", "CONFIG SET no-appendfsync-on-rewrite yes"]))
+                .and_then(|()| run(chance.pick(&["PING", "BGREWRITEAOF", "BGSAVE"])))
+                .unwrap_or_default();
+            round.skip_steps(chance);
+            fleet.run_until_ok(node, &format!("CONFIG SET appendfsync {usual} no-appendfsync-on-rewrite no"));
+            Ok(())
+        }
         Operation::RestartAof => {
             round.risks().impair_disk(node);
             for setting in ["no", "yes"].repeat(chance.pick(&[1, 1, 2])) {

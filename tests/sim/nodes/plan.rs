@@ -92,6 +92,8 @@ pub struct Plan {
     /// The number of replicas per shard.
     pub replicas: usize,
     pub persistence: Persistence,
+    /// Whether a node without the AOF saves a second after each change.
+    pub saves_often: bool,
     pub ack_policy: AckPolicy,
     pub has_lease_reads: bool,
     pub has_proxy: bool,
@@ -122,6 +124,7 @@ impl Plan {
             shards,
             replicas,
             persistence: chance.pick(&[Snapshots, AofNoFsync, AofEverySecond, AofEverySecond, AofAlways, AofAlways]),
+            saves_often: chance.once_in(2),
             ack_policy: AckPolicy::Memory,
             has_lease_reads: false,
             has_proxy: is_cluster && chance.once_in(2),
@@ -196,7 +199,7 @@ impl Plan {
             format!("ack-policy \"{}\"", self.ack_policy.text()),
             format!("ack-timeout {}", chance.pick(&[200, 2000])),
             match self.persistence {
-                Persistence::Snapshots => format!("save {} 1", chance.pick(&[1, 3600])),
+                Persistence::Snapshots => format!("save {} 1", if self.saves_often { 1 } else { 3600 }),
                 Persistence::AofNoFsync => "appendonly yes\nappendfsync no\nsave \"\"".into(),
                 Persistence::AofEverySecond => "appendonly yes\nappendfsync everysec".into(),
                 Persistence::AofAlways => "appendonly yes\nappendfsync always".into(),

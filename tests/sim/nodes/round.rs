@@ -141,6 +141,12 @@ impl Round {
         self.operations.iter().any(|(_, other)| other.includes(operation))
     }
 
+    pub fn may_change_roles(&self) -> bool {
+        self.has_fault(|fault| fault == Fault::Promote)
+            || self.has_operation(Operation::Failover)
+            || self.fleet.plan.has_automatic_failover() && !self.faults.is_empty()
+    }
+
     /// Returns the round's victim, or a random node if there is no victim.
     pub fn target(&self, chance: &mut Chance) -> Node {
         self.victim.unwrap_or_else(|| chance.below(self.fleet.plan.nodes() as u64) as Node)

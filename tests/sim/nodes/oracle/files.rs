@@ -35,7 +35,8 @@ impl Aof {
         self.data
     }
 
-    /// Replays what is new. A crash can cut the AOF anywhere, so each transaction must lead to a state that has existed.
+    /// Replays what is new. A crash can cut the AOF anywhere, so each transaction must lead to a state that has existed. Nothing
+    /// counts as durable from a failed fsync on.
     pub fn update(&mut self, host: HostId, view: View, past: &Past) {
         let manifest = String::from_utf8(read(host, view, MANIFEST, 0).unwrap_or_default().1).expect("text");
         let rows = manifest.lines().map(|line| Vec::from_iter(line.split(' '))).filter(|row| row[0] == "file");
@@ -54,6 +55,10 @@ impl Aof {
             if index == self.replayed.len() {
                 self.replayed.push((read(name, usize::MAX).0, 0));
                 self.db = Db(0);
+            }
+            let inode = self.replayed[index].0;
+            if view == View::Durable && kernel::with(|kernel| kernel.disk(host).suspect.contains(&inode)) {
+                return;
             }
             let (bytes, is_base) = (read(name, self.replayed[index].1).1, name.contains(".base."));
             self.replayed[index].1 += if bytes.starts_with(b"REDIS") {

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | a core's store | the reference, once the log has caught up | on ticks, and at each snapshot's cut |
 //! | a replica's reference | a primary's reference at the same offset | before each command |
-//! | a saved or loaded snapshot | the data at a cut | at its fsync or load |
+//! | a saved, loaded or downloaded snapshot | the data at a cut | at its fsync, load or end |
 //! | the durable part of an AOF | a state of a primary, after each transaction | at each fsync |
 //! | migrated slots | the source's reference at the handover | when the target reveals them |
 //!
@@ -36,11 +36,13 @@ use std::sync::Mutex;
 /// The prefix of the keys in database 0 for which [`has_held`] can answer. Their values are increasing numbers.
 pub const PROMISE: &str = "promise";
 
-/// Where a machine keeps a copy. The files count only as far as they would survive a power loss.
+/// Where a machine keeps a copy. `Aof` and `Dump` count only as far as they would survive a power loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {
     Memory,
     Aof,
+    /// The AOF in the page cache, which survives a crash of the process. It is read only on demand.
+    CachedAof,
     Dump,
 }
 
@@ -48,6 +50,7 @@ pub enum Place {
 struct Machine {
     process: Process,
     aof: Aof,
+    cached_aof: Aof,
     dump: Dump,
     /// Whether the process has yet to load its files.
     is_starting: bool,
@@ -68,6 +71,8 @@ fn with<T>(host: HostId, work: impl FnOnce(&mut Machine, &mut Past) -> T) -> T {
 
 /// Records that a machine starts a new process, possibly with another disk.
 pub fn restart(host: HostId) {
+    // A new process cannot know of a failed fsync.
+    kernel::with(|kernel| kernel.disk(host).suspect.clear());
     with(host, |it, _| *it = Machine { held: std::mem::take(&mut it.held), is_starting: true, ..Machine::default() });
     check_disk(host);
 }
@@ -138,7 +143,24 @@ pub fn digest(host: HostId, place: Place) -> Result<u64, String> {
 
 /// Returns whether a [`PROMISE`] key has ever reached `value` in a copy.
 pub fn has_held(host: HostId, place: Place, key: &str, value: u64) -> bool {
-    with(host, |machine, _| machine.held.get(&(place, Name::Key(0, key.into()))) >= Some(&value))
+    with(host, |machine, past| {
+        if place == Place::CachedAof {
+            machine.cached_aof.update(host, View::Cached, past);
+            machine.record_promises(place);
+        }
+        machine.held.get(&(place, Name::Key(0, key.into()))) >= Some(&value)
+    })
+}
+
+/// Returns the slot of each key in a copy.
+pub fn slots(host: HostId, place: Place) -> SlotSet {
+    with(host, |it, _| it.state(place).iter().flat_map(|it| it.entries().values()).filter_map(|it| it.slot).collect())
+}
+
+/// Asserts that a downloaded snapshot has the data at a cut with this offset.
+pub fn check_backup(host: HostId, rdb: &[u8], offset: u64) {
+    let (data, _) = Reference::load(rdb).unwrap_or_else(|error| panic!("a backup is damaged: {error}"));
+    with(host, |_, past| past.check_snapshot("a backup", data.state(), Some(offset)));
 }
 
 pub fn record_acknowledged(host: HostId, key: &str, value: u64) {
@@ -157,6 +179,7 @@ impl Machine {
         match place {
             Place::Memory => self.process.state(),
             Place::Aof => Some(self.aof.state()),
+            Place::CachedAof => Some(self.cached_aof.state()),
             Place::Dump => Some(self.dump.state()),
         }
     }

@@ -1,6 +1,7 @@
 //! The clients of a simulation round (a few seconds of traffic, faults and operator commands). Each client runs one kind of
 //! workload on its own thread, and reconnects whenever it has to. In this file, a *shard* is a primary and its replicas.
 
+mod backup;
 mod cache;
 mod generated;
 mod holds;
@@ -78,6 +79,7 @@ const WORKLOADS: &[Row] = &[
     ("consumer", queues::consume, Target::PrimaryOrProxy, 0..=2),
     ("publisher", messages::publish, Target::Primary, 0..=1),
     ("subscriber", messages::subscribe, Target::Primary, 0..=2),
+    ("backup", backup::run, Target::AnyNode, 0..=1),
     ("observer", holds::run, Target::Primary, 0..=1),
 ];
 
@@ -220,10 +222,17 @@ impl<'a> Session<'a> {
 
     /// Waits for the next reply. Panics if no fault explains its delay, or `RECOVERY_TIMEOUT` after the last fault was removed.
     fn reply(&mut self) -> Result<Value, Lost> {
+        let Some(longest) = self.round.longest_wait() else { return self.eventual_reply() };
+        let reply = self.reply_within(longest);
+        assert!(reply != Err(Lost::Timeout), "node{} does not answer, without a fault", self.node);
+        reply
+    }
+
+    /// Waits for a reply that may depend on other nodes, and so on the end of the operator's work.
+    fn eventual_reply(&mut self) -> Result<Value, Lost> {
         loop {
-            match self.reply_within(self.round.longest_wait().unwrap_or(5 * SECOND)) {
+            match self.reply_within(5 * SECOND) {
                 Err(Lost::Timeout) => {
-                    assert!(self.round.longest_wait().is_none(), "node{} does not answer, without a fault", self.node);
                     assert!(self.round.time_since_healed() < RECOVERY_TIMEOUT, "node{} never answered", self.node)
                 }
                 result => return result,

@@ -4,6 +4,7 @@
 use super::{Session, script, transaction};
 use crate::kernel;
 use crate::nodes::client::{Lost, args};
+use crate::nodes::faults::Fault;
 use crate::nodes::fleet::Node;
 use crate::nodes::operator::Operation;
 use crate::nodes::oracle::{self, PROMISE, Place};
@@ -43,7 +44,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             _ => write,
         };
         let (count, timeout) =
-            (session.chance.below(replicas.len() as u64 + 1), session.chance.pick(&[1, 50, 50, 1500]));
+            (session.chance.below(replicas.len() as u64 + 1), session.chance.pick(&[1, 1, 50, 50, 50, 1500, 0]));
         let wait = args(&match session.chance.below(60) {
             0 => "SAVE".into(),
             1..30 if keeps_aof && plan.syncs_aof() => format!("WAITAOF {} {count} {timeout}", session.chance.below(2)),
@@ -60,6 +61,11 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             && ![Operation::MoveSlot, Operation::MoveKeys].iter().any(|it| round.has_operation(*it))
         {
             oracle::record_acknowledged(round.fleet.host(node), &key, value);
+            // Only an fsync or a failing disk may postpone the write.
+            let is_written = plan.persistence == Persistence::AofNoFsync && keeps_aof && !round.may_change_roles();
+            if is_written && !round.has_fault(|it| it.is_stop() || matches!(it, Fault::FullDisk | Fault::FailingDisk)) {
+                require(1, &[node], Place::CachedAof, "the reply");
+            }
         }
         let on_disk = always_syncs || matches!(policy, AckPolicy::Disk | AckPolicy::ReplicaDisk);
         require(usize::from(on_disk), &[node], Place::Aof, "the reply");
@@ -69,7 +75,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             other.pipeline(&noise)?;
         }
         session.client.send(&Vec::from_iter((!is_pipelined).then(|| wait.clone())))?;
-        let reply = session.reply()?;
+        let reply = session.eventual_reply()?;
         match (reply.kind(), reply.items()) {
             (':', _) => require(reply.text().parse().unwrap(), &replicas, Place::Memory, "WAIT"),
             ('*', [local, remote]) => {
