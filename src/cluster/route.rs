@@ -175,6 +175,12 @@ impl Cluster {
         electable.min(self.view.options().ack_replicas.max(1).into())
     }
 
+    /// Returns whether each electable replica of this node reports in its acknowledgements that it can be elected.
+    #[doc(hidden)]
+    pub fn replicas_report_eligibility(&self) -> bool {
+        !self.view.nodes.replicas_of(self.view.me()).any(|(_, node)| node.is_electable() && node.is_foreign())
+    }
+
     /// Returns whether this shard has used `ack-policy` or `read-policy`, or this node is configured to wait for replicas.
     pub fn is_in_strict_shard(&self) -> bool {
         self.view.is_in_strict_shard()

@@ -95,12 +95,15 @@ fn target_failover_keeps_completed_import() {
 }
 
 #[test]
-fn import_needs_a_connected_replica() {
+fn import_needs_an_electable_replica() {
     let [source, mut target, _third, replica] = cluster(1);
     let (mut client, migrate) =
         (source.connect(), format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
     replica.connect().run_all("CONFIG SET masteruser nobody masterauth wrong");
     target.connect().run_all("CLIENT KILL TYPE replica");
+    // This one cannot be elected, so its copy protects nothing.
+    let follower = Node::start(&["--data-cores", "1", "--replicaof", "127.0.0.1", &target.port().to_string()]);
+    eventually("the follower is in sync", || follower.connect().run("INFO").contains("master_link_status:up"));
     target.connect().run_all("CONFIG SET repl-timeout 4");
     client.run_all("SET {b}key value");
     client.run_all(&migrate);

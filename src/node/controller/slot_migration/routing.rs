@@ -321,14 +321,19 @@ impl Controller {
     /// the import's number, with the `FOR_SLOTS` bit set.
     pub(crate) fn sync_import(&mut self, ticket: u64, acks: usize, outgoing: &mut Outgoing) {
         let (online, required) = (self.replication.online_replicas(), self.replicas_for_import(ticket & !FOR_SLOTS));
-        if online < required {
-            log::warn!("A slot import is waiting for replicas: {online} of {required} are in sync");
+        // A copy protects the keys only on a replica that can be elected.
+        let eligible_only = self.cluster().is_some_and(|cluster| cluster.replicas_report_eligibility());
+        let ineligible = self.replication.count_acks(0, false).0 - self.replication.count_acks(0, eligible_only).0;
+        let needed = required + ineligible;
+        if online < needed {
+            let eligible = online.saturating_sub(ineligible);
+            log::warn!("A slot import is waiting for electable replicas: {eligible} of {required} are in sync");
         }
-        let lacks_replicas = self.replication.replicas().len() < required;
+        let lacks_replicas = self.replication.replicas().len() < needed;
         if let Some(import) = self.migrations.imports.get(ticket & !FOR_SLOTS) {
             import.set_lacks_replicas(lacks_replicas);
         }
-        let replicas = online.max(required);
+        let replicas = online.max(needed);
         if acks < replicas {
             self.with_replication(outgoing, |replication| replication.wait(ticket, replicas, RECHECK_MS, u64::MAX));
         } else if self.aof.is_off() || self.config.choice(key!("appendfsync")) == "no" {
