@@ -105,6 +105,10 @@ impl OldFile {
                 // Keep an unparsable line as a comment.
                 None => file.lines.push([b"# ??? ", line].concat()),
                 Some(row) => {
+                    // The last definition of a user applies, so the current ones must follow all includes.
+                    if row.name == "include" {
+                        file.drop_rest("user");
+                    }
                     file.line_indices.entry(row.name).or_default().push_back(file.lines.len());
                     file.lines.push(line.to_vec());
                 }
@@ -187,6 +191,14 @@ mod tests {
         let always = ["dir ", "save ", "latency-tracking-info-percentiles "];
         let lines = text.lines().filter(|line| !always.iter().any(|start| line.starts_with(start)));
         lines.collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn users_are_written_after_the_last_include() {
+        let users = ["user app on >new", "user ops on"].map(Vec::from).into();
+        let text = Config::default().rewritten(b"user ops on\ninclude users.conf\n", false, users);
+        let lines = str::from_utf8(&text).unwrap().lines().filter(|line| line.contains("user"));
+        assert_eq!(Vec::from_iter(lines), ["include users.conf", "user app on >new", "user ops on"]);
     }
 
     #[test]
