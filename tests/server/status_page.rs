@@ -82,6 +82,10 @@ fn waiting_on_purpose_is_not_a_stall_and_the_history_needs_a_login() {
     let node = Node::start(&["--data-cores 2", "--enable-debug-command yes"]);
     let (mut client, port) = (node.connect(), node.spare_port(0));
     client.run(&format!("CONFIG SET http-port {port}"));
+    let mut tracker = node.connect();
+    tracker.run_all("HELLO 3; CLIENT TRACKING ON; GET tracked");
+    // This input has no reply, and the later invalidation is not one.
+    tracker.send(b"\r\n");
     std::thread::scope(|scope| {
         for line in
             ["BLPOP a 1", "BLPOP b 1", "BLPOP a b c d 1", "XREAD BLOCK 1000 STREAMS s $", "SET k v; WAIT 1 1000"]
@@ -89,6 +93,8 @@ fn waiting_on_purpose_is_not_a_stall_and_the_history_needs_a_login() {
             scope.spawn(|| node.connect().run_all(line));
         }
     });
+    client.run_all("SET tracked 1");
+    assert!(tracker.reply().contains("invalidate"));
     client.run_all("DEBUG SLEEP 1; LATENCY DOCTOR");
     let own = || {
         Vec::from_iter(long_stalls(port).into_iter().filter(|it| it.starts_with("slow_") || it.starts_with("queue")))

@@ -132,7 +132,18 @@ impl Plane {
         self.stats.counters.reads += 1;
         let is_waiting = client.awaits_reply();
         self.stats.probe.received(&mut client.wait, is_waiting);
-        self.memory.clients.mark_changed(client.reference);
+        let reference = client.reference;
+        self.memory.clients.mark_changed(reference);
+        self.consume(at, bytes, bump);
+        // Otherwise, a later push message would count as the reply to input that has none.
+        if let Some(client) = self.clients.get_mut(reference).filter(|client| !client.awaits_reply()) {
+            client.wait.cancel();
+        }
+    }
+
+    #[inline(always)]
+    fn consume(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
+        let client = &mut self.clients[at];
         if client.stall.is_some() || !client.input.is_empty() {
             let rest = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));
             client.input.extend_from_slice(rest);

@@ -19,7 +19,7 @@ const AWAKE_NS: u64 = 1_000_000;
 pub struct Wait(u64, u64);
 
 impl Wait {
-    /// Stops the measurement, because the client has asked to block.
+    /// Stops the measurement, because the client has asked to block, or is owed no reply.
     pub(crate) fn cancel(&mut self) {
         self.0 = 0;
     }
