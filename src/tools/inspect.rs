@@ -63,7 +63,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 /// Prints a report, and returns whether all files are valid. Of a remote series, it downloads only the newest backup.
 fn check(mut location: Location, renames: &Renames) -> super::Result<bool> {
     if matches!(location, Location::Remote(..)) {
-        location = newest_of_series(&location)?.unwrap_or(location);
+        location = newest_of_series(&location, series::Backup::is_finished)?.unwrap_or(location);
     }
     let mut fetcher = Fetcher::default();
     let path = fetcher.fetch(&location)?;
@@ -82,7 +82,7 @@ fn parse_age(text: &str) -> Result<jiff::SignedDuration, &'static str> {
 }
 
 fn check_age(location: &Location, limit: jiff::SignedDuration) -> super::Result<bool> {
-    let backup = series::newest(location)?;
+    let backup = series::newest(location, series::Backup::is_complete)?;
     let started = backup.manifest.started.parse().map_err(|_| backup.folder.explain("its start time is invalid"))?;
     let age = jiff::SignedDuration::from_secs(jiff::Timestamp::now().duration_since(started).as_secs());
     let verdict = if age.abs() > limit { ": check the job that makes the backups" } else { "" };

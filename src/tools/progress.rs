@@ -46,19 +46,22 @@ impl Progress {
     }
 }
 
-/// Polls `pending` until it returns `None`. Until then, it returns a status message. Fails if that message stays the same for
-/// `STEP_TIMEOUT`.
+/// Polls `pending` until it returns `None`. Until then, it returns a status message. Fails if that message stays the same, or
+/// alternates among a few, for `STEP_TIMEOUT`.
 pub fn wait_while(pending: impl FnMut() -> Result<Option<String>>) -> Result {
     wait_at_most(STEP_TIMEOUT, pending)
 }
 
 /// Like [`wait_while`], with another timeout.
 pub fn wait_at_most(timeout: Duration, mut pending: impl FnMut() -> Result<Option<String>>) -> Result {
-    let (mut progress, mut since, mut previous) = (Progress::start(), Instant::now(), String::new());
+    const REMEMBERED: usize = 8;
+    let (mut progress, mut since, mut recent) = (Progress::start(), Instant::now(), Vec::new());
     while let Some(status) = pending()? {
         progress.report(&status);
-        if status != previous {
-            (since, previous) = (Instant::now(), status);
+        if !recent.contains(&status) {
+            since = Instant::now();
+            recent.insert(0, status);
+            recent.truncate(REMEMBERED);
         } else if since.elapsed() > timeout {
             return Err(format!("no progress for {} s: {status}", timeout.as_secs()));
         }
@@ -102,4 +105,15 @@ pub fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> Result<R>
     };
     std::thread::scope(|scope| (0..THREADS.min(items.len())).for_each(|_| _ = scope.spawn(run)));
     results.into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alternating_statuses_are_not_progress() {
+        let mut statuses = ["up", "down"].into_iter().cycle().take(20).map(String::from);
+        assert_eq!(wait_at_most(Duration::ZERO, || Ok(statuses.next())), Err("no progress for 0 s: up".into()));
+    }
 }

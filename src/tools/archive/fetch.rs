@@ -71,13 +71,13 @@ impl Fetcher {
     }
 }
 
-/// Returns the newest complete backup if `location` is a series, and has no data files of its own.
-pub fn newest_of_series(location: &Location) -> Result<Option<Location>> {
+/// Returns the newest wanted backup if `location` is a series, and has no data files of its own.
+pub fn newest_of_series(location: &Location, is_wanted: fn(&series::Backup) -> bool) -> Result<Option<Location>> {
     let entries = match location {
         Location::Local(path) if !path.is_dir() => return Ok(None),
         _ => location.list()?,
     };
     let is_series =
         series::names(&entries).next().is_some() && !entries.iter().any(|name| has_extension(Path::new(name), "rdb"));
-    is_series.then(|| series::newest(location).map(|backup| backup.folder)).transpose()
+    is_series.then(|| series::newest(location, is_wanted).map(|backup| backup.folder)).transpose()
 }

@@ -26,8 +26,12 @@ impl Backup {
         }))
     }
 
+    pub fn is_finished(&self) -> bool {
+        self.manifest.parts.is_some()
+    }
+
     /// Returns whether it was finished, and still has all its files.
-    fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.manifest.parts.as_ref().is_some_and(|parts| {
             parts
                 .iter()
@@ -70,11 +74,11 @@ fn open(series: &Location, name: &str) -> Option<Backup> {
     Backup::find(series.join(name)).inspect_err(|error| print(format!("warning: skipped {error}"))).ok()?
 }
 
-/// Returns the newest complete backup of a series, or the backup that `location` itself is.
-pub fn newest(location: &Location) -> Result<Backup> {
+/// Returns the newest wanted backup of a series, or the backup that `location` itself is.
+pub fn newest(location: &Location, is_wanted: fn(&Backup) -> bool) -> Result<Backup> {
     let (own, entries) = (Backup::find(location.clone())?, location.list()?);
     let mut backups = own.into_iter().chain(names(&entries).filter_map(|name| open(location, name)));
-    backups.find(Backup::is_complete).ok_or_else(|| location.explain("found no complete backup"))
+    backups.find(is_wanted).ok_or_else(|| location.explain("found no complete backup"))
 }
 
 /// Returns the backups of `origin` that are obsolete once the backup `new` is complete, if `keep` are to remain.

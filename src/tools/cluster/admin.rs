@@ -32,6 +32,7 @@ fn subcommand(name: &'static str, about: &'static str, actions: &'static str) ->
 pub struct Profile {
     users: BTreeMap<String, report::Item>,
     settings: model::Settings,
+    version: Option<[String; 2]>,
 }
 
 impl Profile {
@@ -39,17 +40,32 @@ impl Profile {
         Profile {
             users: acl::items(node).unwrap_or_default(),
             settings: model::settings(node, "*").unwrap_or_default(),
+            version: node.info().ok().map(|it| ["coreslot_version", "redis_version"].map(|name| it.text(name).into())),
         }
     }
 
-    /// Returns the names of the users and of the shared settings that differ in `later`.
-    pub fn changes(&self, later: &Profile) -> [Vec<&str>; 2] {
-        let users = self.users.iter().filter(|(name, user)| later.users.get(*name) != Some(user));
+    /// Returns the users that differ in `later`, and the lesser differences: shared settings, and the commands of users after an
+    /// upgrade, which can add commands to a category.
+    pub fn changes(&self, later: &Profile) -> [Vec<String>; 2] {
+        let rest = |user: &report::Item| {
+            (
+                String::from_iter(user.text.split([' ', ')']).filter(|it| !it.starts_with(['+', '-']))),
+                user.secrets.clone(),
+            )
+        };
+        let changed = self.users.iter().filter(|(name, user)| later.users.get(*name) != Some(user));
+        let (upgraded, users): (Vec<_>, Vec<_>) = changed.partition(|(name, user)| {
+            self.version != later.version && later.users.get(*name).map(rest) == Some(rest(user))
+        });
+        let commands = upgraded.iter().map(|(name, _)| format!("the commands of the user {name}"));
         let settings = self
             .settings
             .iter()
             .filter(|(name, value)| model::is_shared(name) && later.settings.get(*name).is_some_and(|it| it != *value));
-        [users.map(|(name, _)| name.as_str()).collect(), settings.map(|(name, _)| name.as_str()).collect()]
+        [
+            users.iter().map(|(name, _)| name.to_string()).collect(),
+            settings.map(|(name, _)| name.clone()).chain(commands).collect(),
+        ]
     }
 }
 
@@ -124,4 +140,21 @@ fn call(node: &Member, command: &str, arguments: &[String]) -> Result {
         "{command} failed on {node}: {}",
         private.fold(error, |error, it| error.replace(&format!("'{it}'"), "'...'"))
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_upgrade_may_change_the_commands_of_a_user() {
+        let profile = |version: &str, text: &str| Profile {
+            users: [("app".into(), report::Item { text: text.into(), secrets: Default::default() })].into(),
+            settings: Default::default(),
+            version: Some([version.into(), String::new()]),
+        };
+        let changes = |version, text| profile("1", "on ~a* +@read").changes(&profile(version, text)).map(|it| it.len());
+        assert_eq!(changes("2", "on ~a* +@read +@json"), [0, 1]);
+        assert_eq!([changes("1", "on ~a* +@read +@json"), changes("2", "on ~b* +@read")], [[1, 0]; 2]);
+    }
 }

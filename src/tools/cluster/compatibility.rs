@@ -111,7 +111,7 @@ fn is_set(node: &Member, name: &str) -> bool {
 }
 
 /// Returns the reasons why the ACL users of `old` could not work on `new`.
-fn user_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
+pub fn user_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
     let (old_info, new_info, mut problems) = (old.info()?, new.info()?, Vec::new());
     match users(old).and_then(|own| Ok((own, users(new)?))) {
         Err(error) => print(format!("warning: the users were not compared: {error}")),

@@ -3,6 +3,7 @@
 mod monitor;
 
 use super::admin::Profile;
+use super::compatibility::user_problems;
 use super::member::{Access, Member, take_over};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, force, option, refuse, seconds, switch, value};
@@ -94,16 +95,20 @@ fn roll(options: &ArgMatches, monitor: &mut Monitor, id: &str) -> Result {
         .filter(|_| is_primary)
         .min_by_key(|peer| peer.setting("cluster-replica-no-failover").as_deref() == Some("yes"));
     match heir {
-        Some(heir) => promote(monitor, heir, &node, &peers)?,
+        Some(heir) => {
+            // An earlier run may have stopped at this replica.
+            refuse(options, user_problems(&node, heir)?)?;
+            promote(monitor, heir, &node, &peers)?
+        }
         None if is_primary && !options.get_flag("force") => return Err("it no longer has a replica".into()),
         None => {}
     }
     let (run_id, before) = (node.field("INFO server", "run_id")?, Profile::read(&node));
     execute(&value::<String>(options, "exec"), &node)?;
     let (node, peers) = monitor.healthy_shard(id, Some(&run_id))?;
-    let [users, settings] = before.changes(&Profile::read(&node));
-    if !settings.is_empty() {
-        print(format!("warning: the restart has changed {}", settings.join(", ")));
+    let [users, others] = before.changes(&Profile::read(&node));
+    if !others.is_empty() {
+        print(format!("warning: the restart has changed {}", others.join(", ")));
     }
     let lost = |name| format!("the restart has removed or changed the user {name}: save it with coreslot cluster acl");
     refuse(options, users.iter().map(lost).collect())?;

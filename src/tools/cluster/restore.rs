@@ -17,6 +17,7 @@ use crate::tools::archive::file::DataFile;
 use crate::tools::archive::location::Location;
 use crate::tools::archive::manifest::{self, Part};
 use crate::tools::archive::renames::Renames;
+use crate::tools::archive::series::Backup;
 use crate::tools::archive::sources::{self, Source};
 use crate::tools::progress::{in_parallel, print};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
@@ -82,7 +83,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let locations = options.get_many::<PathBuf>("SOURCE").into_iter().flatten().map(|path| Location::parse(path));
     let (locations, mut fetcher) = (locations.collect::<Result<Vec<_>>>()?, Fetcher::default());
     let mut target = Router::new(&access.entry(options)?)?;
-    let fetch = |location: &Location| match newest_of_series(location)? {
+    let fetch = |location: &Location| match newest_of_series(location, Backup::is_complete)? {
         Some(newest) => Err(format!("{location} is a series of backups: name one, such as the newest, {newest}")),
         None => fetcher.fetch(location),
     };

@@ -104,6 +104,9 @@ fn replicas_are_backed_up_to_s3_and_restore_equal() {
     fails(run(format!("backup {} {}", at(&old[0]), url(own))), "never overwritten");
     prints(run(format!("restore {} {}", at(&new[0]), url(own))), "restored 2300 keys");
     assert_eq!(contents(&new, "old:*"), contents(&old, "old:*"));
+    // An older backup must not hide the damage.
+    fs::remove_file(own.join("backup-0001.rdb")).unwrap();
+    fails(s3.run("check s3://bucket/nightly"), "backup-0001.rdb");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::fleet::*;
 use super::{ARGS, tool};
 use crate::common::client::Client;
 use crate::common::writer::Writer;
-use crate::common::{Node, program};
+use crate::common::{Node, eventually, program};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -78,11 +78,34 @@ fn it_stops_if_a_restart_loses_a_user() {
     let mut nodes = [(); 2].map(|()| Node::start(&ARGS));
     tool("create --replicas 1", &nodes).unwrap();
     nodes.iter().for_each(|node| node.connect().run_all("ACL SETUSER unsaved on"));
+    eventually("the primary is clearly older", || nodes[0].info("uptime_in_seconds").parse::<u64>().unwrap() > 4);
     let mut command = Command::new(program());
     command.args(["cluster", "restart", &plain(&nodes[0]), "--exec", "redis-cli -p $CORESLOT_PORT shutdown"]);
     let running = std::thread::spawn(move || outcome(&mut command));
     nodes[1].wait();
     nodes[1].relaunch(&ARGS);
     fails(running.join().unwrap(), "changed the user unsaved");
+    // A resumed run skips that replica, and must not promote it.
+    let started = jiff::Timestamp::now().as_second() - nodes[1].info("uptime_in_seconds").parse::<i64>().unwrap() - 2;
+    let since = jiff::Timestamp::from_second(started).unwrap();
+    fails(tool(&format!("restart --exec true --wait 5 --started-before {since}"), &nodes[..1]), "user unsaved");
     assert!(is_primary(&nodes[0]));
+}
+
+#[test]
+fn it_stops_at_a_node_that_keeps_restarting() {
+    let mut nodes = [(); 2].map(|()| Node::start(&ARGS));
+    tool("create --replicas 1", &nodes).unwrap();
+    let mut command = Command::new(program());
+    command.args(["cluster", "restart", &plain(&nodes[0]), "--exec", "redis-cli -p $CORESLOT_PORT shutdown"]);
+    let running = std::thread::spawn(move || outcome(&mut command));
+    nodes[1].wait();
+    // The replica cannot synchronize, so it never becomes healthy.
+    let broken = [&ARGS[..], &["--masteruser", "nobody", "--masterauth", "wrong"]].concat();
+    for _ in (0..30).take_while(|_| !running.is_finished()) {
+        nodes[1].relaunch(&broken);
+        std::thread::sleep(Duration::from_secs(1));
+        kill(&mut nodes[1]);
+    }
+    fails(running.join().unwrap(), "restarted again");
 }

@@ -23,9 +23,13 @@ pub fn run(options: &ArgMatches, source: &Member, new: &Member) -> Result {
     if !options.get_flag("copy") || source.row_of(&new.id)?.is_some() {
         return Ok(());
     }
-    let (wanted, libraries, mut users) = (model::settings(source, "*")?, source.libraries()?, model::rules(source)?);
+    let (wanted, mut libraries, mut users) =
+        (model::settings(source, "*")?, source.libraries()?, model::rules(source)?);
     let (settings, [theirs, own]) = (differences(&wanted, new)?, [acl::items(source)?, acl::items(new)?]);
     users.retain(|name, _| name == "default" || theirs.get(name) != own.get(name));
+    // An earlier run may have copied settings under which a node without replicas rejects FUNCTION LOAD.
+    let loaded = new.libraries()?;
+    libraries.retain(|name, code| loaded.get(name) != Some(code));
     let verb = if options.get_flag("dry-run") { "would copy" } else { "copying" };
     for (kind, names) in [
         ("settings", Vec::from_iter(settings.keys())),
@@ -43,19 +47,27 @@ pub fn run(options: &ArgMatches, source: &Member, new: &Member) -> Result {
         return Ok(());
     }
     libraries.values().try_for_each(|code| new.load_library(code, true))?;
-    let set_user = |name: &str, rules: &[String]| {
-        call(new, "ACL SETUSER", &[&[name.into(), "reset".into(), "resetchannels".into()], rules].concat())
-    };
     // The default user goes last: the tool may be logged in as it, and `requirepass` replaces its passwords.
     let default = users.remove("default");
-    users.iter().try_for_each(|(name, rules)| set_user(name, rules))?;
+    users.iter().try_for_each(|(name, rules)| set_user(new, name, rules))?;
     // Other defaults follow `maxmemory`, and need not be set afterwards.
     config::send(new, &settings.into_iter().filter(|(name, _)| name == "maxmemory").collect())?;
     config::send(new, &differences(&wanted, new)?)?;
-    default.map_or(Ok(()), |rules| set_user("default", &rules))?;
+    default.map_or(Ok(()), |rules| set_user(new, "default", &rules))?;
     new.disconnect();
     let saved = saving(new, true, true).and_then(|commands| commands.iter().try_for_each(|it| new.call(it).map(drop)));
     saved.unwrap_or_else(|error| print(format!("warning: the copy lasts only until a restart, because {error}")));
+    Ok(())
+}
+
+/// Defines a user, without the rules for commands that the node does not have.
+fn set_user(node: &Member, name: &str, rules: &[String]) -> Result {
+    let mut words = [&[name.into(), "reset".into(), "resetchannels".into()], rules].concat();
+    while let Err(error) = call(node, "ACL SETUSER", &words) {
+        let is_unknown = |rule: &String| rule.starts_with(['+', '-']) && error.contains(&format!("'{rule}': Unknown"));
+        let unknown = words.remove(words.iter().rposition(is_unknown).ok_or_else(|| error.clone())?);
+        print(format!("warning: the user {name} lacks the rule {unknown} on {node}, which does not know that name"));
+    }
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use crate::tools::Result;
 use crate::tools::cluster::member::{Member, Row};
 use crate::tools::cluster::survey::Survey;
 use crate::tools::progress::{size, wait_at_most};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const WITNESSES: usize = 12;
@@ -29,15 +30,24 @@ impl Monitor {
 
     /// Returns the node `id` and the others of its shard, once all are healthy. The node's process must not be `old_run_id`.
     pub fn healthy_shard(&mut self, id: &str, old_run_id: Option<&str>) -> Result<(Member, Vec<Member>)> {
-        let mut shard = Err(String::new());
+        let (mut shard, mut runs) = (Err(String::new()), BTreeSet::new());
         wait_at_most(self.timeout, || {
-            shard = self.inspect(id, old_run_id);
+            shard = self.inspect(id, old_run_id, &mut runs);
+            if runs.len() > 1 {
+                return Err("it has restarted again, and may be crashing: see its log".into());
+            }
             Ok(shard.as_ref().err().cloned())
         })?;
         shard
     }
 
-    fn inspect(&mut self, id: &str, old_run_id: Option<&str>) -> Result<(Member, Vec<Member>)> {
+    /// Adds the run ID of a new process to `runs`.
+    fn inspect(
+        &mut self,
+        id: &str,
+        old_run_id: Option<&str>,
+        runs: &mut BTreeSet<String>,
+    ) -> Result<(Member, Vec<Member>)> {
         let witness = self.witnesses.iter().find(|it| it.id != id).unwrap_or(&self.witnesses[0]);
         let (rows, access) = (witness.all_rows()?, witness.access().clone().with_timeout(PROBE_TIMEOUT));
         let connect = |row: &Row| match access.member(&row.address) {
@@ -46,9 +56,11 @@ impl Monitor {
             _ => Err(format!("another node has the address of {}: a restart must keep nodes.conf", row.id)),
         };
         let node = connect(rows.iter().find(|row| row.id == id).ok_or("it has left the cluster")?)?;
-        if Some(&*node.field("INFO server", "run_id")?) == old_run_id {
+        let run_id = node.field("INFO server", "run_id")?;
+        if Some(&*run_id) == old_run_id {
             return Err(format!("{node} has not restarted"));
         }
+        runs.insert(run_id);
         self.witnesses.iter_mut().filter(|it| it.id == id).for_each(|it| *it = node.clone());
         check_node(&node)?;
         let shard_of = |row: &Row| row.primary.clone().unwrap_or(row.id.clone());
