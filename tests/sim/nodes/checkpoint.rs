@@ -4,6 +4,7 @@
 use super::client::{self, Fields};
 use super::faults::Fault;
 use super::fleet::{Fleet, Node, eventually};
+use super::focus::Focus;
 use super::history::{Guarantees, Key, Values};
 use super::loss::Protection;
 use super::operator::Operation;
@@ -202,6 +203,9 @@ impl Checkpoints {
                 .nodes()
                 .for_each(|node| eventually("outdated keys are deleted", || delete_outdated_keys(fleet, node)));
         }
+        if plan.focus == Some(Focus::Cores) {
+            fleet.run_until_ok(0, &format!("CONFIG SET data-cores {}", chance.within(3..=4)));
+        }
         let layout = converge(fleet);
         assert!(!round.faults.is_empty() || round.time_since_healed() < CALM_RECOVERY, "the nodes converged late");
         let values = ledger::read_values(fleet, &layout, round.number);
@@ -236,7 +240,7 @@ impl Checkpoints {
             // A slow fsync can outlast its fault.
             kernel::sleep(SLOWEST_DISK_CALL.saturating_sub(round.time_since_healed()));
         }
-        check_confirmations(fleet, &layout);
+        check_idle_writes(fleet, &layout, chance);
         if plan.persistence == Persistence::Snapshots && plan.saves_often && !round.may_change_roles() {
             layout.primaries.iter().for_each(|node| await_automatic_save(fleet, *node));
         }
@@ -306,16 +310,26 @@ fn check_foreign_keys(fleet: &Fleet, layout: &Layout) {
     }
 }
 
-/// Checks that healthy nodes confirm a write in each way that their settings allow.
-fn check_confirmations(fleet: &Fleet, layout: &Layout) {
-    let replicas = fleet.plan.replicas;
-    let wait = if fleet.plan.syncs_aof() { "WAITAOF 1" } else { "WAIT" };
-    for (tag, owner) in TAGS.iter().zip(&layout.owners).step_by(2) {
-        let mut client = fleet.connect(*owner).expect("a healthy node");
-        for line in [format!("SET {{{tag}}}probe 1"), format!("{wait} {replicas} 0")] {
-            let reply = client.run(&line);
-            assert!(reply.as_ref().is_ok_and(|it| !it.is_error()), "node{owner} answers {line} with {reply:?}");
-        }
+/// Sends single writes to idle nodes, where no other traffic can make up for a lost wake-up. The first must be confirmed. Nothing
+/// asks for the second, which must still reach the replicas, and the disk in [`check_files`].
+fn check_idle_writes(fleet: &Fleet, layout: &Layout, chance: &mut Chance) {
+    let tag = chance.below(TAGS.len() as u64) as usize;
+    let (owner, key) = (layout.owners[tag], format!("{}{{{}}}idle", oracle::PROMISE, TAGS[tag]));
+    let mut client = fleet.connect(owner).expect("a healthy node");
+    let mut run = |line: String| {
+        let reply = client.run(&line);
+        assert!(reply.as_ref().is_ok_and(|it| !it.is_error()), "node{owner} answers {line} with {reply:?}");
+    };
+    run(format!("SET {key} {}", kernel::now()));
+    run(format!("{} {} 0", if fleet.plan.syncs_aof() { "WAITAOF 1" } else { "WAIT" }, fleet.plan.replicas));
+    let longest = chance.pick(&[MS, TICK]);
+    kernel::sleep(chance.below(longest));
+    let value = kernel::now();
+    run(format!("SET {key} {value}"));
+    for replica in fleet.siblings(owner) {
+        let has_write = || oracle::has_held(fleet.host(replica), Place::Memory, &key, value);
+        (0..5).take_while(|_| !has_write()).for_each(|_| kernel::sleep(TICK / 5));
+        assert!(has_write(), "node{replica} does not get the write of an idle primary");
     }
 }
 

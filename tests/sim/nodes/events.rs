@@ -56,7 +56,7 @@ impl Events {
         if plan.has_slow_links && chance.once_in(3) {
             return Events::slow_transfer(plan, layout, start, chance);
         }
-        if plan.shards > 1 && chance.once_in(6) {
+        if plan.shards > 1 && chance.once_in(4) {
             return Events::cut_handover(layout, start, chance);
         }
         if plan.has_automatic_failover() && chance.once_in(5) {
@@ -136,12 +136,16 @@ impl Events {
         Events { faults, operations, victim: Some(victim), source, durations: Durations::UntilEnd, end }
     }
 
-    /// One end of an atomic migration is cut off or stops at the handover, for longer than the other end waits.
+    /// One end of an atomic migration is cut off or stops at the handover, for less or more time than the other end waits.
     fn cut_handover(layout: &Layout, start: u64, chance: &mut Chance) -> Events {
-        use Fault::{BlockBus, Crash, Isolate, Pause, PowerLoss, SlowDisk};
+        use Fault::*;
         let (began, [victim, source]) = (start + 100 * MS, [(); 2].map(|()| chance.pick(&layout.primaries)));
-        let faults = vec![(began, chance.pick(&[BlockBus, BlockBus, Isolate, Pause, SlowDisk, Crash, PowerLoss]))];
-        let (operations, end) = (vec![(began, Operation::MoveSlot)], began + chance.pick(&[SECOND, 4 * SECOND]));
+        let (fault, length) = match chance.once_in(3) {
+            true => (chance.pick(&[BlockMigration, BlockMigration, BlockReplication]), 400 * MS),
+            false => (chance.pick(&[BlockBus, BlockBus, Isolate, Pause, SlowDisk, Crash, PowerLoss]), 4 * SECOND),
+        };
+        let (faults, operations) = (vec![(began, fault)], vec![(began, Operation::MoveSlot)]);
+        let end = began + chance.pick(&[SECOND, length]);
         Events { faults, operations, victim: Some(victim), source, durations: Durations::FromHandover, end }
     }
 

@@ -37,6 +37,8 @@ pub enum Fault {
     OneWayPartition,
     Split,
     BlockReplication,
+    /// The node's migrations stall, while the cluster bus works.
+    BlockMigration,
     BlockBus,
     ResetConnections,
     PacketLoss,
@@ -79,7 +81,7 @@ impl Fault {
         add_if(plan.nodes() > 1, &[Isolate, OneWayPartition, Split, PacketLoss, SlowLink]);
         add_if(plan.replicas > 0, &[BlockReplication; 6]);
         add_if(plan.replicas > 0 && plan.shards == 1, &[Promote; 8]);
-        add_if(plan.shards > 1, &[BlockBus, Crash, CleanRestart]);
+        add_if(plan.shards > 1, &[BlockBus, BlockMigration, Crash, CleanRestart]);
         add_if(plan.shards > 2 && !has_one_victim, &[SwapAddresses, SwapAddresses]);
         add_if(plan.has_automatic_failover() && has_one_victim, &[ReturnEmpty, ReturnEmpty]);
         choices
@@ -246,6 +248,15 @@ impl<'a> Injector<'a> {
                 self.block(&[near, vec![node]].concat(), &far, None, false)
             }
             Fault::BlockReplication => self.block(&[node], &self.fleet.siblings(node), Some(PORT), false),
+            Fault::BlockMigration => {
+                let siblings = self.fleet.siblings(node);
+                self.block(
+                    &[node],
+                    &Vec::from_iter(others.into_iter().filter(|it| !siblings.contains(it))),
+                    Some(PORT),
+                    false,
+                )
+            }
             Fault::BlockBus => self.block(&[node], &others, Some(BUS_PORT), false),
             Fault::ResetConnections => {
                 self.disrupt(node);

@@ -23,7 +23,7 @@ impl Focus {
     pub fn deployments(focus: Option<Focus>) -> &'static [(bool, usize, usize)] {
         match focus {
             Some(Focus::Persistence) => &[(false, 1, 0), (false, 1, 0), (true, 1, 0), (false, 1, 1)],
-            Some(Focus::Replication) => &[(false, 1, 1), (false, 1, 1), (false, 1, 2), (false, 1, 2), (true, 1, 1)],
+            Some(Focus::Replication) => &[(false, 1, 1), (false, 1, 1), (false, 1, 2), (true, 1, 2), (true, 1, 1)],
             Some(Focus::Migration) => &[(true, 2, 0), (true, 2, 0), (true, 3, 0), (true, 3, 1), (true, 3, 1)],
             Some(Focus::Cores) => &[(false, 1, 0), (false, 1, 0), (false, 1, 1), (true, 1, 0)],
             None => &[(true, 1, 2), (true, 3, 1), (true, 3, 1), (true, 3, 1), (true, 3, 2)],
@@ -61,6 +61,7 @@ impl Focus {
             ],
             Focus::Migration => &[
                 BlockBus,
+                BlockMigration,
                 BlockReplication,
                 ResetConnections,
                 PacketLoss,

@@ -35,6 +35,9 @@ pub fn begin_round(round: &Round) {
     IS_CALM.store(round.faults.is_empty(), Ordering::Relaxed);
     MAY_FLUSH.store(round.flushes || round.has_operation(Operation::FlushDatabase), Ordering::Relaxed);
     oracle::begin_round(round.copies_of_imports());
+    let fleet = &round.fleet;
+    let watched = fleet.nodes().filter(|_| round.keeps_all_writes());
+    oracle::watch_writers(watched.map(|node| (fleet.host(node), node % fleet.plan.shards)).collect());
 }
 
 fn on_event(event: Event<'_>) {

@@ -146,7 +146,7 @@ impl Plan {
         let common = plan.common_config(chance);
         plan.configs = (0..plan.nodes()).map(|_| common.clone() + &choose_tunables(chance)).collect();
         if focus == Some(Focus::Cores) {
-            plan.configs[0] += "data-cores 4\n";
+            plan.configs[0] += chance.pick(&["data-cores 4\n", "data-cores 4\n", "data-cores 1\n"]);
         }
         if chance.once_in(10) {
             let node = chance.below(plan.nodes() as u64) as usize;

@@ -147,6 +147,17 @@ impl Round {
             || self.fleet.plan.has_automatic_failover() && !self.faults.is_empty()
     }
 
+    /// Returns whether no fault of this round can make a node discard a write, even one that it has not acknowledged.
+    pub fn keeps_all_writes(&self) -> bool {
+        use Fault::*;
+        let may_elect = self.fleet.plan.has_automatic_failover() && self.fleet.plan.times_out();
+        !self.has_fault(|fault| match fault {
+            SlowThread | SlowLink | LowMemory | BlockReplication | BlockMigration => false,
+            SlowDisk | SlowBusCore | PacketLoss | ResetConnections => may_elect,
+            _ => true,
+        })
+    }
+
     /// Returns the round's victim, or a random node if there is no victim.
     pub fn target(&self, chance: &mut Chance) -> Node {
         self.victim.unwrap_or_else(|| chance.below(self.fleet.plan.nodes() as u64) as Node)

@@ -7,6 +7,7 @@
 //! | a replica's reference | a primary's reference at the same offset | before each command |
 //! | a saved, loaded or downloaded snapshot | the data at a cut | at its fsync, load or end |
 //! | the durable part of an AOF | a state of a primary, after each transaction | at each fsync |
+//! | a new primary's data | its predecessor's, unless a fault allows a loss | at each write |
 //! | migrated slots | the source's reference at the handover | when the target reveals them |
 //!
 //! It runs inside the nodes' threads, and takes no simulated time.
@@ -18,6 +19,7 @@ mod past;
 mod process;
 mod reference;
 mod state;
+mod writers;
 
 use super::coverage;
 use crate::kernel::disk::View;
@@ -32,6 +34,7 @@ use reference::Reference;
 use state::{Entry, Name, State};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use writers::Writers;
 
 /// The prefix of the keys in database 0 for which [`has_held`] can answer. Their values are increasing numbers.
 pub const PROMISE: &str = "promise";
@@ -110,6 +113,11 @@ pub fn begin_round(copies: Vec<Copies>) {
         .flat_map(|(machines, _)| machines.values_mut())
         .for_each(|it| it.acknowledged.clear());
     *REQUIRED_COPIES.lock().unwrap() = copies;
+}
+
+/// Requires that no write is dropped from now on, among the machines whose shards are given.
+pub fn watch_writers(shards: BTreeMap<HostId, usize>) {
+    ORACLE.lock().unwrap().get_or_insert_default().1.writers = Writers::new(shards);
 }
 
 /// Runs before the slots are revealed, because their keys can expire from then on.
@@ -199,8 +207,11 @@ impl Machine {
         match event {
             Event::Data(occasion, data) => self.inspect(host, occasion, data, past),
             Event::Changed(args) => coverage::count_write(args),
-            Event::Untracked => process.reset(None),
-            Event::Logged(db, commands, end) => process.log(db, commands, end, past),
+            Event::Untracked => {
+                process.reset(None);
+                past.writers.lose_track(host);
+            }
+            Event::Logged(db, commands, end) => process.log(host, db, commands, end, past),
             Event::Applied(stream, end) => {
                 process.follow(stream, end, past);
                 self.record_promises(Place::Memory);
@@ -215,10 +226,14 @@ impl Machine {
             }
             Event::Exported(slots) => {
                 past.add_export(process.state().expect("a migration source logs its changes").clone());
+                past.writers.export(host, slots);
                 process.journal.count_exported(slots);
             }
             Event::Imported(slots) => process.finish_import(slots),
-            Event::Claimed(slots) => process.claim(slots),
+            Event::Claimed(slots) => {
+                process.claim(slots);
+                past.writers.claim(slots);
+            }
             Event::Promoted => process.journal.count_promotion(),
         }
     }

@@ -2,6 +2,7 @@
 
 use super::reference::Logged;
 use super::state::{Entry, State};
+use super::writers::Writers;
 use coreslot::base::ids::Db;
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64;
@@ -17,6 +18,7 @@ pub struct Past {
     cuts: BTreeMap<u64, (State, Vec<u64>)>,
     /// The state of each migration source after its last change.
     exports: Vec<State>,
+    pub writers: Writers,
 }
 
 impl Past {

@@ -4,7 +4,7 @@ use super::journal::Journal;
 use super::past::Past;
 use super::reference::{self, Logged, Reference};
 use super::state::{Entry, Name, State};
-use crate::kernel::{self, MS};
+use crate::kernel::{self, HostId, MS};
 use crate::nodes::coverage;
 use coreslot::base::ids::Db;
 use coreslot::data::store::Stores;
@@ -57,12 +57,14 @@ impl Process {
     }
 
     /// Replays a part of a primary's log.
-    pub fn log(&mut self, db: Db, commands: &[u8], end: Option<u64>, past: &mut Past) {
+    pub fn log(&mut self, host: HostId, db: Db, commands: &[u8], end: Option<u64>, past: &mut Past) {
         for command in reference::parse(commands) {
             let Some(before) = self.state() else { return };
             let offset = end.map(|end| end - command.rest as u64);
             offset.into_iter().for_each(|offset| past.add_command(before, &command, offset, db));
-            self.apply(db, &command, offset);
+            let digest = before.digest();
+            let changes = self.apply(db, &command, offset);
+            past.writers.record(host, digest, self.state().expect("checked above"), &changes);
             self.is_in_transaction = command.is("multi") || self.is_in_transaction && !command.is("exec");
             self.state().filter(|_| !self.is_in_transaction).into_iter().for_each(|state| past.add_state(state));
         }
@@ -80,7 +82,7 @@ impl Process {
         }
     }
 
-    fn apply(&mut self, db: Db, command: &Logged<'_>, offset: Option<u64>) {
+    fn apply(&mut self, db: Db, command: &Logged<'_>, offset: Option<u64>) -> Vec<(Name, Entry)> {
         let reference = self.reference.as_mut().expect("checked by the caller");
         let changes = reference.apply(db, command);
         self.expected.retain(|(name, entry)| reference.state().get(name) != *entry);
@@ -88,6 +90,7 @@ impl Process {
             coverage::count_keyless_write(&command.args);
         }
         changes.iter().for_each(|(name, entry)| self.journal.record(name, entry, offset));
+        changes
     }
 
     /// Compares one core's store with the reference, unless that was done recently.

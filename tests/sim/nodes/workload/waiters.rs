@@ -2,6 +2,7 @@
 //! traffic uses those keys, so a lost wake-up or element cannot be hidden by a later one.
 
 use super::{Session, transaction};
+use crate::kernel::{self, US};
 use crate::nodes::client::{Lost, args};
 use crate::nodes::round::TAGS;
 use crate::nodes::value::Value;
@@ -39,8 +40,6 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             // A waiter that has timed out must not take the element.
             rival.pipeline(&[args(&format!("BLPOP {key} {second} 0.001"))])?;
         }
-        session.client.send(&[expand(block, &key)])?;
-        session.pause_across_event();
         let mut commands = match session.chance.below(6) {
             0 => transaction(vec![expand(add, &key), args(&format!("DEL {third}"))]),
             1 => vec![expand(add, &third), args(&format!("RENAME {third} {key}"))],
@@ -54,7 +53,17 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         if session.chance.once_in(6) {
             commands.insert(0, args(&format!("CLIENT UNBLOCK {}", id.text())));
         }
-        if other.pipeline(&commands)?.iter().any(has_error) {
+        if session.chance.once_in(2) {
+            // The write is in flight while the client begins to wait.
+            other.client.send(&commands)?;
+            kernel::sleep(session.chance.below(40 * US));
+            session.client.send(&[expand(block, &key)])?;
+        } else {
+            session.client.send(&[expand(block, &key)])?;
+            session.pause_across_event();
+            other.client.send(&commands)?;
+        }
+        if commands.iter().map(|_| other.reply()).collect::<Result<Vec<_>, _>>()?.iter().any(has_error) {
             break;
         }
         let reply = session.reply()?;
