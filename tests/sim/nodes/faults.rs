@@ -339,8 +339,7 @@ impl<'a> Injector<'a> {
             let has_exited = self.fleet.exit_status(node).is_some();
             assert!(has_exited || self.round.risks().has_bad_disk(node), "node{node} does not shut down");
             stop = if self.fleet.exit_status(node) == Some(0) { stop } else { Stop::Crash };
-            if stop == Stop::Clean && !self.may_exit.contains(&pid) && !self.round.has_operation(Operation::RestartAof)
-            {
+            if stop == Stop::Clean && !self.may_exit.contains(&pid) && !self.round.risks().is_aof_off() {
                 self.check_final_files(node);
             }
         }

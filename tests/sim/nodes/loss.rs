@@ -21,7 +21,7 @@ const BUFFER_WINDOW: u64 = 200 * MS;
 pub struct Protection {
     pub on_disk: bool,
     pub on_replica: bool,
-    /// Whether WAIT has counted every replica. Unlike an `ack-policy`, that does not stop a restarted primary from resuming.
+    /// Whether WAIT has counted every replica. Unlike an `ack-policy`, that does not stop a primary from resuming from its AOF.
     pub on_all_replicas: bool,
 }
 
@@ -51,12 +51,16 @@ enum Exposure {
 #[derive(Debug, Default)]
 pub struct Risks {
     exposures: Vec<Exposure>,
+    /// How often a node was down or unreachable.
+    disruptions: usize,
     /// Nodes that were down or unreachable.
     disrupted: BTreeSet<Node>,
     /// Nodes whose disk, or a thread that writes to it, was slow or failed.
     bad_disks: BTreeSet<Node>,
     /// Whether replication offset reports on the cluster bus may have been delayed or lost.
     has_bus_trouble: bool,
+    /// Whether the operator may have turned an AOF off, so that a clean exit leaves it outdated.
+    is_aof_off: bool,
     /// The hash tags, as indexes into `round::TAGS`, whose slot may have migrated to another primary.
     moved: BTreeSet<usize>,
 }
@@ -65,6 +69,7 @@ impl Risks {
     /// Records that a node is unreachable or slow. A fault on a replica does not delay its primary's offset reports.
     pub fn disrupt(&mut self, node: Node, is_replica: bool, plan: &Plan) {
         self.disrupted.insert(node);
+        self.disruptions += 1;
         self.has_bus_trouble |= !is_replica;
         if plan.has_automatic_failover() && plan.times_out() {
             self.exposures.push(Exposure::Failover { since: 0 });
@@ -73,6 +78,14 @@ impl Risks {
 
     pub fn impair_disk(&mut self, node: Node) {
         self.bad_disks.insert(node);
+    }
+
+    pub fn set_aof_off(&mut self, is_off: bool) {
+        self.is_aof_off = is_off;
+    }
+
+    pub fn is_aof_off(&self) -> bool {
+        self.is_aof_off
     }
 
     pub fn has_bad_disk(&self, node: Node) -> bool {
@@ -138,8 +151,11 @@ impl Risks {
         let shards: BTreeSet<_> = self.disrupted.iter().map(|node| node % plan.shards).collect();
         let on_replica = protection.on_replica && plan.has_automatic_failover() && shards.len() == self.disrupted.len();
         let on_any_heir = protection.on_all_replicas && !has_moved && shards.len() == self.disrupted.len();
+        // A primary without an AOF hands its role to a replica that is ahead.
+        let compares = plan.persistence == Persistence::Snapshots && plan.has_automatic_failover();
+        let is_handed_over = compares && on_any_heir && self.disruptions == 1;
         self.exposures.iter().any(|exposure| match *exposure {
-            Exposure::Restart { since } => acknowledged >= since && !on_disk && !on_replica,
+            Exposure::Restart { since } => acknowledged >= since && !on_disk && !on_replica && !is_handed_over,
             Exposure::Failover { since } => acknowledged >= since && !on_replica && !on_any_heir,
             Exposure::Forced => true,
         })

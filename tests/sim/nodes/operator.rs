@@ -186,7 +186,9 @@ fn perform(operation: Operation, node: Node, round: &Round, chance: &mut Chance)
                 _ = run(chance.pick(&["PING", "BGREWRITEAOF", "BGSAVE"]));
                 let longest = chance.pick(&[MS, 20 * MS]);
                 kernel::sleep(chance.below(longest));
+                round.risks().set_aof_off(true);
                 fleet.run_until_ok(node, &format!("CONFIG SET appendonly {setting}"));
+                round.risks().set_aof_off(setting == "no");
             }
             Ok(())
         }
