@@ -2,8 +2,9 @@
 //! traffic uses those keys, so a lost wake-up or element cannot be hidden by a later one.
 
 use super::{Session, transaction};
-use crate::kernel::{self, US};
+use crate::kernel::{self, SECOND, US};
 use crate::nodes::client::{Lost, args};
+use crate::nodes::faults::Fault;
 use crate::nodes::round::TAGS;
 use crate::nodes::value::Value;
 
@@ -24,6 +25,17 @@ fn has_job(reply: &Value) -> bool {
 
 fn has_error(reply: &Value) -> bool {
     reply.is_error() || reply.items().iter().any(has_error)
+}
+
+/// Checks that a client does not stay blocked on a key that its node no longer serves.
+fn expect_redirect(waiter: &mut Session<'_>, other: &mut Session<'_>, key: &str) -> Result<(), Lost> {
+    let mut has_moved = || Ok(other.pipeline(&[args(&format!("EXISTS {key}"))])?[0].text().starts_with("MOVED"));
+    let is_stuck = has_moved()? && waiter.reply_within(5 * SECOND) == Err(Lost::Timeout) && has_moved()?;
+    assert!(
+        !is_stuck || waiter.round.has_fault(|it| it != Fault::SlowLink),
+        "a client stays blocked on {key}, which has moved"
+    );
+    Ok(())
 }
 
 pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
@@ -63,8 +75,9 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
             session.pause_across_event();
             other.client.send(&commands)?;
         }
-        if commands.iter().map(|_| other.reply()).collect::<Result<Vec<_>, _>>()?.iter().any(has_error) {
-            break;
+        let replies = commands.iter().map(|_| other.reply()).collect::<Result<Vec<_>, _>>()?;
+        if replies.iter().any(has_error) {
+            return expect_redirect(session, &mut other, &key);
         }
         let reply = session.reply()?;
         let left = other.pipeline(&[&key, &second].map(|key| args(&format!("DEL {key}"))))?;
