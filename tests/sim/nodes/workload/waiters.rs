@@ -48,7 +48,8 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         let [key, second, third] = [0, 1, 2].map(|it| format!("{{{}}}waited{owner}.{it}", TAGS[session.tag_with(tag)]));
         let ((block, add), timeout) = (session.chance.pick(&PAIRS), session.chance.pick(&["0", "0", "0.002", "0.1"]));
         let expand = |line: &str, key: &str| args(&line.replace('@', key).replace('&', &second).replace('%', timeout));
-        if session.chance.once_in(4) {
+        // As in Redis, timeouts follow the wall clock.
+        if session.chance.once_in(4) && !round.has_fault(|it| it == Fault::ClockJump) {
             // A waiter that has timed out must not take the element.
             rival.pipeline(&[args(&format!("BLPOP {key} {second} 0.001"))])?;
         }
