@@ -126,7 +126,7 @@ fn libraries_are_rolled_out_and_new_nodes_get_a_copy_of_everything() {
 
 #[test]
 fn a_copy_can_be_repeated_and_omits_the_commands_that_redis_lacks() {
-    let nodes = [Node::start(&ARGS), Node::start(&ARGS), Node::redis(&ARGS[..4]), Node::redis(&ARGS[..4])];
+    let (nodes, redis) = ([(); 4].map(|()| Node::start(&ARGS)), [Node::redis(&ARGS[..4])]);
     tool("create --replicas 1", &nodes[..2]).unwrap();
     let library = "#!lua name=own\nredis.register_function('f', function() return 7 end)";
     assert!(nodes[0].connect().call(&["FUNCTION", "LOAD", library]).contains("own"));
@@ -136,6 +136,7 @@ fn a_copy_can_be_repeated_and_omits_the_commands_that_redis_lacks() {
     let add = |new: &[Node]| tool(&format!("add {} --copy --shard", plain(&nodes[0])), new);
     assert!(add(&nodes[2..3]).is_err());
     assert_eq!(nodes[2].connect().run("CONFIG GET min-replicas-to-write").strings()[1], "1");
-    prints(add(&nodes[2..]), "lacks the rule -waitaof");
-    assert!(nodes[2].connect().run("ACL DRYRUN app KEYS *").contains("no permissions"));
+    prints(add(&nodes[2..]), "were added");
+    prints(tool(&format!("add {} --copy", plain(&nodes[0])), &redis), "lacks the rule -waitaof");
+    assert!(redis[0].connect().run("ACL DRYRUN app KEYS *").contains("no permissions"));
 }

@@ -74,6 +74,10 @@ fn set_user(node: &Member, name: &str, rules: &[String]) -> Result {
 /// Returns the shared settings that `new` lacks and can take. It keeps a `maxmemory` of its own, and its TLS settings.
 fn differences(wanted: &Settings, new: &Member) -> Result<Settings> {
     let (own, mut wanted) = (model::settings(new, "*")?, wanted.clone());
+    // Defragmentation is on by default here, and many builds of Redis and Valkey reject it.
+    if !new.info()?.is_coreslot() {
+        wanted.retain(|name, _| !name.contains("defrag"));
+    }
     wanted.retain(|name, value| {
         let is_settable = table::find(name.as_bytes()).is_some_and(|row| row.mutable && !row.protected);
         let differs = own.get(name).is_some_and(|own| own != value && (name != "maxmemory" || own == "0"));
