@@ -18,10 +18,9 @@ impl S3 {
     fn start() -> S3 {
         let (root, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
         fs::create_dir(root.path().join("bucket")).unwrap();
-        let arguments = format!(
-            "serve s3 --config /dev/null --auth-key test-id,test-secret --dir-cache-time 0 --addr 127.0.0.1:{}",
-            ports.base()
-        );
+        // With `--dir-cache-time 0`, the server spins, and requests can take many seconds.
+        let arguments =
+            format!("serve s3 --config /dev/null --auth-key test-id,test-secret --addr 127.0.0.1:{}", ports.base());
         let child = Command::new("rclone").args(arguments.split(' ')).arg(root.path()).spawn();
         let server = S3 { child: child.expect("rclone 1.65 or later on PATH"), root, ports };
         eventually("S3 is served", || std::net::TcpStream::connect(("127.0.0.1", server.ports.base())).is_ok());
@@ -105,7 +104,9 @@ fn replicas_are_backed_up_to_s3_and_restore_equal() {
     prints(run(format!("restore {} {}", at(&new[0]), url(own))), "restored 2300 keys");
     assert_eq!(contents(&new, "old:*"), contents(&old, "old:*"));
     // An older backup must not hide the damage.
-    fs::remove_file(own.join("backup-0001.rdb")).unwrap();
+    let mut rclone = s3.connect(Command::new("rclone"));
+    let part = url(own).replace("s3://", ":s3:") + "/backup-0001.rdb";
+    outcome(rclone.args(["deletefile", "--s3-provider=Other", &part])).unwrap();
     fails(s3.run("check s3://bucket/nightly"), "backup-0001.rdb");
 }
 
