@@ -1,5 +1,6 @@
 //! Range bounds: by score (`5`, `(5`, `-inf`), by member (`[a`, `(a`, `-`, `+`) and by rank (`0`, `-1`).
 
+use crate::exec::Exec;
 use coreslot_base::double;
 use coreslot_base::number::parse_i64;
 use coreslot_resp::Error;
@@ -41,6 +42,15 @@ impl<'a> Bounds<'a> {
         Ok(Bounds::Cuts(parse_lex_bound(min, false)?, parse_lex_bound(max, true)?))
     }
 
+    /// Returns whether these bounds name a member although the scores in `zset` differ. The range then depends on the encoding,
+    /// so a write must be replicated by rank.
+    pub(crate) fn is_ambiguous(self, zset: &Zset) -> bool {
+        let Bounds::Cuts(min, max) = self else { return false };
+        let score = |reverse| zset.range(0..zset.len(), reverse).next().map(|(_, score)| score);
+        [min, max].iter().any(|cut| matches!(cut, Cut::BeforeMember(_) | Cut::AfterMember(_)))
+            && score(false) != score(true)
+    }
+
     /// Resolves the bounds to ascending ranks in `zset`. If `reverse` is set, rank bounds count from the highest score.
     pub fn range(self, zset: &Zset, reverse: bool) -> Range<usize> {
         let length = zset.len();
@@ -61,6 +71,12 @@ impl<'a> Bounds<'a> {
             }
         }
     }
+}
+
+/// Replicates `command` with `ranks` as its last two arguments.
+pub(crate) fn replicate_by_rank(exec: &mut Exec<'_>, command: &[&[u8]], ranks: &Range<usize>) {
+    let [start, stop] = if ranks.is_empty() { [1, 0] } else { [ranks.start, ranks.end - 1] }.map(|it| it.to_string());
+    exec.replicate_as(&[command, &[start.as_bytes(), stop.as_bytes()]].concat());
 }
 
 /// Parses one bound of a lexicographic range: the upper one if `is_max`.

@@ -1,6 +1,6 @@
 //! ZRANGE, ZRANGESTORE, and the older commands that ZRANGE supersedes, such as ZRANGEBYSCORE.
 
-use super::bounds::{Bounds, Limit};
+use super::bounds::{Bounds, Limit, replicate_by_rank};
 use super::{Shape, store_result, write_pairs};
 use crate::collection::{missed, read};
 use crate::exec::Exec;
@@ -54,6 +54,7 @@ pub fn zrangestore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let limits = &settings.encodings;
     let source = read::<Zset>(exec.stores, exec.db, &from, exec.now)?;
     let mut result = Zset::default();
+    let ambiguous = source.filter(|zset| range.bounds.is_ambiguous(zset)).map(|zset| range.ranks(zset));
     if let Some(zset) = source {
         for (member, score) in zset.range(range.ranks(zset), false) {
             result.set(member.text(&mut itoa::Buffer::new()), score, limits);
@@ -62,6 +63,9 @@ pub fn zrangestore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.reply.int(result.len() as i64);
     if source.is_none() {
         missed(exec, &from);
+    }
+    if let Some(ranks) = ambiguous {
+        replicate_by_rank(exec, &args[..3], &ranks);
     }
     store_result(exec, &to, result, "zrangestore");
     Ok(())

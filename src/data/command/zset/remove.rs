@@ -1,6 +1,6 @@
 //! ZREM, ZREMRANGEBYRANK, ZREMRANGEBYSCORE and ZREMRANGEBYLEX.
 
-use super::bounds::Bounds;
+use super::bounds::{Bounds, replicate_by_rank};
 use super::{current, edit};
 use crate::collection::remove_emptied;
 use crate::exec::Exec;
@@ -45,10 +45,13 @@ pub fn zremrangebylex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> 
 
 fn remove_range(exec: &mut Exec<'_>, args: &[&[u8]], bounds: Bounds<'_>, event: &'static str) -> Result<(), Error> {
     let key = exec.key(args[1]);
-    let ranks = match current(exec.stores, exec.db, &key, exec.now)? {
-        Some(zset) => bounds.range(zset, false),
-        None => 0..0,
+    let (ranks, is_ambiguous) = match current(exec.stores, exec.db, &key, exec.now)? {
+        Some(zset) => (bounds.range(zset, false), bounds.is_ambiguous(zset)),
+        None => (0..0, false),
     };
+    if is_ambiguous {
+        replicate_by_rank(exec, &[b"ZREMRANGEBYRANK", args[1]], &ranks);
+    }
     exec.reply.int(ranks.len() as i64);
     if !ranks.is_empty() {
         exec.changed(ranks.len() as u64);

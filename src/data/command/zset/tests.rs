@@ -60,3 +60,17 @@ fn zrank_withscore() {
         assert_eq!(String::from_utf8(run(&mut bench, line)).unwrap(), expected, "{line}");
     }
 }
+
+#[test]
+fn lexicographic_writes_are_replicated_by_rank_if_the_scores_differ() {
+    let mut bench = bench();
+    run(&mut bench, "ZADD z 1 a 2 b 3 c");
+    for (line, replicated) in [
+        ("ZRANGESTORE to z + [b BYLEX REV LIMIT 0 1", "ZRANGESTORE to z 2 2"),
+        ("ZRANGESTORE to z [x + BYLEX", "ZRANGESTORE to z 1 0"),
+        ("ZREMRANGEBYLEX z [a (c", "ZREMRANGEBYRANK z 0 1"),
+    ] {
+        run(&mut bench, line);
+        assert_eq!(bench.replicated(), [replicated]);
+    }
+}
