@@ -6,15 +6,19 @@
 //! not spooled:         bytes -> new stores
 //! ```
 //!
+//! With the AOF, the snapshot is also kept for its base: as a link to the spooled file, or else as a copy of the arriving bytes.
+//!
 //! The bytes reach the loader thread through a bounded channel. The thread wakes the bus core when the channel has capacity
 //! again, and for each event. When the `SnapshotLoader` is dropped, the threads delete the temporary file, free the new stores
 //! and exit.
 
+use super::aof::received::ReceivedBase;
 use super::bulk_file::{BulkFile, Policy};
 use super::folder;
 use super::load::{Pool, load_file};
 use super::progress::ProgressLog;
 use bytes::Bytes;
+use coreslot_base::lock::lock;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_contract::settings::Settings;
 use coreslot_cores::unpinned;
@@ -25,7 +29,7 @@ use std::fs::{self, File};
 use std::io::{self, Seek};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, channel, sync_channel};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 const CANCELLED: &str = "loading was cancelled";
 
@@ -59,7 +63,13 @@ pub struct SnapshotLoader {
     unfinished: Option<PathBuf>,
     events: Receiver<Event>,
     /// Dropping this cancels the load, so that the file is not renamed.
-    _wanted: Arc<()>,
+    base: Arc<Mutex<Base>>,
+}
+
+/// The request for an AOF base, and its result.
+struct Base {
+    path: Option<PathBuf>,
+    file: Option<ReceivedBase>,
 }
 
 impl SnapshotLoader {
@@ -73,11 +83,23 @@ impl SnapshotLoader {
         spool: Option<Spool>,
         waker: Waker,
     ) -> io::Result<SnapshotLoader> {
+        SnapshotLoader::start_with_base(plan, settings, spool, None, waker)
+    }
+
+    /// Like `start`, but also keeps the snapshot at `base_path`.
+    pub(crate) fn start_with_base(
+        plan: Plan,
+        settings: Arc<Settings>,
+        spool: Option<Spool>,
+        base_path: Option<PathBuf>,
+        waker: Waker,
+    ) -> io::Result<SnapshotLoader> {
         let (bytes, incoming) = sync_channel::<Bytes>(Threshold::LoadQueue.get());
         let (outgoing, events) = channel();
         let unfinished = spool.as_ref().map(|spool| spool.unfinished.clone());
-        let wanted = Arc::new(());
-        let spool_file = spool.map(|spool| SpoolFile::create(spool, Arc::downgrade(&wanted))).transpose()?;
+        let base = Arc::new(Mutex::new(Base { path: base_path.clone(), file: None }));
+        let wanted = Arc::downgrade(&base);
+        let spool_file = spool.map(|spool| SpoolFile::create(spool, wanted.clone())).transpose()?;
         unpinned::spawn("loader", move || {
             let (mut progress, mut received) = (ProgressLog::start(), 0);
             let mut incoming = incoming.iter().enumerate().map(|(count, bytes)| {
@@ -94,20 +116,14 @@ impl SnapshotLoader {
                 let _ = outgoing.send(event);
                 waker.ring();
             };
-            let result = match spool_file {
-                Some(spool_file) => spool_file.load(&mut incoming, &plan, &settings, &notify),
-                None => load(incoming, &plan, &settings).map(|loaded| (loaded, false)),
+            let result = match (spool_file, base_path) {
+                (Some(spool_file), _) => spool_file.load(&mut incoming, &plan, &settings, &notify),
+                (None, Some(path)) => load_and_store(incoming, &plan, &settings, path, &wanted).map(|it| (it, false)),
+                (None, None) => load(incoming, &plan, &settings, |_| Ok(())).map(|loaded| (loaded, false)),
             };
             notify(result.map_or_else(Event::Failed, |(loaded, saved)| Event::Loaded(Box::new(loaded), saved)));
         })?;
-        Ok(SnapshotLoader {
-            bytes: Some(bytes),
-            waiting: VecDeque::new(),
-            ended: false,
-            unfinished,
-            events,
-            _wanted: wanted,
-        })
+        Ok(SnapshotLoader { bytes: Some(bytes), waiting: VecDeque::new(), ended: false, unfinished, events, base })
     }
 
     /// Queues the next bytes of the snapshot for the loader thread.
@@ -128,6 +144,16 @@ impl SnapshotLoader {
             self.ended = true;
             self.push(Vec::new());
         }
+    }
+
+    /// Changes where a spooled snapshot is kept for the AOF. Must precede `go_on`.
+    pub(crate) fn set_base_path(&self, path: Option<PathBuf>) {
+        lock(&self.base).path = path;
+    }
+
+    /// Takes the file for the AOF, after [`Event::Loaded`].
+    pub(crate) fn take_base(&self) -> Option<ReceivedBase> {
+        lock(&self.base).file.take()
     }
 
     /// Deletes the temporary file. Called at shutdown, because the process may exit before the loader thread deletes it.
@@ -167,9 +193,15 @@ impl SnapshotLoader {
     }
 }
 
-fn load(blocks: impl Iterator<Item = Bytes>, plan: &Plan, settings: &Settings) -> Result<Loaded, String> {
+fn load(
+    blocks: impl Iterator<Item = Bytes>,
+    plan: &Plan,
+    settings: &Settings,
+    mut store: impl FnMut(&[u8]) -> io::Result<()>,
+) -> Result<Loaded, String> {
     let mut pool = Pool::start(plan, settings)?;
     for block in blocks {
+        store(&block).map_err(unwritable)?;
         if pool.push(&block)? {
             break;
         }
@@ -177,16 +209,38 @@ fn load(blocks: impl Iterator<Item = Bytes>, plan: &Plan, settings: &Settings) -
     pool.finish()
 }
 
+/// Loads a snapshot as it arrives, and writes it to `path` for the AOF.
+fn load_and_store(
+    blocks: impl Iterator<Item = Bytes>,
+    plan: &Plan,
+    settings: &Settings,
+    path: PathBuf,
+    wanted: &Weak<Mutex<Base>>,
+) -> Result<Loaded, String> {
+    let base = ReceivedBase::at(path);
+    let file = File::create(base.path()).map_err(unwritable)?;
+    let mut file = BulkFile::new(file.into(), Policy { syncs: true, is_read_soon: false });
+    let loaded = load(blocks, plan, settings, |block| file.append(block))?;
+    let base = file.finish().and_then(|()| base.finish()).map_err(unwritable)?;
+    let wanted = wanted.upgrade().ok_or(CANCELLED)?;
+    lock(&wanted).file = Some(base);
+    Ok(loaded)
+}
+
+fn unwritable(error: io::Error) -> String {
+    format!("cannot write the snapshot to disk: {error}")
+}
+
 /// A spooled snapshot. The file is deleted on drop, unless it was renamed.
 struct SpoolFile {
     file: Arc<File>,
     spool: Spool,
     /// Cannot be upgraded once the load is cancelled.
-    wanted: Weak<()>,
+    wanted: Weak<Mutex<Base>>,
 }
 
 impl SpoolFile {
-    fn create(spool: Spool, wanted: Weak<()>) -> io::Result<SpoolFile> {
+    fn create(spool: Spool, wanted: Weak<Mutex<Base>>) -> io::Result<SpoolFile> {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&spool.unfinished)?;
         Ok(SpoolFile { file: file.into(), spool, wanted })
     }
@@ -225,7 +279,12 @@ impl SpoolFile {
             Some(loaded) => loaded,
             None => load_file(&self.file, plan, settings, &mut progress)?.0,
         };
+        let path = self.wanted.upgrade().and_then(|wanted| lock(&wanted).path.take());
+        let base = path.map(|path| ReceivedBase::link(&self.spool.unfinished, path)).transpose().map_err(unwritable)?;
         progress(size)?;
+        if let Some(wanted) = self.wanted.upgrade() {
+            lock(&wanted).file = base;
+        }
         let saved = self.rename_into_place().unwrap_or_else(|error| {
             log::error!("Cannot replace the local RDB file with the primary's snapshot: {error}");
             false
@@ -240,15 +299,14 @@ impl SpoolFile {
         is_read_soon: bool,
         mut parse: impl FnMut(&Bytes) -> Result<bool, String>,
     ) -> Result<u64, String> {
-        let failed = |error: io::Error| format!("cannot write the snapshot to disk: {error}");
         let (mut file, mut size) = (BulkFile::new(self.file.clone(), Policy { syncs: true, is_read_soon }), 0);
         loop {
             let block = incoming.next().ok_or(CANCELLED)?;
             if block.is_empty() {
-                return file.finish().and_then(|()| (&*self.file).rewind()).map(|()| size).map_err(failed);
+                return file.finish().and_then(|()| (&*self.file).rewind()).map(|()| size).map_err(unwritable);
             }
             parse(&block)?;
-            file.append(&block).map_err(failed)?;
+            file.append(&block).map_err(unwritable)?;
             size += block.len() as u64;
         }
     }

@@ -17,13 +17,13 @@
 
 mod applier;
 mod disk_ack;
+mod full_sync;
 mod handshake;
 mod link;
 mod transfer;
 mod wire;
 
 use super::apply_queue::{Framing, QueuedFrame};
-use super::divergence::Cause;
 use super::router::Router;
 use super::{Action, LinkId, Replication, SnapshotFacts};
 use bytes::Bytes;
@@ -34,7 +34,6 @@ use handshake::PsyncReply;
 use link::Event;
 pub use link::Upstream;
 use std::sync::Arc;
-use transfer::LoadMode;
 
 /// The result of loading the primary's snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -337,92 +336,6 @@ impl Replication {
         }
         self.start_streaming();
         log::info!("MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.");
-    }
-
-    fn begin_load(&mut self, mode: LoadMode) {
-        match mode {
-            LoadMode::Spooled => {}
-            LoadMode::Direct => self.flush_old_data(),
-            LoadMode::Swap { .. } => log::info!("MASTER <-> REPLICA sync: Loading DB in memory"),
-        }
-        self.actions.push(Action::BeginLoad { spooled: mode == LoadMode::Spooled });
-        self.publish_state();
-    }
-
-    fn snapshot_received(&mut self, bytes: Bytes) {
-        if self.upstream.as_mut().is_some_and(|upstream| upstream.receive_snapshot(bytes, &mut self.actions)) {
-            self.publish_state();
-        }
-    }
-
-    /// Stops reading from the primary while the snapshot loader's queue is full.
-    #[doc(hidden)]
-    pub fn set_loader_full(&mut self, is_full: bool) {
-        if let Some(upstream) = &mut self.upstream
-            && upstream.applier_mut().set_loader_full(is_full)
-        {
-            upstream.update_backpressure(&mut self.actions);
-        }
-    }
-
-    /// Records that the primary's snapshot is completely spooled to disk, and stops serving the old data.
-    pub fn snapshot_kept(&mut self) {
-        if self.upstream.as_mut().is_some_and(Upstream::spool_complete) {
-            self.publish_state();
-            self.flush_for_spooled_snapshot();
-        }
-    }
-
-    /// Flushes the old data once every core is in the loading state. If it were flushed earlier, clients would see keys as
-    /// missing.
-    pub(super) fn flush_for_spooled_snapshot(&mut self) {
-        if self.is_settled() && self.upstream.as_mut().is_some_and(Upstream::take_flush_request) {
-            self.flush_old_data();
-        }
-    }
-
-    fn flush_old_data(&mut self) {
-        self.disconnect_replicas("the replication history changed");
-        self.log().deactivate();
-        if let Some(upstream) = &mut self.upstream {
-            upstream.flush_old_data(&mut self.actions);
-        }
-    }
-
-    /// Handles the result of loading the primary's snapshot.
-    pub fn loaded(&mut self, result: Result<LoadedSnapshot, String>) {
-        match result {
-            Ok(snapshot) => self.load_succeeded(snapshot),
-            Err(reason) => self.load_failed(reason),
-        }
-    }
-
-    fn load_succeeded(&mut self, LoadedSnapshot { db, skipped, diverged }: LoadedSnapshot) {
-        let Some((id, offset)) = self.upstream.as_mut().and_then(|upstream| upstream.load_succeeded(db)) else {
-            return;
-        };
-        self.divergence.clear(self.now);
-        if diverged || skipped > 0 {
-            self.snapshot_incomplete(if diverged { Cause::Inherited } else { Cause::Skipped }, skipped);
-        }
-        self.disconnect_replicas("the replication history changed");
-        self.history.id = id;
-        self.history.forget_former();
-        self.log().restart(offset);
-        self.start_streaming();
-        if self.upstream_link().is_none() {
-            self.upstream_lost("the link closed while the snapshot was loading");
-        }
-    }
-
-    fn load_failed(&mut self, reason: String) {
-        let Some((message, delay)) = self.upstream.as_mut().and_then(|upstream| upstream.load_failed(reason)) else {
-            return;
-        };
-        self.close_upstream(&message);
-        if let Some(upstream) = &mut self.upstream {
-            upstream.defer_retry(self.now + delay);
-        }
     }
 
     fn close_upstream(&mut self, reason: &str) {

@@ -2,6 +2,7 @@
 //! different number of cores.
 
 mod acknowledgements;
+mod aof_base;
 mod slow_receivers;
 mod timeouts;
 

@@ -21,7 +21,6 @@ fn follow(replica: &Node, primary: &Node) {
     await_aof_rewrite(replica);
 }
 
-/// Waits for the replica's AOF rewrite to finish. Until then, its AOF holds the data from before the sync.
 fn await_aof_rewrite(replica: &Node) {
     eventually("the AOF rewrite completes", || {
         replica.connect().run("INFO persistence").contains("aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0")

@@ -19,6 +19,7 @@ pub mod directory;
 pub mod manifest;
 pub(crate) mod moving;
 pub mod reader;
+pub(crate) mod received;
 pub mod scan;
 mod tickets;
 pub mod writer;

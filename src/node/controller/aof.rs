@@ -71,10 +71,12 @@ impl Controller {
         self.aof.close();
     }
 
-    /// Restarts the AOF after the dataset was replaced.
+    /// Restarts the AOF on a node that is promoted after an unfinished full sync has discarded its data.
     pub(crate) fn restart_aof(&mut self, outgoing: &mut Outgoing) {
         if !self.aof.is_off() {
             self.stop_aof(outgoing);
+            self.aof.mark_stale();
+            self.aof.update_backpressure(&self.cores, outgoing);
             self.start_aof(outgoing);
         }
     }
@@ -96,7 +98,11 @@ impl Controller {
                 Event::Flushed if self.loading.phase() == Phase::Flushing => self.open_load(outgoing),
                 Event::Synced(tickets, is_synced) => self.on_aof_synced(&tickets, is_synced, outgoing),
                 Event::Closed => self.exit_now(),
-                Event::Damaged | Event::Flushed | Event::Rewritten(_) => {}
+                Event::Rewritten(_) => {
+                    self.publish_disk_state(outgoing);
+                    self.finish_full_sync(outgoing);
+                }
+                Event::Damaged | Event::Flushed => {}
             }
         }
         self.aof.update_backpressure(&self.cores, outgoing);

@@ -166,7 +166,8 @@ impl Controller {
     pub(super) fn end_save(&mut self, result: Result<(), String>, outgoing: &mut Outgoing) {
         let Some(save) = self.cancel_save(outgoing) else { return };
         if save.purpose == Purpose::Rewrite {
-            return self.aof.base_written(save, result);
+            self.aof.base_written(save, result);
+            return self.publish_disk_state(outgoing);
         }
         self.rdb.record_result(&save, &result);
         self.publish_disk_state(outgoing);

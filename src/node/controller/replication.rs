@@ -2,6 +2,7 @@
 
 pub(super) mod confirmations;
 pub(super) mod full_sync;
+mod install;
 pub(super) mod role;
 pub(super) mod spool;
 pub(super) mod waits;
@@ -15,8 +16,7 @@ use crate::config::memory::memory_reserve;
 use crate::config::{Config, key};
 use crate::controller::aof::state::OWN_STREAM;
 use crate::controller::rdb::header::header_for_replicas;
-use crate::controller::replication::full_sync::Replacing;
-use crate::loader::{Event, SnapshotLoader};
+use crate::loader::SnapshotLoader;
 use confirmations::FOR_POLICY;
 use coreslot_base::ids::QueryId;
 use coreslot_base::simulation::Threshold;
@@ -28,7 +28,7 @@ use coreslot_cores::bus::replica_links::{Direction, StreamCommand};
 use coreslot_cores::clock;
 use coreslot_cores::stream::spool::SpoolOptions;
 use coreslot_plane::message::client_filter::ClientFilter;
-use coreslot_plane::message::query::{Query, StoreQuery};
+use coreslot_plane::message::query::Query;
 use coreslot_plane::message::replication::ReplicaHandoff;
 use coreslot_plane::message::{GlobalOp, Message, Notice, ThreadId};
 use coreslot_plane::registry::Registry;
@@ -418,71 +418,6 @@ impl Controller {
             Verdict::RejectAof(reason) if self.loading.is_running() => self.load_failed(&reason, outgoing),
             Verdict::RejectAof(_) => {}
             Verdict::Exit(reason) => self.fatal(&reason),
-        }
-    }
-
-    fn begin_load(&mut self, spooled: bool, outgoing: &mut Outgoing) {
-        let spool = spooled.then(|| full_sync::spool(&self.config, self.aof.is_off(), self.replication.has_no_keys()));
-        if let Err(error) = self.full_sync.begin(self.load_plan(true), &self.config, spool, &self.waker) {
-            self.with_replication(outgoing, |replication| replication.loaded(Err(error.to_string())));
-        }
-    }
-
-    pub(crate) fn poll_full_sync(&mut self, outgoing: &mut Outgoing) {
-        match self.full_sync.poll() {
-            // The loader's queue may have room again.
-            None if self.full_sync.is_active() => self.run_replication(outgoing),
-            None => {}
-            Some(Event::Kept) => self.with_replication(outgoing, |replication| replication.snapshot_kept()),
-            Some(Event::Loaded(loaded, saved)) => {
-                log::info!("MASTER <-> REPLICA sync: {} keys loaded", loaded.keys);
-                self.full_sync.end_load(Some((loaded, saved)));
-                self.install_full_sync(outgoing);
-            }
-            Some(Event::Failed(reason)) => {
-                self.full_sync.end_load(None);
-                self.with_replication(outgoing, |replication| replication.loaded(Err(reason)));
-            }
-        }
-    }
-
-    /// Deletes the old data for a full sync. First cancels any running save or AOF rewrite, which could otherwise overwrite the
-    /// RDB file received from the primary, or save the emptied dataset.
-    pub(super) fn flush_for_sync(&mut self, outgoing: &mut Outgoing) {
-        const REPLACED: &str = "a full sync is replacing the dataset";
-        self.cancel_stale_save(REPLACED, outgoing);
-        self.postpone_rewrite(REPLACED, outgoing);
-        self.full_sync.loader().into_iter().for_each(SnapshotLoader::go_on);
-        self.cores.ask_all(&Query::Store(StoreQuery::Flush), Then::Emptied, outgoing);
-    }
-
-    /// Installs the snapshot received from the primary. Postpones this while DEBUG RELOAD or DEBUG LOADAOF is loading, because
-    /// that load would overwrite the snapshot with the old data.
-    pub(crate) fn install_full_sync(&mut self, outgoing: &mut Outgoing) {
-        if !(self.loading.is_reloading() && self.loading.is_loading()) {
-            self.full_sync.install(&mut self.rdb, &mut self.cores, outgoing);
-        }
-    }
-
-    /// Routes the result of installing new stores to the full sync or the load that waits for it.
-    pub(super) fn on_installed(&mut self, id: QueryId, result: Result<(), String>, outgoing: &mut Outgoing) {
-        if let Some(Replacing { snapshot, saved, is_wanted, .. }) = self.full_sync.installed(id) {
-            if saved && result.is_ok() {
-                // The RDB file matches the data now, so mark all changes so far as saved. Do this before the replication stream
-                // resumes, because the stream's writes are not in the file.
-                self.cores.count_changes(Then::Loaded, outgoing);
-            }
-            if is_wanted {
-                self.with_replication(outgoing, |replication| replication.loaded(result.clone().map(|()| snapshot)));
-            }
-            if result.is_ok() {
-                self.restart_aof(outgoing);
-            }
-        } else if self.loading.installed(id) {
-            match result {
-                Ok(()) => self.poll_load(outgoing),
-                Err(reason) => self.load_failed(&reason, outgoing),
-            }
         }
     }
 

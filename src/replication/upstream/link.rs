@@ -1,5 +1,7 @@
 //! The state machine of a replica's link to its primary.
 
+mod loading;
+
 use super::applier::Applier;
 use super::disk_ack::{AfterFsync, DiskAck};
 use super::handshake::{Handshake, Step};
@@ -77,6 +79,8 @@ pub struct Upstream {
     consistent: bool,
     /// Whether the old data was flushed and has not been replaced yet.
     flushed: bool,
+    /// Whether a loaded snapshot is replacing the data in memory and on disk, which cannot be cancelled.
+    installing: bool,
     load_mode: LoadMode,
     spool: Spool,
     /// The local key count at the start of the handshake.
@@ -175,7 +179,7 @@ impl Upstream {
     }
 
     pub(crate) fn is_consistent(&self) -> bool {
-        self.consistent
+        self.consistent && !self.installing
     }
 
     pub(super) fn has_no_keys(&self) -> bool {
@@ -194,9 +198,9 @@ impl Upstream {
         self.discards_data
     }
 
-    /// Returns whether the link is closed and every complete command has been applied.
+    /// Returns whether the link is closed, and every complete command or loaded snapshot has been applied.
     pub(super) fn is_drained(&self) -> bool {
-        self.link.is_none() && !self.applier.has_in_flight() && !self.applier.has_queued()
+        self.link.is_none() && !self.installing && !self.applier.has_in_flight() && !self.applier.has_queued()
     }
 
     /// Returns the selected database after the last dispatched command.
@@ -228,6 +232,7 @@ impl Upstream {
             was_up: false,
             consistent: true,
             flushed: false,
+            installing: false,
             load_mode: LoadMode::Spooled,
             spool: Spool::Incomplete,
             keys: None,
@@ -244,6 +249,7 @@ impl Upstream {
         Upstream {
             consistent: self.consistent,
             flushed: self.flushed,
+            installing: self.installing,
             applier: self.applier.for_new_primary(),
             ..Upstream::new(host, port, now)
         }
@@ -251,7 +257,9 @@ impl Upstream {
 
     /// Starts a promotion. If the link is up, its remaining input is read and applied first.
     pub(super) fn promote(&mut self, actions: &mut Vec<Action>) {
-        if !self.is_up() {
+        if self.installing {
+            actions.extend(self.link.take().map(Action::Close));
+        } else if !self.is_up() {
             self.abort(actions);
         } else if !self.promoting {
             actions.extend(self.link.map(Action::HearOut));
@@ -453,85 +461,6 @@ impl Upstream {
             None => log::info!("MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF to {sink}"),
         }
         self.state = State::Receiving(transfer);
-    }
-
-    /// Passes snapshot data to the loader. Returns whether the snapshot has now been received in full.
-    pub(super) fn receive_snapshot(&mut self, bytes: Bytes, actions: &mut Vec<Action>) -> bool {
-        let State::Receiving(transfer) = &mut self.state else { return false };
-        let mut rest = Vec::new();
-        let is_complete = transfer.receive(bytes, &mut rest, actions);
-        rest.into_iter().for_each(|bytes| self.applier.push_early(bytes));
-        if is_complete {
-            self.state = State::Loading;
-            actions.push(Action::EndLoad);
-        }
-        is_complete
-    }
-
-    /// Records that the spool file is complete. Returns false if the load has been aborted.
-    pub(super) fn spool_complete(&mut self) -> bool {
-        let is_loading = matches!(self.state, State::Loading);
-        if is_loading {
-            self.spool = Spool::AwaitingFlush;
-        }
-        is_loading
-    }
-
-    /// Returns whether the old data must be flushed for a spooled snapshot, and clears that request.
-    pub(super) fn take_flush_request(&mut self) -> bool {
-        let is_requested = self.spool == Spool::AwaitingFlush;
-        if is_requested {
-            self.spool = Spool::Flushed;
-        }
-        is_requested
-    }
-
-    pub(super) fn flush_old_data(&mut self, actions: &mut Vec<Action>) {
-        (self.consistent, self.flushed) = (false, true);
-        log::info!("MASTER <-> REPLICA sync: Flushing old data");
-        actions.push(Action::Empty);
-        log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
-    }
-
-    /// Sends a newline while a snapshot is loading, so that the primary does not disconnect this replica for a timeout.
-    pub(super) fn send_keepalive(&self, actions: &mut Vec<Action>) {
-        if matches!(self.state, State::Loading) {
-            actions.extend(self.link.map(|link| Action::Send(link, "\n".into())));
-        }
-    }
-
-    /// Records a successful load. Returns the snapshot's replication ID and offset, unless the load had been aborted.
-    pub(super) fn load_succeeded(&mut self, db: Db) -> Option<(String, u64)> {
-        self.spool = Spool::Incomplete;
-        let position = self.target.take().filter(|_| matches!(self.state, State::Loading))?;
-        log::info!("MASTER <-> REPLICA sync: Finished with success");
-        self.applier.clear_queue();
-        self.applier.select(db);
-        self.flushed = false;
-        Some(position)
-    }
-
-    /// Records a failed load. Returns the message to log and the retry delay in ms, unless the load had been aborted.
-    ///
-    /// Snapshots are expensive for the primary and the next will probably fail too, so the delay grows exponentially.
-    pub(super) fn load_failed(&mut self, reason: String) -> Option<(String, u64)> {
-        (self.spool, self.target) = (Spool::Incomplete, None);
-        if !self.is_synchronising() {
-            return None;
-        }
-        let failures = self.load_failure.as_ref().map_or(0, |(_, failures)| failures + 1);
-        let delay = (1000 << failures.min(6)).min(MAX_BACKOFF_MS);
-        let message = if self.load_failure.as_ref().is_some_and(|(previous, _)| *previous == reason) {
-            format!("loading its snapshot failed again; next try in {} s", delay / 1000)
-        } else {
-            format!("Failed trying to load the MASTER synchronization DB: {reason}")
-        };
-        self.load_failure = Some((reason, failures));
-        Some((message, delay))
-    }
-
-    pub(super) fn defer_retry(&mut self, until: u64) {
-        self.retry_at = until;
     }
 }
 

@@ -43,8 +43,12 @@ pub struct AofState {
     /// Whether the disk has lost AOF data that no rewrite has restored yet.
     damaged: bool,
     facts: LogFacts,
-    /// Whether the AOF was enabled or disabled while the writer was installing a new base. That rewrite's result is then ignored.
-    outdated: bool,
+    /// Whether the files hold data that a full sync has discarded. No write is accepted until a rewrite has replaced them.
+    stale: bool,
+    /// The number of new bases that the writer has yet to install.
+    placements: u32,
+    /// How many of those predate the last time that the AOF was enabled or disabled. Their results are ignored.
+    outdated: u32,
     /// The AOF's current location.
     names: Option<Names>,
     /// The location that the AOF will have once the running rewrite completes.
@@ -70,7 +74,9 @@ impl AofState {
             write_error: None,
             damaged: false,
             facts: LogFacts { took: -1, ..LogFacts::default() },
-            outdated: false,
+            stale: false,
+            placements: 0,
+            outdated: 0,
             names: None,
             next_names: None,
             retry_at: 0,
@@ -176,15 +182,21 @@ impl AofState {
         if self.write_error.take().is_some() {
             log::warn!("AOF reopen, just ignore the last error.");
         }
-        (self.state, self.outdated) = (State::Waiting, self.facts.placing);
+        (self.state, self.outdated) = (State::Waiting, self.placements);
         self.facts.scheduled = true;
         self.begin_file(false);
+    }
+
+    /// Delays writes until the first rewrite has finished, and rejects them if it fails.
+    pub fn mark_stale(&mut self) {
+        self.stale = true;
     }
 
     pub fn disable(&mut self) {
         lock(&self.log).disk().disable();
         self.writer.give(Task::Close);
-        (self.state, self.outdated) = (State::Off, self.facts.placing);
+        (self.state, self.outdated) = (State::Off, self.placements);
+        self.stale = false;
         (self.facts.scheduled, self.write_error, self.damaged) = (false, None, false);
     }
 
@@ -201,13 +213,15 @@ impl AofState {
             match &event {
                 Event::Damaged => self.mark_damaged(),
                 Event::Rewritten(result) => {
-                    self.facts.placing = false;
+                    self.placements -= 1;
+                    self.facts.placing = self.placements > 0;
                     match result {
                         // Ignore the result: the AOF was disabled or restarted meanwhile, so this base is not part of it.
-                        _ if std::mem::take(&mut self.outdated) => {}
+                        _ if self.outdated > 0 => self.outdated -= 1,
                         Ok(()) => self.rewritten(),
                         Err(error) => self.rewrite_failed(error),
                     }
+                    return Some(event);
                 }
                 Event::Closed if !self.closed => {}
                 Event::Failing(reason) => {
@@ -257,7 +271,7 @@ impl AofState {
 
     /// Makes the data cores delay or resume client writes, depending on how much AOF data is still unwritten.
     pub fn update_backpressure(&mut self, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
-        let backpressure = !self.is_off() && self.writer.is_behind();
+        let backpressure = !self.is_off() && self.writer.is_behind() || self.stale && self.write_error.is_none();
         if backpressure != self.backpressure {
             RarePath::AofBackpressure.reached_if(backpressure);
             self.backpressure = backpressure;

@@ -6,14 +6,17 @@
 //! ```
 
 use super::{AofState, State, names};
+use crate::aof::received::ReceivedBase;
 use crate::aof::writer::{Incr, Task};
 use crate::config::{Config, key};
+use crate::controller::rdb::header::empty_snapshot;
 use crate::controller::rdb::state::Save;
 use crate::controller::{monotonic_seconds, seconds};
 use coreslot_base::lock::lock;
 use coreslot_base::simulation::RarePath;
 use coreslot_plane::message::stats::LogFacts;
 use coreslot_resp::Error;
+use std::path::PathBuf;
 
 /// The number of consecutive failed rewrites that starts the backoff, and the longest backoff. Source: Redis 7.0
 /// `aofRewriteLimited`.
@@ -82,9 +85,34 @@ impl AofState {
 
     /// Starts a new incremental file for the writes that follow the cut of snapshot `number`.
     pub fn begin_incr(&mut self, config: &Config, number: u64) {
+        self.facts.rewrites += 1;
+        self.cut(config, number);
+    }
+
+    /// Starts the AOF again, with a snapshot of the current data as its base. A rewrite follows unless this node could have
+    /// written that snapshot itself. `has_skipped` means that some of its keys were not loaded.
+    pub fn rebase(&mut self, config: &Config, base: Option<ReceivedBase>, has_skipped: bool) {
+        if self.closed {
+            return self.state = State::Waiting;
+        }
+        self.disable();
+        self.enable();
+        let Some(base) = base else { return };
+        self.cut(config, 0);
+        let has_format = config.flag(key!("aof-use-rdb-preamble")) && base.has_version_of(&empty_snapshot(config));
+        self.facts.scheduled = has_skipped || !has_format;
+        self.place(base.into_path(), true);
+    }
+
+    fn place(&mut self, base: PathBuf, is_snapshot: bool) {
+        self.placements += 1;
+        self.facts.placing = true;
+        self.writer.give(Task::Rewritten(base, is_snapshot));
+    }
+
+    fn cut(&mut self, config: &Config, number: u64) {
         let names = names(config);
         self.next_names = Some(names.clone());
-        self.facts.rewrites += 1;
         self.facts.scheduled = false;
         let incr = match self.state {
             State::Off => Incr::None,
@@ -110,8 +138,7 @@ impl AofState {
                     // are about to be deleted. Fsync the new incremental file first, so that an offset is always on disk.
                     self.writer.give(Task::Persist);
                 }
-                self.facts.placing = true;
-                self.writer.give(Task::Rewritten(save.path, save.is_snapshot));
+                self.place(save.path, save.is_snapshot);
             }
             Err(error) => self.rewrite_failed(&error),
         }
@@ -122,6 +149,9 @@ impl AofState {
         log::warn!("Background AOF rewrite terminated with error: {error}");
         self.facts.failed = true;
         self.facts.failures += 1;
+        if self.stale {
+            self.write_error = Some(error.to_owned());
+        }
         self.abort_rewrite(false);
     }
 
@@ -162,6 +192,9 @@ impl AofState {
         // if one is scheduled.
         self.damaged &= self.facts.scheduled;
         self.names = self.next_names.take();
+        if std::mem::take(&mut self.stale) {
+            self.write_error = None;
+        }
         if self.state == State::Waiting {
             self.state = State::On;
         }

@@ -1,0 +1,60 @@
+//! A primary's snapshot on its way to becoming the base of a replica's AOF.
+
+use coreslot_cores::unpinned;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+/// A temporary file, which is deleted on drop.
+pub(crate) struct ReceivedBase {
+    path: PathBuf,
+    /// The magic string and the RDB version.
+    signature: [u8; 9],
+}
+
+impl ReceivedBase {
+    /// Takes ownership of a file that the caller will write.
+    pub fn at(path: PathBuf) -> ReceivedBase {
+        ReceivedBase { path, signature: [0; 9] }
+    }
+
+    /// Gives a complete snapshot a second name, or copies it if the file system has no hard links.
+    pub fn link(snapshot: &Path, path: PathBuf) -> io::Result<ReceivedBase> {
+        let base = ReceivedBase::at(path);
+        if fs::hard_link(snapshot, &base.path).is_err() {
+            fs::copy(snapshot, &base.path)?;
+        }
+        base.finish()
+    }
+
+    /// Makes the complete file durable.
+    pub fn finish(mut self) -> io::Result<ReceivedBase> {
+        let mut file = File::open(&self.path)?;
+        file.read_exact(&mut self.signature)?;
+        file.sync_all().map(|()| self)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns whether the file has the same RDB version as `snapshot`.
+    pub fn has_version_of(&self, snapshot: &[u8]) -> bool {
+        snapshot.starts_with(&self.signature)
+    }
+
+    /// Leaves the file to the caller.
+    pub fn into_path(mut self) -> PathBuf {
+        std::mem::take(&mut self.path)
+    }
+}
+
+impl Drop for ReceivedBase {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.path);
+        if !path.as_os_str().is_empty() {
+            // This may be the bus core. If no thread can start, the file is deleted at shutdown.
+            _ = unpinned::spawn_light("freeing", move || _ = fs::remove_file(path));
+        }
+    }
+}
