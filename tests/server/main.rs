@@ -63,6 +63,7 @@ mod several_cores;
 mod shutdown;
 mod shutdown_failover;
 mod signals;
+mod slot_durability;
 mod slot_migration;
 mod slot_migration_failover;
 mod slot_migration_rejected;

@@ -8,11 +8,14 @@
 //! | NODE on the target | fsync, if the epoch changes | reuse an epoch |
 //! | NODE on the source | write(2) | reclaim a released slot |
 //! | NODE elsewhere, STABLE | nothing | be repaired by gossip or `redis-cli --cluster fix` |
+//!
+//! If writes wait for the disk, MIGRATING and NODE on the target always wait for fsync (`Cluster::fsync_slot_moves`).
 
 use super::{Call, Refusal, find_node, format_arg, parse_slot};
 use crate::Cluster;
 use crate::migration::arrivals::slot_arrived;
 use crate::migration::replica_sync::CONFIRMED_WITHIN_MS;
+use crate::migration::streamed::check_import;
 use crate::nodes::NodeIx;
 use crate::slots::Phase;
 use crate::view::View;
@@ -65,6 +68,7 @@ pub(super) fn set_slot(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
         [_, _] if call.is(1, "importing") && view.owns(slot) => return Err(Refusal::AlreadyOwner(slot.number()).into()),
         [_, id] if call.is(1, "importing") => {
             let source = find_primary(view, id, Refusal::NodeNotKnown)?;
+            check_import(view)?;
             migration.open_slot(view, slot, Direction::Importing, source, call.now)?;
         }
         [_, id] if call.is(1, "node") => node(cluster, slot, id, call)?,

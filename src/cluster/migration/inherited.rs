@@ -21,6 +21,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub struct Inherited {
     open: OpenSlots,
+    /// Whether `open` came from the current primary, in an `OpenSlots` packet.
+    is_reported: bool,
     /// Migrating slots that the primary has stopped claiming, and their targets.
     departed: BTreeMap<Slot, NodeId>,
 }
@@ -40,8 +42,18 @@ impl Inherited {
         let is_left_behind = |(slot, _): &(Slot, NodeId)| {
             !has_slot(&header.slots, *slot) && view.slots.owner(*slot) == view.myself().replicaof()
         };
-        *self = Inherited { departed: may_have_left.filter(is_left_behind).collect(), open };
+        *self = Inherited { departed: may_have_left.filter(is_left_behind).collect(), open, is_reported: true };
         view.pending.publish |= published != (self.per_key_imports(), self.exports());
+    }
+
+    /// Returns the key-by-key migrations, if the primary has reported them on the cluster bus.
+    pub fn reported(&self) -> Option<&[OpenSlot]> {
+        self.is_reported.then_some(&self.open.per_key)
+    }
+
+    /// Sets the key-by-key migrations of a primary that has not reported any.
+    pub fn assume(&mut self, per_key: Vec<OpenSlot>) {
+        self.open.per_key = per_key;
     }
 
     /// Returns the slots to take over from `old` on promotion, and the migrations to resume.

@@ -13,6 +13,7 @@
 //! ([`replica_sync`]), so that a promoted replica resumes in the same phase (`inherited`). `arrivals` protects an Arrived slot
 //! against stale claims until the source and its replicas have *released* (stopped claiming) it. `strays` deletes keys that
 //! remain in a Remote slot. `catch_up` makes a replica redirect reads of its primary's new slots until it has their keys.
+//! `streamed` exchanges the phases with the Valkey nodes of a shard.
 
 pub(super) mod arrivals;
 mod catch_up;
@@ -20,14 +21,15 @@ pub mod handover;
 mod inherited;
 pub mod replica_sync;
 mod strays;
+pub(super) mod streamed;
 
-use super::LinkId;
 use super::gossip::Bus;
 use super::nodes::NodeIx;
 use super::now::Now;
 use super::slots::{Phase, bits_of, slots_in};
 use super::view::View;
 use super::wire::{Body, GossipKind, Header, OpenSlot, OpenSlots};
+use super::{Action, Cluster, LinkId};
 use arrivals::{query_sources, redirect_arrivals, settle_arrivals, slot_arrived};
 use coreslot_contract::topology::{Direction, NodeId};
 use coreslot_resp::Error;
@@ -43,6 +45,11 @@ pub(super) struct Migration {
     pub announcements: arrivals::Announcements,
     pub strays: strays::Strays,
     pub catch_up: catch_up::CatchUp,
+    streamed: streamed::Streamed,
+    /// Whether this node knew all key-by-key imports of its primary when it was last promoted.
+    knew_imports: bool,
+    /// See [`Cluster::fsync_slot_moves`].
+    fsyncs_moves: bool,
 }
 
 impl Migration {
@@ -166,8 +173,22 @@ impl Migration {
     pub fn poll(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         self.handover.supersede_old_target(view, now);
         view.pending.publish |= self.catch_up.update(view);
+        if view.pending.publish {
+            self.follow_stream(view);
+        }
         for owner in self.strays.owners_to_query(view, now) {
             bus.ping_again(view, owner, now);
+        }
+    }
+
+    /// Keeps the open slots from the cluster bus and from the replication stream equal, because the next primary of this shard may
+    /// use the other channel.
+    fn follow_stream(&mut self, view: &View) {
+        self.streamed.prune(view);
+        let Some(primary) = view.myself().replicaof().map(|primary| view.nodes[primary].id) else { return };
+        match self.inherited.reported() {
+            Some(open) => self.streamed.replace(view, open.iter().copied().filter(|open| open.other != primary)),
+            None => self.inherited.assume(self.streamed.open_slots(primary)),
         }
     }
 
@@ -184,6 +205,8 @@ impl Migration {
         self.sync.complete(slot, direction);
         view.slots.open(slot, direction, other);
         view.pending.slots_moved();
+        // A restart finds an import by its keys, but nothing else shows that keys have left.
+        view.pending.save |= self.fsyncs_moves && direction == Direction::Migrating;
         Ok(())
     }
 
@@ -193,6 +216,7 @@ impl Migration {
         self.sync.check_intent(view, slot, Direction::Importing, view.me(), now)?;
         let is_bumped = view.bump_epoch(now)?;
         self.sync.complete(slot, Direction::Importing);
+        view.pending.save |= self.fsyncs_moves;
         Ok(is_bumped)
     }
 
@@ -225,8 +249,11 @@ impl Migration {
 
     /// Takes over the slots of the former primary `old`, and resumes its unfinished migrations.
     pub fn inherit_slots(&mut self, view: &mut View, old: NodeIx, now: Now) {
+        self.knew_imports =
+            self.inherited.reported().is_some() || view.nodes[old].is_foreign() && self.streamed.is_complete();
         let (slots, inherited) = self.inherited.take(view, old);
         slots.into_iter().for_each(|slot| view.assign(slot, view.me()));
+        self.streamed.promote(view);
         let (arriving, open): (Vec<_>, Vec<_>) =
             inherited.per_key.into_iter().partition(|open| open.other == view.nodes[old].id);
         for OpenSlot { slot, direction, other } in open {
@@ -254,6 +281,7 @@ impl Migration {
     pub fn redirect_open_slots(&mut self, view: &mut View, old: NodeIx, successor: NodeIx) {
         self.handover_event(view, Event::Replaced { old, successor });
         self.inherited.redirect(view.nodes[old].id, view.nodes[successor].id);
+        self.streamed.redirect(view.nodes[old].id, view.nodes[successor].id);
         redirect_arrivals(view, old, successor);
         if view.slots.redirect(old, successor) {
             log::warn!("Migration peer {} was replaced by {}.", view.nodes[old], view.nodes[successor]);
@@ -276,6 +304,36 @@ impl Migration {
             view.pending.announce = true;
             query_sources(view, bus, now);
         }
+    }
+}
+
+#[doc(hidden)]
+impl Cluster {
+    /// Handles the keys that a promoted replica has in other nodes' slots. `populated` lists the slots that have local keys.
+    ///
+    /// They are deleted only if they are known not to stem from a key-by-key import, whose keys have no other copy. Otherwise,
+    /// their slots are marked as importing, as after a restart. Redis, for example, tells its replicas nothing.
+    pub fn inherit_keys(&mut self, mut populated: Vec<Slot>, now: Now) -> Vec<Action> {
+        if self.migration.knew_imports {
+            return self.find_strays(populated, now);
+        }
+        populated.retain(|slot| self.view.slots.owner(*slot).is_some());
+        self.adopt_loaded(populated, now)
+    }
+
+    /// Sets whether SETSLOT waits for an fsync where a power loss would otherwise hide keys that are on disk.
+    pub fn fsync_slot_moves(&mut self, is_wanted: bool) {
+        self.migration.fsyncs_moves = is_wanted;
+    }
+
+    /// Returns how many of this node's replicas are marked neither `fail` nor `nofailover`.
+    pub fn electable_replicas(&self) -> usize {
+        self.view.nodes.replicas_of(self.view.me()).filter(|(_, node)| node.is_electable()).count()
+    }
+
+    /// Returns whether the source of a key-by-key import has used `ack-policy` or `read-policy`.
+    pub fn imports_from_strict_shard(&self) -> bool {
+        self.view.slots.all_open(Direction::Importing).any(|(_, source)| self.is_strict(self.view.nodes[source].id))
     }
 }
 
@@ -311,3 +369,6 @@ impl View {
         Ok(source)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -207,7 +207,9 @@ impl Plane {
     #[inline(always)]
     fn dispatch_guarded(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let session = &self.clients[at].session;
-        let Some(policy) = self.role.confirmation_policy(session) else {
+        // The source of a migration deletes a key when it gets the reply to RESTORE-ASKING.
+        let moves_key = command.spec.is(flag::ASKING) && !self.topology.importing.is_empty() && self.replication.log.on;
+        let Some(policy) = self.role.confirmation_policy(session).or(moves_key.then(Default::default)) else {
             return self.dispatch_admitted(at, request, command);
         };
         let (flags, slot) = (
@@ -224,6 +226,7 @@ impl Plane {
             Ok(Some(guard)) => guard,
             Err(error) => return self.refuse(at, request, error),
         };
+        self.clients[at].moves_keys |= moves_key;
         self.replication.confirmations.guard(&mut self.clients[at], &self.output.replies, guard);
         let flow = self.dispatch_admitted(at, request, command);
         if matches!(flow, Flow::Retry(_)) {

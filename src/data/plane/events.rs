@@ -9,6 +9,7 @@ use crate::shard::has_slot;
 use crate::shard_lock::Purpose;
 use bumpalo::Bump;
 use coreslot_base::ids::CoreId;
+use coreslot_contract::replica_info::FOR_SLOTS;
 use coreslot_contract::settings::Settings;
 use coreslot_contract::topology::Topology;
 use coreslot_slot::Slot;
@@ -148,6 +149,7 @@ impl Plane {
             | Notice::WasStopped(_) => {}
             Notice::SnapshotFull(is_full) => self.hold_new_writes(Reason::SnapshotFull, is_full),
             Notice::Routed | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
+            Notice::SlotState(_) | Notice::ConfirmRestores(..) => {}
             Notice::Stop | Notice::CancelWait(_) | Notice::CannotApply(..) => {}
             Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) | Notice::ReplicaInUse => {}
         }
@@ -171,6 +173,7 @@ impl Plane {
                 self.cross_core.ports_known_from = self.cross_core.ports_known_from.max(self.now.unix_ms + 1);
             }
             self.topology = topology;
+            self.update_confirmation_check();
         }
         self.routes.refresh(&self.settings, &self.topology);
         if !was_replica && self.topology.myself().is_replica() {
@@ -219,7 +222,11 @@ impl Plane {
             for (ticket, policy) in
                 self.replication.confirmations.end_turn(&mut self.clients, &mut self.output.replies, self.now.mono_ns)
             {
-                self.outbox.notify(ThreadId::BUS, Notice::Confirm(ticket, policy));
+                let notice = match ticket & FOR_SLOTS {
+                    0 => Notice::Confirm(ticket, policy),
+                    _ => Notice::ConfirmRestores(self.options.core, ticket, policy),
+                };
+                self.outbox.notify(ThreadId::BUS, notice);
             }
         }
         self.cross_core.round.end(&mut self.outbox, self.options.core, self.replication.log.is_on()) || has_locks

@@ -320,15 +320,21 @@ impl Plane {
         self.options.common.holds.publish_changes(self.options.core, &self.holds, self.now.mono_ns, ended);
     }
 
+    /// Makes commands leave the fast path while their replies may need confirmation.
+    fn update_confirmation_check(&mut self) {
+        let has_policy = self.settings.ack_policy.is_strict() || self.settings.reads_need_lease;
+        self.holds.set_check(Reason::Confirmation, has_policy || !self.topology.importing.is_empty());
+    }
+
     /// Passes new settings or a new node state on to the subsystems.
     fn apply_state(&mut self) {
+        self.update_confirmation_check();
         let (&NodeState { log, replica, waits, .. }, settings) = (&**self.role.state(), &self.settings);
         self.role.configure(settings);
         self.access.configure(settings);
         self.stats.configure(settings, self.now);
         self.memory.clients.configure(settings);
         self.holds.set_check(Reason::Restricted, self.role.is_restricted());
-        self.holds.set_check(Reason::Confirmation, settings.ack_policy.is_strict() || settings.reads_need_lease);
         self.holds.set_check(Reason::Import, self.role.is_in_import_mode());
 
         self.replication.log.set_on(log);

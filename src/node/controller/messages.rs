@@ -68,6 +68,8 @@ impl Controller {
             Notice::WasStopped(number) => self.on_core_suspended(from, number, outgoing),
             Notice::PauseCron(on) => self.shutdown.defer_signals(on),
             Notice::CannotApply(window, name, error) => self.on_apply_error(window, &name, &error, outgoing),
+            Notice::SlotState(args) => self.on_slot_state(&args, outgoing),
+            Notice::ConfirmRestores(core, ticket, policy) => self.confirm_restores(core, ticket, policy, outgoing),
             Notice::SkippedWrite(name) => apply_errors::write_skipped(&name, &mut self.replication),
             Notice::EndWait(client, error) => {
                 self.waits.end(client.0, error, &mut self.replication, outgoing);

@@ -68,6 +68,8 @@ pub struct Client {
     pub front: u32,
     /// Replies that are withheld until their `ack-policy` is satisfied.
     pub withheld: Option<Box<Withheld>>,
+    /// Whether a reply to RESTORE-ASKING awaits confirmation.
+    pub(crate) moves_keys: bool,
     /// Its most recent hops (commands forwarded to the core that owns their keys).
     pub hops: Hops,
     /// The core that most of its commands go to.
@@ -165,6 +167,7 @@ impl Client {
             queue: VecDeque::new(),
             front: 0,
             withheld: None,
+            moves_keys: false,
             hops: Hops { last: u32::MAX, core: None, turn: 0, has_exec: false },
             affinity: Affinity::default(),
             stall: None,

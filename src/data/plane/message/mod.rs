@@ -362,4 +362,10 @@ pub enum Notice {
     Revoked(Arc<Waiter>, Denied),
     /// Cancels a blocked command. Carries the reply to send, or `None` if the client already has a reply or has disconnected.
     Cancel(WaiterId, Option<Vec<u8>>),
+    /// Passes a CLUSTER command from the primary's stream to the bus core.
+    #[doc(hidden)]
+    SlotState(Vec<Vec<u8>>),
+    /// Like `Confirm`, for replies to RESTORE-ASKING. Their keys must be durable even if the policy does not require it.
+    #[doc(hidden)]
+    ConfirmRestores(CoreId, u64, AckPolicy),
 }

@@ -9,7 +9,7 @@ use crate::holds::Reason;
 use crate::message::push::Source;
 use crate::message::replication::ApplyBatch;
 use crate::message::{Message, Notice, ThreadId};
-use crate::request::{Command, Outcome, Request, Run};
+use crate::request::{Command, Outcome, Request, Run, owned};
 use crate::scripts::job::{Call, Caller, Ended};
 use crate::scripts::runtime::Attempt;
 use crate::write_log::Unit;
@@ -269,9 +269,11 @@ impl Plane {
                 self.all_cores().into_iter().for_each(|core| self.drop_slots(core, &slots));
                 return Ok(());
             }
-            // Ignore the slot migration state that newer servers replicate. This node learns the final owner from the cluster
-            // bus.
-            "cluster|setslot" | "cluster|syncslots" => return Ok(()),
+            // The notice precedes the batch's completion, so the control plane knows every step that this node has acknowledged.
+            "cluster|setslot" | "cluster|syncslots" => {
+                self.outbox.notify(ThreadId::BUS, Notice::SlotState(owned(args)));
+                return Ok(());
+            }
             // Redis propagated these until 6.2. They are not logged, because this node logs the effects of scripts.
             "script|load" => return self.scripts.runtime.load(args[2], &self.settings).map(drop),
             "script|flush" => {

@@ -21,6 +21,7 @@ use coreslot_base::hash::HashMap;
 use coreslot_base::ids::ClientRef;
 use coreslot_base::simulation::RarePath;
 use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
+use coreslot_contract::replica_info::FOR_SLOTS;
 
 /// The clients that wait for each confirmation.
 #[derive(Default)]
@@ -97,15 +98,17 @@ impl Confirmations {
         for reference in due {
             let Some(client) = clients.get_mut(reference) else { continue };
             let Some(mut withheld) = client.withheld.take() else { continue };
+            let kind = if client.moves_keys { FOR_SLOTS } else { 0 };
             match client.is_in_exec() {
                 true => self.due.push(reference),
-                false => withheld.seal(|policy| self.ticket_for(reference, policy, earlier, now_ns)),
+                false => withheld.seal(|policy| self.ticket_for(reference, policy, kind, earlier, now_ns)),
             }
             while let Some(bytes) = withheld.release() {
                 out.open(client);
                 out.bytes.extend_from_slice(&bytes);
             }
             client.withheld = Some(withheld).filter(|withheld| !withheld.is_empty());
+            client.moves_keys &= client.withheld.is_some() || !client.queue.is_empty();
         }
         let now_us = now_ns / 1000;
         let (since_us, waits) = std::mem::replace(&mut self.previous_turn, (now_us, self.waiting as u64));
@@ -160,13 +163,16 @@ impl Confirmations {
     }
 
     /// Returns this turn's ticket for a policy. The first `earlier` unsent requests are from previous turns.
-    fn ticket_for(&mut self, client: ClientRef, policy: AckPolicy, earlier: usize, now_ns: u64) -> u64 {
-        let known =
-            self.unsent[earlier..].iter().find(|(_, requested)| *requested == policy).map(|(ticket, _)| *ticket);
+    /// `kind` is the ticket's `FOR_SLOTS` bit, which marks replies to RESTORE-ASKING.
+    fn ticket_for(&mut self, client: ClientRef, policy: AckPolicy, kind: u64, earlier: usize, now_ns: u64) -> u64 {
+        let known = self.unsent[earlier..]
+            .iter()
+            .find(|(ticket, requested)| *requested == policy && ticket & FOR_SLOTS == kind)
+            .map(|(ticket, _)| *ticket);
         let ticket = known.unwrap_or_else(|| {
             self.last_ticket += 1;
-            self.unsent.push((self.last_ticket, policy));
-            self.last_ticket
+            self.unsent.push((self.last_ticket | kind, policy));
+            self.last_ticket | kind
         });
         self.waiters.entry(ticket).or_default().push(client);
         self.waiting += 1;

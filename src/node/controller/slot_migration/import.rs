@@ -48,8 +48,6 @@ pub(crate) enum ImportStep {
 pub(crate) enum ImportEvent {
     /// Make the imported data durable.
     Sync(u64),
-    /// Continue without waiting for the replicas or the disk.
-    Durable(u64),
     Granted(u64),
     /// A failed or cancelled import has been cleaned up and removed.
     Aborted(Box<Import>),
@@ -58,7 +56,7 @@ pub(crate) enum ImportEvent {
 #[derive(Default)]
 pub struct Imports {
     active: Vec<Import>,
-    /// The last number given to an import or a window.
+    /// The last number given to an import, a window or a barrier.
     last: u64,
     rejections: Rejections,
     /// Whether the imports file lists finished imports.
@@ -93,6 +91,11 @@ impl Imports {
 
     pub fn set_throttled(&mut self, is_throttled: bool) {
         self.is_throttled = is_throttled;
+    }
+
+    pub fn next_number(&mut self) -> u64 {
+        self.last += 1;
+        self.last
     }
 
     pub fn add(&mut self, job: Job, source: Option<(LinkId, Arc<Router>)>) -> u64 {
@@ -174,7 +177,7 @@ impl Imports {
                 Ok(Some(window)) if window.together => {
                     let spans = window.parts.iter().flat_map(|(_, part)| &part.spans);
                     let args: Vec<&[u8]> = spans.map(|span| span.of(&window.frame)).collect();
-                    match import.on_control(&args, cluster.is_strict(import.job.source)) {
+                    match import.on_control(&args) {
                         Ok(None) => {}
                         Ok(event) => return event,
                         Err(reason) => self.fail(number, &reason, cores, outgoing),

@@ -18,9 +18,11 @@
 //! After a failure or cancellation the source still has every key, and the target deletes its copy, if necessary after a
 //! restart.
 
+mod durability;
 mod export;
 mod import;
 mod lost;
+mod open_slots;
 mod rejection;
 mod request;
 mod routing;
@@ -38,7 +40,7 @@ use export::Export;
 use import::Imports;
 use import::state::Import;
 use request::Request;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 pub(crate) use coreslot_contract::replica_info::FOR_SLOTS;
@@ -59,6 +61,9 @@ pub struct SlotMigrations {
     /// Imports whose slots this node has claimed. They complete when nodes.conf has been saved.
     arrived: VecDeque<Job>,
     requests: Vec<Request>,
+    barriers: BTreeMap<u64, durability::Barrier>,
+    /// The numbers of full syncs and of online replicas when the open slots were last streamed.
+    syncs: (u64, usize),
     /// Finished migrations, oldest first.
     history: VecDeque<Job>,
     /// The serial number of the latest export.

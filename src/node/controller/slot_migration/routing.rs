@@ -10,7 +10,7 @@ use super::{CANCELLED, ExportStep, ImportStep, Job, Outcome};
 use crate::config::key;
 use crate::controller::connections::adopt;
 use crate::controller::{
-    ClusterCall, ClusterDriver, Controller, FOR_SLOTS, Handled, Then, borrowed, cluster_disabled, now, refusal,
+    ClusterCall, ClusterDriver, Controller, Handled, Then, borrowed, cluster_disabled, now, refusal,
 };
 use coreslot_base::ids::Db;
 use coreslot_cluster::Cluster;
@@ -23,14 +23,10 @@ use coreslot_plane::message::query::{Answer, Query, StoreQuery};
 use coreslot_plane::message::replication::ReplicaHandoff;
 use coreslot_replication::LinkId;
 use coreslot_replication::apply_queue::Framing;
-use coreslot_replication::primary::DiskWait;
 use coreslot_resp::{Error, Reply};
 use coreslot_slot::Slot;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The interval at which an import rechecks the number of online replicas.
-const RECHECK_MS: u64 = 1000;
 
 const DEMOTED: &str = "this node is a replica now";
 
@@ -59,7 +55,13 @@ impl Controller {
             _ if migrations.sets_moving_slot(&args) => Err(refusal("the slot is part of an atomic slot migration")),
             _ => {
                 let until = now().mono_ms + confirmation_timeout_ms(&args);
-                return self.try_cluster_command(call, until, outgoing);
+                if let Some(driver) = &mut self.cluster {
+                    let is_eager =
+                        self.config.choice(key!("appendfsync")) == "always" || driver.cluster.is_in_strict_shard();
+                    driver.cluster.fsync_slot_moves(self.aof.is_on() && is_eager);
+                }
+                self.try_cluster_command(call, until, outgoing);
+                return self.stream_open_slots();
             }
         };
         call.requester.finish(done, outgoing);
@@ -122,6 +124,7 @@ impl Controller {
             imports.fail(number, reason, &mut self.cores, outgoing);
         }
         self.advance_imports(outgoing);
+        self.expire_barriers(outgoing);
         while is_replica && !self.migrations.exports.is_empty() && !self.migrations.has_granted() {
             self.end_export(Outcome::Failed(DEMOTED), outgoing);
         }
@@ -259,10 +262,7 @@ impl Controller {
         {
             match self.migrations.imports.poll(cluster, &mut self.cores, outgoing) {
                 None => return,
-                Some(ImportEvent::Sync(number)) => {
-                    self.cores.drain(&[], Then::Import(number, ImportStep::Logged), outgoing)
-                }
-                Some(ImportEvent::Durable(number)) => self.on_import_durable(number, outgoing),
+                Some(ImportEvent::Sync(number)) => self.begin_barrier(number, None, outgoing),
                 Some(ImportEvent::Granted(number)) => self.claim_slots(number, outgoing),
                 Some(ImportEvent::Aborted(import)) => {
                     self.migrations.archive(import.job.clone(), import.outcome(), &self.config)
@@ -271,12 +271,12 @@ impl Controller {
         }
     }
 
-    /// Schedules the deletion of the keys in those `populated` slots that this node neither owns nor is importing.
+    /// Decides what becomes of the keys in those `populated` slots that this promoted node neither owns nor is importing.
     pub(crate) fn delete_unowned_keys(&mut self, mut populated: Vec<Slot>, outgoing: &mut Outgoing) {
         if let Some(importing) = self.migrations.imports.slots(|_| true) {
             populated.retain(|slot| !importing.has(*slot));
         }
-        self.with_cluster(outgoing, |cluster| cluster.find_strays(populated, now()));
+        self.with_cluster(outgoing, |cluster| cluster.inherit_keys(populated, now()));
     }
 
     /// Fails the imports in `numbers`, then advances every import.
@@ -295,6 +295,9 @@ impl Controller {
     /// Continues import `number` after `step` has completed. Imported keys are hidden from clients until the step `Revealed`. For
     /// that step, `sum` is the number of cores that may have lost some of those keys while they were hidden.
     pub(crate) fn import_step(&mut self, number: u64, step: ImportStep, sum: u64, outgoing: &mut Outgoing) {
+        if step == ImportStep::Logged {
+            return self.on_barrier_logged(number, outgoing);
+        }
         let (is_replica, imports) = (self.is_cluster_replica(), &mut self.migrations.imports);
         let Some(import) = imports.get(number) else { return };
         match (import.stage(), step) {
@@ -304,7 +307,6 @@ impl Controller {
                     self.fail_imports(&[number], &format!("writing the imports file failed: {error}"), outgoing)
                 }
             },
-            (Stage::Syncing, ImportStep::Logged) => self.sync_import(number | FOR_SLOTS, 0, outgoing),
             (Stage::Revealing, ImportStep::Revealed) if sum > 0 => {
                 let all = imports.numbers(|_| true);
                 self.fail_imports(&all, "all keys of this node were deleted", outgoing);
@@ -313,49 +315,6 @@ impl Controller {
             // The import was aborted while this step was in progress.
             (Stage::CleaningUp, _) => {}
             (stage, step) => debug_assert!(false, "import barrier {step:?} completed in stage {stage:?}"),
-        }
-    }
-
-    /// Waits for the imported data to reach the replicas and then the disk, like WAIT and WAITAOF. The data must be durable
-    /// before the source deletes its copy. `acks` is the number of replicas that have acknowledged the data so far. `ticket` is
-    /// the import's number, with the `FOR_SLOTS` bit set.
-    pub(crate) fn sync_import(&mut self, ticket: u64, acks: usize, outgoing: &mut Outgoing) {
-        let (online, required) = (self.replication.online_replicas(), self.replicas_for_import(ticket & !FOR_SLOTS));
-        // A copy protects the keys only on a replica that can be elected.
-        let eligible_only = self.cluster().is_some_and(|cluster| cluster.replicas_report_eligibility());
-        let ineligible = self.replication.count_acks(0, false).0 - self.replication.count_acks(0, eligible_only).0;
-        let needed = required + ineligible;
-        if online < needed {
-            let eligible = online.saturating_sub(ineligible);
-            log::warn!("A slot import is waiting for electable replicas: {eligible} of {required} are in sync");
-        }
-        let lacks_replicas = self.replication.replicas().len() < needed;
-        if let Some(import) = self.migrations.imports.get(ticket & !FOR_SLOTS) {
-            import.set_lacks_replicas(lacks_replicas);
-        }
-        let replicas = online.max(needed);
-        if acks < replicas {
-            self.with_replication(outgoing, |replication| replication.wait(ticket, replicas, RECHECK_MS, u64::MAX));
-        } else if self.aof.is_off() || self.config.choice(key!("appendfsync")) == "no" {
-            self.on_import_durable(ticket & !FOR_SLOTS, outgoing);
-        } else {
-            self.await_local_sync(
-                ticket,
-                DiskWait { own: true, replicas: 0, timeout: 0, answered: u64::MAX },
-                outgoing,
-            );
-        }
-    }
-
-    /// Returns how many replicas must acknowledge an import, even if fewer are connected.
-    fn replicas_for_import(&mut self, number: u64) -> usize {
-        let (Some(driver), Some(import)) = (&self.cluster, self.migrations.imports.get(number)) else { return 0 };
-        driver.cluster.replicas_for_import(import.job.source)
-    }
-
-    pub(crate) fn on_import_durable(&mut self, number: u64, outgoing: &mut Outgoing) {
-        if self.migrations.imports.on_durable(number, &mut self.cores, outgoing) {
-            self.cluster.iter_mut().for_each(|driver| driver.saver.prepare());
         }
     }
 
@@ -378,6 +337,7 @@ impl Controller {
         for (call, until) in self.cluster.as_mut().map(ClusterDriver::take_postponed).unwrap_or_default() {
             self.try_cluster_command(call, until, outgoing);
         }
+        self.stream_open_slots();
         self.advance_exports(outgoing);
         for number in self.migrations.imports.numbers(|import| import.stage() == Stage::Granted) {
             self.claim_slots(number, outgoing);

@@ -42,7 +42,7 @@ fn an_import_reveals_its_keys_only_after_the_source_has_paused() {
     assert_eq!(import.on_durable(), Some(Stage::PreparingClaim));
     assert!(!import.is_revealed());
     import.enter(Stage::WaitingForPaused);
-    assert!(matches!(import.on_control(&[b"cluster", b"syncslots", b"paused"], true), Ok(Some(ImportEvent::Sync(1)))));
+    assert!(matches!(import.on_control(&[b"cluster", b"syncslots", b"paused"]), Ok(Some(ImportEvent::Sync(1)))));
     assert_eq!(import.on_durable(), Some(Stage::Revealing));
 }
 

@@ -206,9 +206,8 @@ impl Import {
         }
     }
 
-    /// Handles a CLUSTER SYNCSLOTS message, after all earlier commands have been applied. `is_strict` is whether the source has
-    /// clients with an `ack-policy`. If so, the final changes must be durable on this node before it takes over the slots.
-    pub fn on_control(&mut self, args: &[&[u8]], is_strict: bool) -> Result<Option<ImportEvent>, String> {
+    /// Handles a CLUSTER SYNCSLOTS message, after all earlier commands have been applied.
+    pub fn on_control(&mut self, args: &[&[u8]]) -> Result<Option<ImportEvent>, String> {
         if args.len() != 3 || !args[0].eq_ignore_ascii_case(b"CLUSTER") || !args[1].eq_ignore_ascii_case(b"SYNCSLOTS") {
             let name = shown(args.first().copied().unwrap_or_default());
             return Err(format!("the command '{name}' is unsupported or uses keys outside the migrating slots"));
@@ -227,7 +226,7 @@ impl Import {
             }
             (Stage::WaitingForPaused, b"PAUSED") => {
                 (self.stage, self.has_all_changes) = (Stage::Syncing, true);
-                Ok(Some(if is_strict { ImportEvent::Sync(self.number) } else { ImportEvent::Durable(self.number) }))
+                Ok(Some(ImportEvent::Sync(self.number)))
             }
             (Stage::Requested, b"FAILOVER-GRANTED") => Ok(Some(ImportEvent::Granted(self.number))),
             _ => Err("unexpected message from the source".into()),
@@ -267,7 +266,8 @@ impl Import {
         self.replica_silence.tick(self.stage == Stage::Syncing && self.lacks_replicas, now);
         if self.replica_silence.exceeds(timeout) {
             return Some(
-                "the target's replicas are disconnected, so a failover would lose the keys: repair or remove them",
+                "the target's replicas are disconnected or lack the AOF that its ack-policy needs, so a failover \
+                 would lose the keys: repair or remove them",
             );
         }
         let lease_expired = self.stage == Stage::Requested && now > self.requested_at + LEASE_MS;

@@ -1,0 +1,31 @@
+//! Exchanges open slots with the Valkey nodes of this shard, through the replication stream (see `cluster/migration/streamed.rs`).
+
+use super::encode;
+use crate::controller::{Controller, borrowed, now};
+use coreslot_cores::bus::driver::Outgoing;
+
+impl Controller {
+    /// Applies a CLUSTER command from the primary's stream.
+    pub(crate) fn on_slot_state(&mut self, args: &[Vec<u8>], outgoing: &mut Outgoing) {
+        self.with_cluster(outgoing, |cluster| cluster.apply_streamed(&borrowed(args), now()));
+    }
+
+    /// Appends the changes of this primary's open slots to its stream.
+    pub(super) fn stream_open_slots(&mut self) {
+        let Some(driver) = &mut self.cluster else { return };
+        // A manual failover needs a constant offset.
+        if self.replication.is_replica() || self.pause.is_active() {
+            return;
+        }
+        let syncs = (self.replication.counters.full, self.replication.online_replicas());
+        if std::mem::replace(&mut self.migrations.syncs, syncs) != syncs {
+            driver.cluster.repeat_streamed();
+        }
+        for line in driver.cluster.take_streamed(now()) {
+            let mut log = self.replication.log();
+            if log.stream().is_active() {
+                log.append(&encode(&Vec::from_iter(line.split(' ').map(str::as_bytes))).into());
+            }
+        }
+    }
+}
