@@ -22,6 +22,8 @@ pub enum Health {
     Good,
     /// Each fsync takes at most `up_to` nanoseconds. If `stalls_writes` is set, one write in ten also blocks for up to that time.
     Slow { up_to: u64, stalls_writes: bool },
+    /// Each write, fsync and change to a directory blocks until the health changes.
+    Hung,
     /// Files can grow by only `room` more bytes in total.
     Full { room: usize },
     /// Each modification or fsync fails with probability 1 / `once_in`.
@@ -127,6 +129,14 @@ impl Disk {
 
     pub fn set_health(&mut self, health: Health) {
         (self.health, self.first_new) = (health, self.nodes.len());
+    }
+
+    pub(super) fn is_hung(&self) -> bool {
+        self.health == Health::Hung
+    }
+
+    pub(super) fn calm(&mut self) {
+        self.sync_time = 2 * MS;
     }
 
     /// Makes everything durable, as the kernel's writeback eventually does.

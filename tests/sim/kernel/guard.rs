@@ -30,6 +30,10 @@ const ALLOWED: &[c_long] = &[
     libc::SYS_tgkill,
     libc::SYS_write,
     libc::SYS_exit_group,
+    // For `fork.rs`.
+    libc::SYS_wait4,
+    libc::SYS_setitimer,
+    libc::SYS_prctl,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_arch_prctl,
 ];

@@ -9,6 +9,7 @@
 
 pub mod disk;
 mod fiber;
+pub mod fork;
 mod guard;
 mod libc;
 pub mod network;
@@ -18,7 +19,7 @@ mod scheduler;
 
 use crate::chance::Chance;
 use ::libc::{EPOLLIN, EPOLLOUT};
-use disk::Disk;
+use disk::{Disk, Inode};
 use fiber::Fiber;
 use network::{Network, SocketId};
 use poller::{Events, Poller};
@@ -67,7 +68,24 @@ struct Host {
 #[derive(Clone, Copy)]
 pub struct Taps {
     pub after_fsync: fn(HostId),
-    pub before_send: fn(HostId, &[u8]),
+    pub on_io: fn(HostId, Io<'_>),
+}
+
+/// I/O that a machine is about to do, or input that it has just read.
+#[derive(Clone, Copy)]
+pub enum Io<'a> {
+    /// Bytes for a machine. A socket pair has none.
+    Send(Option<HostId>, &'a [u8]),
+    Received(&'a [u8]),
+    Write(Inode, &'a [u8]),
+    Sync(Inode),
+    /// A change to this directory entry.
+    Entry(&'a [u8]),
+}
+
+fn tap(io: Io<'_>) {
+    let (taps, host) = with(|kernel| (kernel.taps, kernel.host()));
+    (taps.on_io)(host, io);
 }
 
 pub struct Kernel {
@@ -129,7 +147,7 @@ pub fn backtrace() -> Option<String> {
 }
 
 /// Writes a line to the real standard output.
-fn print(line: &str) {
+pub fn print(line: &str) {
     let line = format!("{line}\n");
     let mut bytes = line.as_bytes();
     while let count @ 1.. = libc::write_to_real_stdout(bytes) {
@@ -154,6 +172,20 @@ pub fn now() -> u64 {
 
 pub fn sleep(time: u64) {
     block(&[], Some(now() + time));
+}
+
+/// Sleeps for `time`, or until the next [`Kernel::ring`] of this bell.
+pub fn sleep_until_rung(bell: usize, time: u64) {
+    block(&[Wait::Bell(bell)], Some(now() + time));
+}
+
+/// Starts `work` as a thread of the first process. The caller continues once that has blocked, unless it was killed or paused.
+pub fn interrupt(work: impl FnOnce() + Send + 'static) {
+    with(|kernel| {
+        let thread = kernel.spawn_thread(0, MAIN_STACK, Box::new(work));
+        kernel.scheduler.hurry(thread);
+    });
+    sleep(1);
 }
 
 /// Records that the calling thread did useful work, and so is not spinning. Otherwise, the scheduler charges more and more
@@ -254,13 +286,18 @@ impl Kernel {
 
     /// Turns off a machine: its processes die without closing their connections, and its page cache is lost.
     pub fn cut_power(&mut self, host: HostId) {
+        let loses_all = self.chance.once_in(2);
+        self.cut_power_losing(host, loses_all);
+    }
+
+    /// Like [`cut_power`](Self::cut_power). With `loses_all`, no unsynced change survives by luck.
+    pub fn cut_power_losing(&mut self, host: HostId, loses_all: bool) {
         self.network.set_power(host, false);
         for pid in 0..self.processes.len() {
             if self.processes[pid].host() == host {
                 self.kill(pid);
             }
         }
-        let loses_all = self.chance.once_in(2);
         self.disk(host).lose_power(loses_all);
     }
 
@@ -284,6 +321,17 @@ impl Kernel {
         if let Ok(Object::Socket(socket)) = self.processes[pid].object(fd) {
             self.network.send(socket, bytes).expect("room for a signal");
         }
+    }
+
+    pub fn ring(&mut self, bell: usize) {
+        self.scheduler.wake(Wait::Bell(bell), usize::MAX);
+    }
+
+    /// Removes the slowness that the seed has chosen for the threads, the network and the existing disks.
+    pub fn calm(&mut self) {
+        self.scheduler.calm();
+        self.network.calm();
+        self.hosts.iter_mut().for_each(|host| host.disk.calm());
     }
 
     pub fn current_pid(&self) -> Pid {

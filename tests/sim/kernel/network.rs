@@ -114,6 +114,8 @@ pub struct Network {
     edges: Vec<(SocketId, Events)>,
     rules: Vec<Rule>,
     slow_links: Vec<SlowLink>,
+    /// The extra latency of the connections that a rule matches.
+    delays: Vec<(Rule, u64)>,
     latency: u64,
     splits_once_in: u64,
     jitter: u64,
@@ -134,6 +136,7 @@ impl Network {
             edges: Vec::new(),
             rules: Vec::new(),
             slow_links: Vec::new(),
+            delays: Vec::new(),
             jitter: 0,
             loses_once_in: None,
         }
@@ -175,6 +178,20 @@ impl Network {
 
     pub fn set_slow_links(&mut self, links: Vec<SlowLink>) {
         self.slow_links = links;
+    }
+
+    /// Delays the packets that `rules` match, instead of blocking them.
+    pub fn set_delay(&mut self, rules: &[Rule], delay: u64) {
+        self.delays = rules.iter().map(|rule| (*rule, delay)).collect();
+    }
+
+    pub(super) fn calm(&mut self) {
+        self.latency = 200 * US;
+        self.splits_once_in = u64::MAX;
+    }
+
+    pub(super) fn destination(&self, id: SocketId) -> Option<HostId> {
+        self.interfaces.iter().position(|interface| interface.address == *self.sockets[&id].remote.ip())
     }
 
     pub fn degrade(&mut self, jitter: u64, loses_once_in: Option<u64>) {
@@ -399,7 +416,12 @@ impl Network {
     }
 
     fn after_transit(&mut self, id: SocketId, timer: Timer) {
-        let delay = self.latency / 2 + self.chance.below(self.latency + self.jitter);
+        let matches = |rule: &Rule, socket: &Socket| {
+            (rule.from, self.address(rule.to)) == (socket.host, *socket.remote.ip())
+                && rule.port.is_none_or(|port| [socket.local.port(), socket.remote.port()].contains(&port))
+        };
+        let extra = self.delays.iter().find(|(rule, _)| self.sockets.get(&id).is_some_and(|it| matches(rule, it)));
+        let delay = extra.map_or(0, |it| it.1) + self.latency / 2 + self.chance.below(self.latency + self.jitter);
         let is_paced = matches!(timer, Timer::Transmit) && self.paced_segment(id).is_some();
         self.set_timer(id, timer, delay + if is_paced { PACING } else { 0 });
     }

@@ -15,6 +15,7 @@ pub enum Wait {
     Futex(usize),
     Object(Object),
     Exit(ThreadId),
+    Bell(usize),
 }
 
 struct Thread {
@@ -86,6 +87,15 @@ impl Scheduler {
         let (thread, delay) = (self.threads.len() - 1, self.chance.below(100 * US));
         self.schedule(thread, Some(self.now + delay));
         thread
+    }
+
+    /// Makes a thread due now.
+    pub fn hurry(&mut self, thread: ThreadId) {
+        self.schedule(thread, Some(self.now));
+    }
+
+    pub fn calm(&mut self) {
+        self.preemption = u64::MAX;
     }
 
     /// Charges the current thread about `cost` nanoseconds. Returns whether the thread must suspend itself, because another

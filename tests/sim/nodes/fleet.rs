@@ -61,7 +61,7 @@ impl boot::Process for SimulatedProcess {
 }
 
 /// The `main` of a node's process.
-fn serve(config_text: &str) {
+pub fn serve(config_text: &str) {
     let start = || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         std::fs::create_dir_all("/data")?;
         std::fs::File::open("/")?.sync_all()?;
@@ -73,6 +73,14 @@ fn serve(config_text: &str) {
     if let Err(error) = start() {
         trace!("{error}");
         kernel::exit(1);
+    }
+}
+
+/// Sends SIGTERM.
+pub fn terminate(pid: Pid) {
+    match SIGTERM.lock().unwrap().get(&pid) {
+        Some(fd) => kernel::with(|kernel| kernel.write_as(pid, *fd, &[0])),
+        None => kernel::with(|kernel| kernel.kill(pid)),
     }
 }
 
@@ -214,11 +222,7 @@ impl Fleet {
 
     /// Sends SIGTERM.
     pub fn terminate(&self, node: Node) {
-        let pid = self.pid(node);
-        match SIGTERM.lock().unwrap().get(&pid) {
-            Some(fd) => kernel::with(|kernel| kernel.write_as(pid, *fd, &[0])),
-            None => kernel::with(|kernel| kernel.kill(pid)),
-        }
+        terminate(self.pid(node));
     }
 
     pub fn connect(&self, node: Node) -> Result<Client, Lost> {

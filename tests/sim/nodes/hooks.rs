@@ -25,7 +25,7 @@ static MAY_FLUSH: AtomicBool = AtomicBool::new(false);
 static IS_CALM: AtomicBool = AtomicBool::new(true);
 
 /// Log messages that show damaged data. A node may recover by a full sync, which would hide the cause.
-const DAMAGE: [&str; 5] = ["CRITICAL", "rotocol error", "checksum", "diverged", "unexpected message"];
+pub const DAMAGE: [&str; 5] = ["CRITICAL", "rotocol error", "checksum", "diverged", "unexpected message"];
 /// Log messages that show a timeout, which only a fault can explain.
 const TIMEOUTS: [&str; 5] =
     ["has delayed its part", "timedout", "does not answer in time", "has stalled", "MASTER timeout"];

@@ -27,6 +27,7 @@ mod resharding;
 mod round;
 mod runner;
 mod steps;
+mod sweep;
 mod workload;
 
 // The command generator is shared with the differential tests. The simulator uses only part of it, hence `allow(dead_code)`.
@@ -53,7 +54,7 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
     let mut chance = Chance::new(seed);
     let plan = Plan::choose(focus::Focus::of_seed(seed), &mut chance);
     hooks::install(&plan);
-    let taps = kernel::Taps { after_fsync: oracle::check_disk, before_send: oracle::check_packets };
+    let taps = kernel::Taps { after_fsync: oracle::check_disk, on_io: oracle::check_packets };
     kernel::run(chance.below(u64::MAX), is_tracing, taps, move || {
         // Each simulated process has a monotonic clock that starts near zero. `monotonic_ns` subtracts the reading of its first
         // call, which is stored in a static that all simulated nodes share. Make that call here, while the reading is near zero,

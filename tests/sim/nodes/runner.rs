@@ -99,7 +99,7 @@ impl Summary {
 }
 
 /// Returns the CPU time that the finished seeds have used.
-fn cpu_seconds() -> u64 {
+pub fn cpu_seconds() -> u64 {
     #[allow(unsafe_code)]
     // SAFETY: a zeroed `rusage` is valid, and the call only fills it.
     let usage = unsafe {

@@ -4,7 +4,7 @@ use super::descriptors::new_id;
 use super::{CALL, bytes, bytes_mut, call, text};
 use crate::kernel::disk::{Disk, Inode, Metadata};
 use crate::kernel::process::OpenFile;
-use crate::kernel::{self, Errno, Kernel, Object, SECOND, spend, with};
+use crate::kernel::{self, Errno, Io, Kernel, MS, Object, SECOND, spend, with};
 use libc::{AT_FDCWD, ENOENT, O_APPEND, O_CREAT, O_EXCL, O_TMPFILE, O_TRUNC, c_char, c_int, dirent64};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -36,8 +36,17 @@ fn on_path<T>(path: &[u8], work: impl FnOnce(&mut Kernel, &Path) -> Result<T, Er
     result
 }
 
+/// Reports a modification, and waits until the disk can take it.
+fn begin(io: Io<'_>) {
+    kernel::tap(io);
+    while with(|kernel| disk(kernel).is_hung()) {
+        kernel::sleep(20 * MS);
+    }
+}
+
 /// Runs a call that changes a directory, and traces it.
 fn change(name: &str, path: &[u8], work: impl FnOnce(&mut Disk, &Path) -> Result<(), Errno>) -> Result<c_int, Errno> {
+    begin(Io::Entry(path));
     on_path(path, |kernel, path| work(disk(kernel), path))?;
     kernel::trace(format_args!("disk: {name} {}", path.escape_ascii()));
     Ok(0)
@@ -78,6 +87,7 @@ pub fn read(fd: c_int, buffer: &mut [u8], position: Option<usize>) -> Result<usi
 
 /// Writes at `position` if given, and otherwise at the file's current offset.
 pub fn write(fd: c_int, bytes: &[u8], position: Option<usize>) -> Result<usize, Errno> {
+    begin(Io::Write(inode_of(fd)?, bytes));
     spend(3 * CALL + with(|kernel| disk(kernel).write_time()));
     call(|kernel| {
         let OpenFile { inode, offset, appends } = *kernel.process().file(fd)?;
@@ -90,6 +100,7 @@ pub fn write(fd: c_int, bytes: &[u8], position: Option<usize>) -> Result<usize, 
 
 fn sync(fd: c_int) -> Result<c_int, Errno> {
     let inode = inode_of(fd)?;
+    begin(Io::Sync(inode));
     let (changes, time) = call(|kernel| Ok((disk(kernel).changes(inode), disk(kernel).sync_time())))?;
     kernel::sleep(time);
     with(|kernel| disk(kernel).finish_sync(inode, changes))?;

@@ -62,6 +62,15 @@ pub fn write_to_real_stdout(bytes: &[u8]) -> isize {
     unsafe { real!(write(c_int, *const u8, usize) -> isize)(libc::STDOUT_FILENO, bytes.as_ptr(), bytes.len()) }
 }
 
+/// Makes a real system call, even on a simulated thread.
+///
+/// # Safety
+/// The arguments must be valid for that call.
+pub unsafe fn real_system_call(number: libc::c_long, [a, b]: [usize; 2]) -> libc::c_long {
+    // SAFETY: this is the signature of `syscall`, and the caller vouches for the arguments.
+    unsafe { real!(syscall(libc::c_long, usize, usize, usize, usize, usize) -> libc::c_long)(number, a, b, 0, 0, 0) }
+}
+
 /// A return type that can report a failure.
 trait Returned: Sized {
     const FAILURE: Self;

@@ -3,7 +3,7 @@
 use super::descriptors::{gather, wait_for};
 use super::{bytes, bytes_mut, call};
 use crate::kernel::network::SocketId;
-use crate::kernel::{Errno, Kernel, MS, Object, SECOND, US, with};
+use crate::kernel::{Errno, Io, Kernel, MS, Object, SECOND, US, tap, with};
 use libc::{EAGAIN, EINPROGRESS, IPPROTO_TCP, SOL_SOCKET, c_int, msghdr, sockaddr_in, socklen_t};
 use std::net::SocketAddrV4;
 
@@ -31,12 +31,14 @@ fn blocking<T>(
 
 pub fn receive(fd: c_int, buffer: &mut [u8], flags: c_int) -> Result<usize, Errno> {
     assert_eq!(flags & libc::MSG_PEEK, 0, "MSG_PEEK is not simulated");
-    blocking(fd, flags, |kernel, socket| kernel.network.receive(socket, buffer))
+    let count = blocking(fd, flags, |kernel, socket| kernel.network.receive(socket, buffer))?;
+    tap(Io::Received(&buffer[..count]));
+    Ok(count)
 }
 
 pub fn send_bytes(fd: c_int, bytes: &[u8], flags: c_int) -> Result<usize, Errno> {
-    let (taps, host) = with(|kernel| (kernel.taps, kernel.host()));
-    (taps.before_send)(host, bytes);
+    let destination = with(|kernel| socket_of(kernel, fd).map(|socket| kernel.network.destination(socket)))?;
+    tap(Io::Send(destination, bytes));
     blocking(fd, flags, |kernel, socket| kernel.network.send(socket, bytes))
 }
 

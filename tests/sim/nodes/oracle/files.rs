@@ -17,6 +17,13 @@ pub fn read(host: HostId, view: View, name: &str, offset: usize) -> Option<(Inod
     })
 }
 
+/// Returns the files that a start would load from the AOF.
+pub fn aof_names(host: HostId, view: View) -> Vec<String> {
+    let manifest = String::from_utf8(read(host, view, MANIFEST, 0).unwrap_or_default().1).expect("text");
+    let rows = manifest.lines().map(|line| Vec::from_iter(line.split(' '))).filter(|row| row[0] == "file");
+    rows.filter(|row| row[5] != "h").map(|row| format!("appendonlydir/{}", row[1])).collect()
+}
+
 /// The data in a multi-part AOF.
 #[derive(Default)]
 pub struct Aof {
@@ -38,9 +45,7 @@ impl Aof {
     /// Replays what is new. A crash can cut the AOF anywhere, so each transaction must lead to a state that has existed. Nothing
     /// counts as durable from a failed fsync on.
     pub fn update(&mut self, host: HostId, view: View, past: &Past) {
-        let manifest = String::from_utf8(read(host, view, MANIFEST, 0).unwrap_or_default().1).expect("text");
-        let rows = manifest.lines().map(|line| Vec::from_iter(line.split(' '))).filter(|row| row[0] == "file");
-        let names: Vec<_> = rows.filter(|row| row[5] != "h").map(|row| format!("appendonlydir/{}", row[1])).collect();
+        let names = aof_names(host, view);
         let read =
             |name: &str, offset| read(host, view, name, offset).unwrap_or_else(|| panic!("{view:?} {name} is missing"));
         let is_current = |(index, (inode, length)): (usize, &(Inode, usize))| {

@@ -23,14 +23,16 @@ mod writers;
 
 use super::coverage;
 use crate::kernel::disk::View;
-use crate::kernel::{self, HostId, MS};
+use crate::kernel::{self, HostId, Io, MS};
 use coreslot::contract::audit::{Data, Event, Occasion};
 use coreslot::data::store::Stores;
 use coreslot::slot::set::SlotSet;
 use files::{Aof, Dump};
+pub use files::{aof_names, read as read_file};
 use past::Past;
 use process::Process;
 use reference::Reference;
+pub use state::for_each_key;
 use state::{Entry, Name, State};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -89,8 +91,10 @@ pub fn check_disk(host: HostId) {
     });
 }
 
-pub fn check_packets(host: HostId, bytes: &[u8]) {
-    if bytes.starts_with(b"RCmb") {
+pub fn check_packets(host: HostId, io: Io<'_>) {
+    if let Io::Send(_, bytes) = io
+        && bytes.starts_with(b"RCmb")
+    {
         with(host, |machine, _| epochs::check(host, bytes, &mut machine.config_epoch));
     }
 }

@@ -1,0 +1,153 @@
+//! The losses that `docs/guarantees.md` allows.
+//!
+//! A fault does not excuse a case, only a copy. A write may be lost only if *each* of its copies in the shard was either erased
+//! by a stop that the persistence setting does not cover, or passed over because its node was unreachable when another took
+//! over. Data from before the scenario may never be passed over.
+
+use super::ledger::{Custody, Fate, Incident, Ledger, Origin, Stop, Takeover, Trouble, Write};
+use super::setup::{NODE_TIMEOUT, Persistence, deployment};
+use crate::kernel::{MS, SECOND};
+use crate::nodes::fleet::Node;
+
+/// A quotation from `guarantees.md`.
+pub type Row = &'static str;
+
+const STAYS_DOWN: Row = "The primary stays down for `cluster-node-timeout`";
+const MACHINE_FAILS: Row = "The primary's machine fails";
+const PARTITION: Row = "A partition isolates the primary until it is replaced";
+const SNAPSHOTS_ONLY: Row = "Crash without a replica, snapshots only";
+const CRASH: Row = "Crash without a replica, `appendfsync everysec`";
+const POWER_LOSS: Row = "Power loss without a replica, `appendfsync everysec`";
+const REPORT_IN_FLIGHT: Row = "Writes acknowledged while that report is being sent";
+const SILENT_STALL: Row = "Paused, or its link stalls silently";
+const LATE_REPORT: Row = "a slow fsync of `nodes.conf` delays them";
+const LOST_COPY: Row = "counts as a lost copy";
+
+/// The time for a write to cross a healthy network, or to reach a healthy disk.
+const IN_FLIGHT: u64 = 10 * MS;
+/// The granularity of the nodes' timers.
+const TICK: u64 = 100 * MS;
+/// How long after a fault its node may still be unreachable, because it is starting or TCP is backing off.
+const RECONNECT: u64 = 1300 * MS;
+
+/// Returns the rows that allow the loss of a write, or the kind of failure. `shard` has the nodes that should now hold it.
+pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>, String> {
+    let mut copies: Vec<_> = deployment().nodes().filter_map(|node| Some((node, write.copies[node]?))).collect();
+    let is_confirmed = deployment().setup.is_strict && !write.is_old;
+    if is_confirmed && copies.len() < 2 {
+        return Err("no replica kept it".into());
+    }
+    if !is_confirmed && was_isolated(ledger, write) {
+        return Ok(vec![PARTITION]);
+    }
+    // A replica that moves away gives up its copy, and so does the source of a slot once the target has one.
+    if copies.iter().any(|(node, _)| shard.contains(node)) {
+        copies.retain(|(node, _)| shard.contains(node));
+    }
+    let excuse = |(node, copy): (Node, Custody)| {
+        let holder = match copy.origin {
+            Origin::Client => "the primary",
+            Origin::Replication => "a replica",
+            Origin::Import => "the slot's target",
+        };
+        match copy.fate {
+            Fate::Erased(incident) => {
+                let stop = &ledger.incidents[incident];
+                let row = erased(ledger, copy, stop).or_else(|| passed_over(ledger, write, node, copy));
+                row.ok_or_else(|| format!("{holder} had not saved it when it went {:?}", stop.trouble))
+            }
+            _ => passed_over(ledger, write, node, copy).ok_or_else(|| format!("{holder} still had it")),
+        }
+    };
+    let is_sole_import = matches!(copies[..], [(_, Custody { origin: Origin::Import, .. })]) && shard.len() > 1;
+    if is_sole_import && ledger.incidents.len() < 2 {
+        return Err("the slot's target had not replicated it".into());
+    }
+    copies.into_iter().map(excuse).collect()
+}
+
+/// Returns whether a primary took the write during a partition that got it replaced, before it had to notice.
+fn was_isolated(ledger: &Ledger, write: &Write) -> bool {
+    // The timeout runs from the first unanswered ping, which is due after half of it.
+    let limit = NODE_TIMEOUT * 3 / 2 + 3 * TICK;
+    ledger.incidents.iter().any(|it| {
+        (it.node, it.trouble) == (write.node, Trouble::Partitioned)
+            && (it.start - IN_FLIGHT..it.start + limit).contains(&write.sent)
+            && takeovers_during(ledger, it).any(|takeover| takeover.is_election)
+    })
+}
+
+fn takeovers_during<'a>(ledger: &'a Ledger, incident: &'a Incident) -> impl Iterator<Item = &'a Takeover> {
+    let period = incident.start..incident.end + RECONNECT;
+    ledger.takeovers.iter().filter(move |it| it.node != incident.node && period.contains(&it.time))
+}
+
+/// Returns the row that allows a copy to be missing from the files after a stop.
+fn erased(ledger: &Ledger, copy: Custody, stop: &Incident) -> Option<Row> {
+    let age = stop.start - copy.since;
+    let had_bad_disk = |within: u64| {
+        let overlaps = |it: &Incident| it.start < copy.since + within && stop.start < it.end + SECOND;
+        ledger.incidents.iter().any(|it| it.node == stop.node && matches!(it.trouble, Trouble::Disk(_)) && overlaps(it))
+    };
+    let is_within = |time: u64| age < time || had_bad_disk(time);
+    match (deployment().setup.persistence, stop.trouble) {
+        (Persistence::None, _) => Some(SNAPSHOTS_ONLY),
+        (_, Trouble::Down(Stop::Clean)) => ledger.had_full_disk(stop.node, copy.since).then_some(CRASH),
+        (Persistence::Snapshots, _) => Some(SNAPSHOTS_ONLY),
+        _ if copy.origin == Origin::Import => None,
+        (Persistence::EverySecond, Trouble::Down(Stop::Power)) => is_within(SECOND + 2 * TICK).then_some(POWER_LOSS),
+        // A replica's AOF follows its memory: only `replicas-disk` waits for it.
+        _ if copy.origin == Origin::Replication => is_within(IN_FLIGHT).then_some(LOST_COPY),
+        (Persistence::EverySecond, _) => is_within(IN_FLIGHT).then_some(CRASH),
+        (Persistence::Always, _) => None,
+    }
+}
+
+/// Returns the row that allows another node to take over without this copy.
+fn passed_over(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Option<Row> {
+    // `MIGRATE` writes old data anew.
+    if write.is_old && !(copy.origin == Origin::Client && node != write.node) {
+        return None;
+    }
+    // A node that is paused in the middle of a command finishes it afterwards.
+    let since = if node == write.node { write.sent } else { copy.since };
+    let was_held = |time: u64| since < time && !matches!(copy.fate, Fate::Discarded(at) if at < time);
+    let mut outages = ledger.incidents.iter().filter(|it| it.node == node);
+    outages.find_map(|outage| {
+        takeovers_during(ledger, outage).filter(|it| was_held(it.time)).find_map(|takeover| {
+            let has_timed_out = takeover.time.min(outage.end) + TICK >= outage.start + NODE_TIMEOUT;
+            match outage.trouble {
+                Trouble::BusStalled | Trouble::StreamStalled | Trouble::Disk(_) => None,
+                Trouble::Down(_) | Trouble::Paused if since > outage.start => None,
+                _ if outage.was_replica => (takeover.is_election || has_timed_out).then_some(LOST_COPY),
+                Trouble::Down(Stop::Power) if takeover.is_election => Some(MACHINE_FAILS),
+                _ if has_timed_out => Some(STAYS_DOWN),
+                Trouble::Down(Stop::Kill) if takeover.is_election => unreported(ledger, copy, outage),
+                _ => None,
+            }
+        })
+    })
+}
+
+/// Returns the row that allows an early failover to miss a write, because the primary had not reported it when it crashed.
+fn unreported(ledger: &Ledger, copy: Custody, crash: &Incident) -> Option<Row> {
+    let age = crash.start - copy.since.min(crash.start);
+    let mut others = ledger.incidents.iter().filter(|it| it.start < crash.start && copy.since < it.end + RECONNECT);
+    let stall = others.find_map(|it| match it.trouble {
+        Trouble::BusStalled | Trouble::Partitioned | Trouble::Disk(_) | Trouble::Paused if it.node == crash.node => {
+            (it.start < copy.since + 3 * TICK).then_some(LATE_REPORT)
+        }
+        Trouble::Down(Stop::Kill | Stop::Clean) => None,
+        _ => (age < 3 * TICK + IN_FLIGHT).then_some(SILENT_STALL),
+    });
+    (age < IN_FLIGHT).then_some(REPORT_IN_FLIGHT).or(stall)
+}
+
+#[test]
+fn each_allowance_quotes_the_manual() {
+    let manual = include_str!("../../../../docs/guarantees.md").split_whitespace().collect::<Vec<_>>().join(" ");
+    let failovers = [STAYS_DOWN, MACHINE_FAILS, PARTITION, REPORT_IN_FLIGHT, SILENT_STALL, LATE_REPORT, LOST_COPY];
+    for row in failovers.into_iter().chain([SNAPSHOTS_ONLY, CRASH, POWER_LOSS]) {
+        assert!(manual.contains(row), "guarantees.md no longer says \"{row}\": update or remove that allowance");
+    }
+}

@@ -1,0 +1,243 @@
+//! The scenarios: ordinary operations and failures, none of which is aimed at a known bug.
+//!
+//! Without an injected fault, a scenario must reach each of its goals. With one, it carries on as well as it can.
+
+use super::fault::{self, LONG, Links, QUICK, SHORT};
+use super::ledger::{self, Stop};
+use super::machines::{self, id, run, run_until_ok};
+use super::setup::{NEIGHBOR, PRIMARY, Persistence, REPLICA, Shape, Tag, VOTER, deployment, host_of};
+use super::{claims, explorer, recovery, verdict, writers};
+use crate::kernel::{self, MS, SECOND};
+use crate::nodes::client::Client;
+use crate::nodes::fleet::{Node, PORT, eventually};
+
+pub struct Scenario {
+    pub name: &'static str,
+    pub shape: Shape,
+    pub run: fn(),
+}
+
+const fn scenario(name: &'static str, shape: Shape, run: fn()) -> Scenario {
+    Scenario { name, shape, run }
+}
+
+pub static SCENARIOS: &[Scenario] = &[
+    scenario("manual-failover", Shape::OneShard, manual_failover),
+    scenario("early-failover", Shape::OneShard, || replace_primary(Stop::Kill, SECOND)),
+    scenario("timed-out-failover", Shape::OneShard, || replace_primary(Stop::Power, LONG)),
+    scenario("partition", Shape::OneShard, || fault::cut(PRIMARY, Links::All, || await_successor(LONG))),
+    scenario("shutdown-failover", Shape::OneShard, shutdown_failover),
+    scenario("join", Shape::Newcomer, || join(REPLICA)),
+    scenario("resync", Shape::OneShard, resync),
+    scenario("change-shard", Shape::TwoShards, || join(deployment().neighbor_replicas.start)),
+    scenario("adopt-orphan", Shape::SpareReplica, adopt_orphan),
+    scenario("restart-replica", Shape::OneShard, || restart(&[REPLICA], &[REPLICA])),
+    scenario("restart-primary", Shape::OneShard, || restart(&[PRIMARY], &[PRIMARY])),
+    scenario("reboot-primary", Shape::OneShard, || machines::stop(PRIMARY, Stop::Power, QUICK)),
+    // The letters say whether the primary or the replicas stop first, and which start first.
+    scenario("restart-shard-pp", Shape::OneShard, || restart(&primary_first(), &primary_first())),
+    scenario("restart-shard-pr", Shape::OneShard, || restart(&primary_first(), &replicas_first())),
+    scenario("restart-shard-rp", Shape::OneShard, || restart(&replicas_first(), &primary_first())),
+    scenario("restart-shard-rr", Shape::OneShard, || restart(&replicas_first(), &replicas_first())),
+    scenario("move-slot", Shape::TwoShards, || move_slots(&[Tag::Main])),
+    scenario("move-keys", Shape::TwoShards, move_keys),
+    scenario("empty-shard", Shape::TwoShards, || move_slots(&[Tag::Main, Tag::Resident])),
+    scenario("rewrite", Shape::OneShard, rewrite),
+];
+
+/// Forms the cluster, gives it data that is as safe as the setup can make it, and starts the clients.
+pub fn prepare() {
+    let deployment = deployment();
+    form_cluster();
+    recovery::wait();
+    for tag in Tag::ALL {
+        let node = tag.first_owner();
+        eventually("the old data is written", || {
+            let mut client = Client::connect(machines::address(node))?.quiet();
+            client.run("CLIENT ACK-POLICY memory")?;
+            for _ in 0..writers::KEYS {
+                if writers::write(&mut client, node, tag, None)?.is_error() {
+                    return Err("it is refused".into());
+                }
+            }
+            if node == deployment.setup.busy && tag != Tag::Resident {
+                client.run(&format!("SET {{{}}}padding {}", tag.text(), "x".repeat(100_000)))?;
+                client.run(&format!("DEL {{{}}}padding", tag.text()))?;
+            }
+            Ok(())
+        });
+    }
+    kernel::sleep(100 * MS);
+    if deployment.setup.persistence != Persistence::None {
+        deployment.nodes().for_each(|node| _ = run_until_ok(node, save_command()));
+    }
+    kernel::sleep(SECOND);
+    deployment.nodes().for_each(|node| kernel::with(|kernel| kernel.disk(host_of(node)).sync_all()));
+    ledger::lock().writes.iter_mut().for_each(|write| write.is_old = true);
+    writers::start();
+    kernel::sleep(400 * MS);
+}
+
+fn form_cluster() {
+    let deployment = deployment();
+    let [main, resident, neighbor] = Tag::ALL.map(Tag::slot);
+    let rest = [0, resident - 1, resident + 1, main - 1, main + 1, neighbor - 1, neighbor + 1, 16383];
+    run_until_ok(PRIMARY, &format!("CLUSTER ADDSLOTS {main} {resident}"));
+    run_until_ok(NEIGHBOR, &format!("CLUSTER ADDSLOTS {neighbor}"));
+    run_until_ok(VOTER, &format!("CLUSTER ADDSLOTSRANGE {}", rest.map(|slot| slot.to_string()).join(" ")));
+    for node in deployment.nodes() {
+        run_until_ok(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", node + 1));
+        (0..node)
+            .for_each(|peer| _ = run_until_ok(node, &format!("CLUSTER MEET {} {PORT}", machines::address(peer).ip())));
+    }
+    for node in deployment.nodes().skip(REPLICA + usize::from(deployment.shape == Shape::Newcomer)) {
+        let primary = if deployment.home_replicas.contains(&node) { PRIMARY } else { NEIGHBOR };
+        run_until_ok(node, &format!("CLUSTER REPLICATE {}", id(primary)));
+    }
+    kernel::sleep(2 * SECOND);
+}
+
+fn expect(goal: &str, timeout: u64, condition: impl FnMut() -> bool) {
+    if !machines::wait_until(timeout, condition) && !verdict::has_fault() {
+        verdict::fail("a scenario misses its goal", goal);
+    }
+}
+
+/// Lets the clients write for a while, with a step in the middle.
+fn linger(label: &str) {
+    kernel::sleep(SHORT / 2);
+    explorer::mark(label);
+    kernel::sleep(SHORT / 2);
+}
+
+fn await_successor(timeout: u64) {
+    expect("a replica takes over", timeout, || claims::owner(Tag::Main).is_some_and(|owner| owner != PRIMARY));
+    linger("the successor serves");
+}
+
+fn manual_failover() {
+    _ = run(REPLICA, "CLUSTER FAILOVER");
+    await_successor(SECOND);
+}
+
+fn shutdown_failover() {
+    machines::shut_down(PRIMARY, "SHUTDOWN FAILOVER", SHORT);
+    await_successor(0);
+}
+
+fn replace_primary(stop: Stop, timeout: u64) {
+    machines::hold(PRIMARY, true);
+    machines::stop(PRIMARY, stop, 0);
+    await_successor(timeout);
+    machines::hold(PRIMARY, false);
+}
+
+fn join(node: Node) {
+    _ = machines::replicate(node, Tag::Main);
+    expect("the replica joins", SECOND, || claims::role(node).is_in_shard_of(Tag::Main));
+    linger("the replica waits for its sync");
+}
+
+/// Disconnects the replicas twice. The second time, the backlog lacks what they have missed.
+fn resync() {
+    _ = run(PRIMARY, "CLIENT KILL TYPE replica");
+    linger("the replicas have reconnected");
+    _ = run(PRIMARY, "CONFIG SET repl-backlog-size 16kb");
+    fault::cut(PRIMARY, Links::Streams, || {
+        _ = run(PRIMARY, "CLIENT KILL TYPE replica");
+        _ = Client::connect(machines::address(PRIMARY)).and_then(|mut client| {
+            client.run("CLIENT ACK-POLICY memory")?;
+            let key = format!("{{{}}}padding", Tag::Resident.text());
+            (0..4).try_for_each(|_| client.run(&format!("SET {key} {}", "x".repeat(30_000))).map(drop))?;
+            client.run(&format!("DEL {key}"))
+        });
+    });
+    linger("the replicas wait for their sync");
+    let full_syncs =
+        || Client::connect(machines::address(PRIMARY)).ok()?.quiet().fields("INFO stats").ok()?.number("sync_full");
+    expect("a full sync starts", SECOND, || {
+        verdict::has_fault() || full_syncs() > Some(deployment().setup.replicas as u64)
+    });
+}
+
+fn adopt_orphan() {
+    machines::hold(REPLICA, true);
+    machines::stop(REPLICA, Stop::Kill, 0);
+    let has_moved = |node| claims::role(node).is_in_shard_of(Tag::Main);
+    expect("a spare replica moves", 2 * LONG, || deployment().neighbor_replicas.clone().any(has_moved));
+    linger("the replica waits for its sync");
+    machines::hold(REPLICA, false);
+}
+
+fn primary_first() -> Vec<Node> {
+    deployment().home()
+}
+
+fn replicas_first() -> Vec<Node> {
+    deployment().home().into_iter().rev().collect()
+}
+
+fn restart(stops: &[Node], starts: &[Node]) {
+    for node in stops {
+        machines::hold(*node, true);
+        machines::stop(*node, Stop::Clean, 0);
+        linger("a node has stopped");
+    }
+    for node in starts {
+        machines::hold(*node, false);
+        kernel::sleep(SHORT + 100 * MS);
+    }
+}
+
+fn has_moved() -> bool {
+    claims::owner(Tag::Main) == claims::owner(Tag::Neighbor)
+}
+
+fn move_slots(tags: &[Tag]) {
+    let ranges: String = tags.iter().map(|tag| format!("{0} {0} ", tag.slot())).collect();
+    _ = run(PRIMARY, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", id(NEIGHBOR)));
+    expect("the slots move", 2 * SECOND, has_moved);
+    linger("the target serves");
+}
+
+/// Moves a slot key by key. After a fault, the operator starts over with the current primaries.
+fn move_keys() {
+    ledger::lock().moves_keys = true;
+    let slot = Tag::Main.slot();
+    let attempt = || -> Result<(), String> {
+        let source = claims::owner(Tag::Resident).ok_or("no source")?;
+        let target = claims::owner(Tag::Neighbor).ok_or("no target")?;
+        if !has_moved() {
+            run(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", id(source)))?;
+            run(source, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id(target)))?;
+            while let Some(key) = run(source, &format!("CLUSTER GETKEYSINSLOT {slot} 1"))?.texts().next() {
+                run(source, &format!("MIGRATE {} {PORT} {key} 0 2000 REPLACE", machines::address(target).ip()))?;
+                kernel::sleep(20 * MS);
+            }
+        }
+        [target, source]
+            .into_iter()
+            .try_for_each(|node| run(node, &format!("CLUSTER SETSLOT {slot} NODE {}", id(target))).map(drop))
+    };
+    let mut error = None;
+    let is_done = machines::wait_until(8 * LONG, || {
+        let case = verdict::case();
+        let was_healed = recovery::is_healed();
+        error = attempt().err();
+        linger("the operator has tried to move the slot");
+        machines::wait_until(2 * LONG, recovery::is_healed);
+        error.is_none() && was_healed && case == verdict::case() && has_moved()
+    });
+    if !is_done {
+        verdict::fail("a slot cannot be moved key by key", &error.unwrap_or_default());
+    }
+}
+
+fn save_command() -> &'static str {
+    if deployment().setup.has_aof() { "BGREWRITEAOF" } else { "BGSAVE" }
+}
+
+fn rewrite() {
+    [PRIMARY, REPLICA].into_iter().for_each(|node| _ = run(node, save_command()));
+    linger("the files are rewritten");
+}
