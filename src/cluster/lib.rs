@@ -39,6 +39,8 @@ pub mod wire;
 use coreslot_contract::publications::Publications;
 use coreslot_contract::topology::{DownReason, NodeFlags, NodeId, Topology};
 use coreslot_slot::Slot;
+#[doc(hidden)]
+pub use failover::{dataset::DataStatus, dataset::Loaded, position::Label, tenure::Files};
 use gossip::Bus;
 use lease::Lease;
 use migration::arrivals::defend_arrivals;
@@ -254,6 +256,21 @@ impl Cluster {
         self.bus.record_stall(now);
     }
 
+    /// Records that nodes.conf has held back this node's packets for `silent_ms`. A primary rejects commands before that can
+    /// cause a failover, as it does after a suspension.
+    #[doc(hidden)]
+    pub fn was_silenced(&mut self, silent_ms: u64, now: Now) {
+        if silent_ms > self.view.options().node_timeout_ms / 2 && self.is_voting_primary() && self.has_replicas() {
+            self.view.pending.publish |= self.view.state.rejoin(now);
+        }
+    }
+
+    /// Returns the config epoch and the slots that this node would claim.
+    #[doc(hidden)]
+    pub fn own_claim(&self) -> (u64, &wire::SlotBits) {
+        (self.view.myself().config_epoch(), self.view.slots.bits(self.view.me()))
+    }
+
     /// Records a successful save.
     pub fn saved(&mut self) {
         self.view.saved();
@@ -376,6 +393,7 @@ impl Cluster {
     /// Promotes this replica. Its new config epoch must already be set.
     fn replace_primary(&mut self, now: Now) {
         let Some(old) = self.view.myself().replicaof() else { return };
+        self.failover.promoted(&mut self.view, old);
         self.view.set_primary(self.view.me());
         self.migration.inherit_slots(&mut self.view, old, now);
         self.failover.abort(&mut self.view);

@@ -3,6 +3,7 @@
 use super::Cluster;
 use super::describe::Describer;
 use super::epochs::Epochs;
+use super::failover::tenure::Files;
 use super::migration::Migration;
 use super::nodes::{Node, NodeIx, NodeTable};
 use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, LAYOUT, NodeLine, NodesConf, Problem, SHARD, STRICT};
@@ -29,7 +30,7 @@ pub enum LoadError {
 impl Cluster {
     /// Restores a node from nodes.conf. Announced addresses in `options` take precedence.
     pub fn load(options: Options, random: Xoshiro256PlusPlus, text: &str, now: Now) -> Result<Cluster, LoadError> {
-        let conf = NodesConf::parse(text)?;
+        let (conf, tenure) = NodesConf::parse_with_tenure(text)?;
         let nodes = load_nodes(&conf, options.tls_cluster, now)?;
         let slots = load_slots(&conf, &nodes)?;
         let me = find_myself(&nodes)?;
@@ -37,6 +38,10 @@ impl Cluster {
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
         let mut view = View::restore(options, nodes, me, slots, epochs);
         view.own.is_strict = conf.is_strict;
+        view.tenure = tenure;
+        if view.myself().is_replica() {
+            view.record_files(Files::Stale);
+        }
         view.set_shard(conf.shard.unwrap_or(view.implied_shard()));
         for (source, slots) in &conf.arrived {
             let Some(source) = view.nodes.find(*source).filter(|source| *source != me) else { continue };
@@ -81,6 +86,7 @@ impl View {
         if let Some(layout) = self.myself().layout.to_text() {
             text += &format!(" {LAYOUT} {layout}");
         }
+        text.extend(self.tenure_variable());
         if self.own.is_strict {
             text += &format!(" {STRICT} 1");
         }

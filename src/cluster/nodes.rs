@@ -6,6 +6,7 @@ mod status;
 
 use super::LinkId;
 use super::attributes::Attributes;
+use super::failover::position::Report;
 use super::now::Now;
 use super::options::{EndpointType, Options};
 use super::wire::{Dialect, Terms};
@@ -76,7 +77,10 @@ pub struct Node {
     pub demoted_in: u64,
     /// The config epoch in the peer's last packet, if the peer is a primary and claimed none of the local node's slots in it.
     pub disjoint_in: Option<u64>,
+    /// The offset in its last packet. Compare it only as a `Position`.
     pub replication_offset: u64,
+    /// `None` for Redis, Valkey and releases before 0.4.
+    pub report: Option<Report>,
     /// When the node was added; `None` if it was loaded from nodes.conf.
     pub created: Option<Now>,
     /// Whether it has been silent for at most the node timeout. If so, its PFAIL and FAIL flags do not affect `cluster_state`.
@@ -260,6 +264,7 @@ impl Node {
             failed_at: None,
             orphaned_since: None,
             replication_offset: 0,
+            report: None,
             failure_reports: Vec::new(),
             dialing: Dialing::default(),
             link: None,

@@ -3,13 +3,14 @@
 //! ```text
 //! <id> <ip>:<port>@<bus port>[,<hostname>] <flags> <primary's id or -> <ping> <pong> <epoch> <link> [<slots> ...]
 //! vars currentEpoch <epoch> lastVoteEpoch <epoch> [handover <id>:<ranges>] [arrived <id>:<ranges> ...] [disclaimed <ranges>]
-//!      [shard <id>] [strict 1]
+//!      [shard <id>] [tenure <term>,<files>[,<id>...]] [strict 1]
 //! ```
 //!
 //! Slots are `n`, `start-end`, `[n->-id]` (migrating) or `[n-<-id]` (importing). Ranges are comma-separated. Redis ignores the
 //! optional variables. Files from Redis 7.0 are accepted, unless they contain duplicate nodes or slot owners.
 
 use super::describe::FLAG_NAMES;
+use super::failover::tenure::Tenure;
 use super::options::{BUS_PORT_OFFSET, MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
 use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
 use coreslot_slot::Slot;
@@ -32,6 +33,9 @@ pub const STRICT: &str = "strict";
 
 /// The variable that is set while the core ports differ from their default layout, which all peers then understand.
 pub(crate) const LAYOUT: &str = "layout";
+
+/// The variable for a primary's [`Tenure`].
+pub(crate) const TENURE: &str = "tenure";
 
 /// A parsed nodes.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -161,18 +165,23 @@ impl Corrupt {
 impl NodesConf {
     /// Parses each line. `Cluster::load` checks consistency between lines.
     pub fn parse(text: &str) -> Result<NodesConf, Corrupt> {
-        let mut conf = NodesConf::default();
-        for (index, line) in text.lines().enumerate() {
-            conf.parse_line(line).map_err(|problem| Corrupt { line: Some(index + 1), problem })?;
-        }
-        Ok(conf)
+        NodesConf::parse_with_tenure(text).map(|(conf, _)| conf)
     }
 
-    fn parse_line(&mut self, line: &str) -> Result<(), Problem> {
+    pub(crate) fn parse_with_tenure(text: &str) -> Result<(NodesConf, Tenure), Corrupt> {
+        let mut tenure = Tenure::default();
+        let mut conf = NodesConf::default();
+        for (index, line) in text.lines().enumerate() {
+            conf.parse_line(line, &mut tenure).map_err(|problem| Corrupt { line: Some(index + 1), problem })?;
+        }
+        Ok((conf, tenure))
+    }
+
+    fn parse_line(&mut self, line: &str, tenure: &mut Tenure) -> Result<(), Problem> {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let Some(first) = fields.first() else { return Ok(()) };
         if first.eq_ignore_ascii_case("vars") {
-            return self.parse_vars(&fields[1..]);
+            return self.parse_vars(&fields[1..], tenure);
         }
         let node = parse_node(&fields)?;
         if node.flags.any(NodeFlags::MYSELF) {
@@ -183,7 +192,7 @@ impl NodesConf {
         Ok(())
     }
 
-    fn parse_vars(&mut self, fields: &[&str]) -> Result<(), Problem> {
+    fn parse_vars(&mut self, fields: &[&str], tenure: &mut Tenure) -> Result<(), Problem> {
         let (pairs, rest) = fields.as_chunks::<2>();
         if !rest.is_empty() {
             return Err(Problem::OddVars);
@@ -197,6 +206,7 @@ impl NodesConf {
                 DISCLAIMED => self.disclaimed = parse_ranges(value)?,
                 SHARD => self.shard = Some(node_id(value)?),
                 LAYOUT => self.layout = Some(value.to_string()),
+                TENURE => *tenure = Tenure::parse(value)?,
                 STRICT => self.is_strict = value != &"0",
                 _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }

@@ -45,6 +45,7 @@ impl Cluster {
         let Incoming { link, header, now, .. } = *incoming;
         let sender = self.bus.sender(&mut self.view, incoming)?;
         if let Some(sender) = sender {
+            self.view.report_received(sender, header, &body);
             self.apply_header(sender, incoming);
         }
         if let Body::Gossip { kind, entries, extensions } = body {
@@ -85,11 +86,7 @@ impl Cluster {
                 self.migration.confirm_sync(&mut self.view, &mut self.bus, link, header);
             }
             Body::OpenSlotsKnown if from_replica => view.sync_confirmed(sender, header),
-            Body::TakeOver if from_primary => {
-                if view.accept_take_over(sender) {
-                    self.begin_manual_failover(sender, Mode::Forced, now);
-                }
-            }
+            Body::TakeOver if from_primary => failover.take_over(view, bus, sender, now),
             Body::StepDown if from_primary => {
                 if view.accept_step_down(sender) {
                     self.begin_manual_failover(sender, Mode::Coordinated, now);
@@ -113,9 +110,7 @@ impl Cluster {
     fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>) {
         self.bus.header_received(&mut self.view, sender, incoming);
         in_sync::header_received(&mut self.view, sender, incoming.link, incoming.header);
-        if self.failover.header_received(&mut self.view, sender, incoming.header) {
-            self.run_election(incoming.now);
-        }
+        self.failover.header_received(&self.view, sender, incoming.header);
     }
 
     fn handle_gossip(
@@ -175,6 +170,7 @@ impl Cluster {
         if is_fresh || !may_be_reordered(&self.view, &self.migration, sender, header) {
             self.apply_role(sender, header);
             self.apply_slots(sender, header);
+            self.view.release_predecessor(sender, header);
             resolve_epoch_collision(&mut self.view, sender, header, now);
             if is_fresh {
                 self.migration.replied(&mut self.view, &mut self.bus, sender, header, now);

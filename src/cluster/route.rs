@@ -1,8 +1,9 @@
 //! Routes timers, connection events and the driver's requests to the bus, the lease, failover and migration. The methods are
 //! grouped by subsystem, in that order.
 
-use super::failover::comparison::{Dataset, OffsetComparison};
+use super::failover::dataset::{DataStatus, Loaded};
 use super::failover::manual::Mode;
+use super::failover::position::Label;
 use super::lease::{LeaseState, count_foreign_nodes};
 use super::migration::arrivals::query_sources;
 use super::migration::handover::{ASK_AFTER_MS, Event};
@@ -40,7 +41,20 @@ impl Cluster {
     pub fn replication(&mut self, replication: Replication) {
         self.view.replication = replication;
         self.view.myself_mut().replication_offset = replication.offset;
+        self.view.track_dataset();
         self.failover.link.update(&self.view, self.bus.links.last_ping());
+    }
+
+    /// Updates the rest of the data's state. Call before [`replication`](Self::replication).
+    #[doc(hidden)]
+    pub fn data_status(&mut self, status: DataStatus<'_>) {
+        self.view.set_data_status(status);
+    }
+
+    /// Returns how the replication IDs of this primary must end.
+    #[doc(hidden)]
+    pub fn history_label(&self) -> Option<Label> {
+        self.view.label().filter(|_| !self.compares_data())
     }
 
     /// Returns whether a replica whose stream was interrupted at `offset` could still look up to date to other nodes, and so be
@@ -188,9 +202,7 @@ impl Cluster {
 
     /// Runs the failover timers. Must be called after `gossip_tick`, which detects failures.
     pub(super) fn failover_tick(&mut self, now: Now) {
-        if self.failover.manual_tick(&mut self.view, &mut self.bus, now) {
-            self.run_election(now);
-        }
+        self.failover.tick(&mut self.view, &mut self.bus, now);
         self.failover.link.tick(&mut self.view, &mut self.bus, now);
         self.failover.vote_deferred(&mut self.view, &mut self.bus, &self.lease, now);
         self.migration.sync_tick(&mut self.view, &mut self.bus, now);
@@ -255,6 +267,12 @@ impl Cluster {
         }
     }
 
+    /// Returns whether this node has replaced a primary that is down.
+    #[doc(hidden)]
+    pub fn has_failed_predecessor(&self) -> bool {
+        self.view.tenure.predecessors().iter().any(|id| self.has_failed(*id))
+    }
+
     /// Returns whether a manual failover is in progress.
     pub fn is_in_manual_failover(&self) -> bool {
         self.view.own.in_manual_failover
@@ -268,29 +286,30 @@ impl Cluster {
     /// Starts comparing the `offset` of the snapshot loaded at startup with the replicas' offsets. The node must not serve data
     /// while [`Self::compares_data`] returns true.
     pub fn compare_data(&mut self, offset: u64, now: Now) -> Vec<Action> {
-        self.compare(Dataset::Snapshot(offset), now)
+        self.compare(Loaded::Snapshot("", offset), now)
     }
 
     /// Like [`Self::compare_data`], for an AOF that reaches at least `offset`. Does nothing unless `is_in_strict_shard` is true.
     pub fn compare_log(&mut self, offset: u64, now: Now) -> Vec<Action> {
-        if self.is_in_strict_shard() { self.compare(Dataset::Log(offset), now) } else { Vec::new() }
+        self.compare(Loaded::Log(Some(offset)), now)
     }
 
-    fn compare(&mut self, dataset: Dataset, now: Now) -> Vec<Action> {
-        self.failover.comparison = OffsetComparison::Running { dataset, began: now, requested: None };
-        self.failover.poll_comparison(&mut self.view, &mut self.bus, now);
-        if self.compares_data() && self.is_in_strict_shard() {
-            log::warn!(
-                "Waiting for the replicas, which may have confirmed writes that this node lacks. Start any that are down, \
-                 or wait for cluster-node-timeout."
-            );
-        }
+    /// Like [`Self::compare_data`], for any kind of file.
+    #[doc(hidden)]
+    pub fn compare(&mut self, loaded: Loaded<'_>, now: Now) -> Vec<Action> {
+        self.failover.compare(&mut self.view, &mut self.bus, loaded, now);
         self.settle(now)
+    }
+
+    /// Limits how long the comparison waits for a node. The default is two node timeouts.
+    #[doc(hidden)]
+    pub fn set_startup_wait(&mut self, ms: Option<u64>) {
+        self.failover.startup_wait_ms = ms;
     }
 
     /// Returns whether the startup offset comparison is in progress.
     pub fn compares_data(&self) -> bool {
-        !matches!(self.failover.comparison, OffsetComparison::Done)
+        self.failover.is_comparing()
     }
 
     /// Checks that `slots` can migrate to `target`, and returns the target's address.

@@ -2,6 +2,8 @@
 
 use super::attributes::Attributes;
 use super::epochs::Epochs;
+use super::failover::dataset::Dataset;
+use super::failover::tenure::Tenure;
 use super::nodes::{Confirmed, Node, NodeIx, NodeTable, ShardId};
 use super::now::Now;
 use super::options::Options;
@@ -24,6 +26,8 @@ pub struct View {
     epochs: Epochs,
     pub state: State,
     pub replication: Replication,
+    pub dataset: Dataset,
+    pub tenure: Tenure,
     /// The number of peers without lease support, as of the last tick.
     foreign_nodes: usize,
     pub own: OwnStatus,
@@ -55,6 +59,8 @@ pub struct OwnStatus {
     pub in_manual_failover: bool,
     /// Set by `manual`: whether the election of the manual failover may start.
     pub force_ack: bool,
+    /// Set by `manual`: whether this primary tells its replicas that it has paused writes.
+    pub reports_pause: bool,
 }
 
 impl View {
@@ -276,6 +282,7 @@ impl View {
             self.pending.announce |= self.foreign_nodes == 0;
         }
         self.set_replica_of(self.me, primary);
+        self.follow_shard();
     }
 
     pub fn set_primary(&mut self, node: NodeIx) {

@@ -188,6 +188,7 @@ pub struct Replication {
     reloading: bool,
     /// Whether applying the primary's stream is suspended by CLIENT PAUSE.
     clients_paused: bool,
+    is_stopping: bool,
     replica_command_error: JudgeReplicaCommand,
 }
 
@@ -269,6 +270,7 @@ impl Replication {
             halted: false,
             reloading: false,
             clients_paused: false,
+            is_stopping: false,
             replica_command_error,
         }
     }
@@ -340,6 +342,39 @@ impl Replication {
     /// Returns whether `id` is the current replication ID.
     pub fn is_history(&self, id: &[u8]) -> bool {
         id.eq_ignore_ascii_case(self.history.id.as_bytes())
+    }
+
+    /// Returns the current replication ID.
+    #[doc(hidden)]
+    pub fn id(&self) -> &str {
+        &self.history.id
+    }
+
+    /// Makes the histories that this node writes have IDs that end in `label`.
+    #[doc(hidden)]
+    pub fn label_histories(&mut self, label: String) {
+        self.history.set_label(label);
+        match self.upstream {
+            Some(_) => {}
+            None if self.has_backlog() => {
+                let id = self.history.new_id();
+                self.history.fork(id, self.offset());
+                self.disconnect_replicas("the replication ID changed");
+            }
+            None => self.history.renew(),
+        }
+    }
+
+    /// Sets whether this node is shutting down, and so must not be promoted.
+    #[doc(hidden)]
+    pub fn set_stopping(&mut self, is_stopping: bool) {
+        self.is_stopping = is_stopping;
+    }
+
+    /// Returns whether this is a replica that is shutting down.
+    #[doc(hidden)]
+    pub fn refuses_promotion(&self) -> bool {
+        self.is_stopping && self.is_replica()
     }
 
     /// The replication offset.

@@ -15,13 +15,21 @@ pub struct ReplicationIds {
     pub former: String,
     /// The 1-based offset of the first byte that is not part of the previous history, or -1 if there is no previous ID.
     pub second_offset: i64,
+    /// How new IDs end.
+    label: String,
     random: Xoshiro256PlusPlus,
 }
 
 impl ReplicationIds {
     /// Creates a history with a random ID.
     pub fn new(random: Xoshiro256PlusPlus) -> ReplicationIds {
-        let mut history = ReplicationIds { id: String::new(), former: NONE.to_owned(), second_offset: -1, random };
+        let mut history = ReplicationIds {
+            id: String::new(),
+            former: NONE.to_owned(),
+            second_offset: -1,
+            label: String::new(),
+            random,
+        };
         history.renew();
         history
     }
@@ -31,9 +39,20 @@ impl ReplicationIds {
         (0..5).map(|_| format!("{:08x}", self.random.next_u64() as u32)).collect()
     }
 
+    /// Returns the ID for a history that this node begins.
+    pub(crate) fn new_id(&mut self) -> String {
+        let mut id = self.random_name();
+        id.replace_range(id.len() - self.label.len().., &self.label);
+        id
+    }
+
+    pub(crate) fn set_label(&mut self, label: String) {
+        self.label = label;
+    }
+
     /// Starts an unrelated history: generates a new ID and clears the previous one.
     pub fn renew(&mut self) {
-        self.id = self.random_name();
+        self.id = self.new_id();
         self.forget_former();
     }
 

@@ -91,8 +91,9 @@ impl Replication {
         }
         // A diverged replica reports the highest priority value, so that Sentinel, which prefers low values, picks it last. A
         // priority of 0 is kept: it means that Sentinel must never promote the replica.
-        let is_last_resort = self.divergence.is_diverged() && self.options.priority != 0;
-        field("slave_priority", if is_last_resort { &i32::MAX } else { &self.options.priority });
+        let priority = if self.is_stopping { 0 } else { self.options.priority };
+        let is_last_resort = self.divergence.is_diverged() && priority != 0;
+        field("slave_priority", if is_last_resort { &i32::MAX } else { &priority });
         field("slave_read_only", &u8::from(self.options.read_only));
         field("replica_announced", &u8::from(self.options.announced));
     }

@@ -198,7 +198,7 @@ impl Replication {
             return;
         };
         self.log().set_copy(false);
-        let id = self.history.random_name();
+        let id = self.history.new_id();
         self.history.fork(id, self.offset());
         if !former.is_consistent() || self.divergence.is_diverged() {
             // Prevent partial resyncs with the former replication ID, because other nodes with that ID have different data.

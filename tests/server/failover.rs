@@ -2,6 +2,7 @@
 
 mod addresses;
 mod stale_replica;
+mod transitions;
 
 use crate::common::client::Client;
 use crate::common::{Node, eventually};

@@ -102,6 +102,9 @@ pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
     if mode == Mode::Coordinated && (node.has_failed() || node.is_unreachable()) {
         return Err(Refusal::PrimaryIsDown.into());
     }
+    if cluster.view.dataset.is_stopping() {
+        return Err(Error::new("ERR This replica is shutting down. Promote another one, or run SHUTDOWN ABORT first"));
+    }
     cluster.begin_manual_failover(primary, mode, call.now);
     Ok(())
 }

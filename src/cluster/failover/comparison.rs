@@ -1,109 +1,197 @@
-//! Fails over at startup if a replica has more data than its restarted primary.
+//! Fails over at startup if another node of the shard has newer data than its restarted primary.
 //!
 //! A quick restart triggers no failure detection, so replicas would resynchronize from an empty or stale dataset. The primary
-//! therefore collects their offsets before serving, and sends TAKE_OVER to the one furthest ahead, which starts a forced manual
-//! failover. The primary normally stops waiting after a timeout, because a replica that runs Redis ignores TAKE_OVER.
+//! therefore neither serves nor feeds a sync until it has compared positions with the *members* of its shard: its replicas, the
+//! primaries that it replaced, and their replicas. If one is ahead (`succession.rs`), the primary sends it TAKE_OVER, which starts a
+//! manual failover.
 //!
-//! A primary and its replicas form a *strict shard* once any of them has used `ack-policy` or `read-policy`. The replicas may
-//! then hold writes that were confirmed to clients, and a replica may be silent only because the primary itself is partitioned.
-//! The primary therefore keeps trying until the majority of primaries has either marked the replicas FAIL or had time to elect
-//! one. Elections need that majority, so the primary restarts its timeout while a replica is known to be ahead and no majority is
-//! reachable.
+//! A member that does not answer is awaited briefly if it is unlikely to matter, and otherwise for `cluster-startup-wait`. That time
+//! restarts while a member is ahead and no majority is reachable: without one, neither node could serve.
 
+use super::dataset::Loaded;
+use super::succession::{self, Member, Restarted};
+use super::tenure::Files;
+use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::view::View;
+use crate::wire::Body;
+use coreslot_contract::topology::{NodeFlags, NodeId};
 
-/// The timeout for collecting offsets. It equals the time for which a primary waits after startup before it serves clients.
+/// The brief wait. It equals the time for which a primary waits after startup before it serves clients.
 const COLLECT_TIMEOUT_MS: u64 = 2000;
-
-/// How long to wait for a replica that refuses connections. The replica may be restarting too.
+/// The brief wait for a member that refuses connections. It may be restarting too.
 const REFUSED_TIMEOUT_MS: u64 = 500;
+/// The interval between requests to take over.
+const REQUEST_INTERVAL_MS: u64 = 1000;
+const LOG_INTERVAL_MS: u64 = 5000;
 
-/// The timeout for the chosen replica to request votes.
-const VOTE_REQUEST_TIMEOUT_MS: u64 = 1000;
-
-/// The data that a primary loaded at startup.
-#[derive(Clone, Copy, Debug)]
-pub enum Dataset {
-    /// A snapshot at this offset, or an empty dataset.
-    Snapshot(u64),
-    /// An AOF that reaches at least this offset. Only the latest writes can be missing from it, so a replica may take over only
-    /// if it has replicated from this primary. A higher offset from another primary's stream does not count.
-    Log(u64),
+#[derive(Debug)]
+pub struct Comparison {
+    own: Restarted,
+    /// Whether the files can lack more than the latest writes.
+    may_be_stale: bool,
+    /// The predecessors at startup, including those that have become replicas since.
+    predecessors: Vec<NodeId>,
+    began: Now,
+    /// When a member was first seen to be ahead while a majority was reachable.
+    ahead_since: Option<Now>,
+    requested: Option<Now>,
+    next_log_ms: u64,
 }
 
-#[derive(Debug, Default)]
-pub enum OffsetComparison {
-    #[default]
-    Done,
-    /// `requested` is when a replica was asked to take over. It is `None` while the offsets are being collected.
-    Running { dataset: Dataset, began: Now, requested: Option<Now> },
-}
-
-impl OffsetComparison {
-    /// Returns the replica to ask to take over, if any. `is_electing` is set once a replica has requested votes.
-    pub fn poll(&mut self, view: &View, is_electing: bool, now: Now) -> Option<NodeIx> {
-        let Self::Running { dataset, ref mut began, requested } = *self else { return None };
-        if view.is_in_strict_shard() && replica_ahead_of(view, dataset).is_some() && !reaches_majority(view) {
-            *began = now;
+impl Comparison {
+    /// Returns `None` if this node has loaded its own AOF, and no replica can have confirmed a write that the AOF lacks.
+    pub fn begin(view: &mut View, loaded: Loaded<'_>, now: Now) -> Option<Comparison> {
+        let own = Restarted { files: view.set_loaded(loaded), term: view.tenure.term() };
+        let has_log = view.has_own_log(loaded);
+        if has_log && (matches!(loaded, Loaded::Log(None)) || !view.is_in_strict_shard()) {
+            return None;
         }
-        let began = *began;
-        let keeps_trying =
-            view.is_in_strict_shard() && now.since(began) <= view.options().node_timeout_ms + COLLECT_TIMEOUT_MS;
-        let timeout_ms = if is_electing { view.options().manual_failover_timeout_ms } else { VOTE_REQUEST_TIMEOUT_MS };
-        match requested {
-            _ if !view.is_voter(view.me()) => *self = Self::Done,
-            Some(at) if now.since(at) <= timeout_ms => {}
-            Some(_) if !keeps_trying => {
-                log::warn!("No replica took over: serving the local dataset.");
-                *self = Self::Done;
-            }
-            _ if awaits_replicas(view, now.since(began), keeps_trying) => {}
-            _ => {
-                let replica = replica_ahead_of(view, dataset);
-                *self = replica.map_or(Self::Done, |_| Self::Running { dataset, began, requested: Some(now) });
-                let node = &view.nodes[replica?];
-                let hint =
-                    if reaches_majority(view) { "" } else { " That needs a majority of the primaries: start them." };
-                log::warn!(
-                    "Replica {node} is ahead (offset {}): requesting a failover.{hint}",
-                    node.replication_offset
+        let is_saved = view.tenure.files() == Files::Saved && own.files.is_some();
+        let may_be_stale = !has_log && !is_saved;
+        if may_be_stale {
+            // An AOF that this startup has created must not be trusted after another restart.
+            view.record_files(Files::Stale);
+        }
+        let predecessors = view.tenure.predecessors().to_vec();
+        let next_log_ms = now.mono_ms + REFUSED_TIMEOUT_MS;
+        Some(Comparison {
+            own,
+            may_be_stale,
+            predecessors,
+            began: now,
+            ahead_since: None,
+            requested: None,
+            next_log_ms,
+        })
+    }
+
+    /// Returns whether to keep waiting. `limit_ms` is `cluster-startup-wait`.
+    pub fn poll(&mut self, view: &mut View, bus: &mut Bus, limit_ms: Option<u64>, now: Now) -> bool {
+        let limit_ms = limit_ms.unwrap_or(view.vote_timeout_ms());
+        if !view.is_voter(view.me()) || limit_ms == 0 {
+            return false;
+        }
+        if let Some(awaited) = self.awaited(view, now) {
+            let node = &view.nodes[awaited];
+            if let left @ 1.. = limit_ms.saturating_sub(now.since(self.began)) {
+                self.log(
+                    format_args!("Waiting up to {left} ms for node {node}, which may have newer data. Start it"),
+                    now,
                 );
-                return replica;
+                return true;
             }
         }
-        None
+        let ahead = self.reports(view).filter(|(_, member)| self.own.must_yield_to(*member));
+        match succession::best(ahead.map(|(ix, member)| (ix, Some(member.position)))) {
+            Some(successor) => self.hand_over(view, bus, successor, limit_ms, now),
+            None if self.may_be_electing(view, now) => true,
+            None => {
+                if let Some(silent) = self.awaited(view, now) {
+                    log::warn!("Node {} did not report its data: serving the local dataset.", view.nodes[silent]);
+                }
+                false
+            }
+        }
+    }
+
+    /// Asks the members for their positions.
+    pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
+        Vec::from_iter(members(view)).into_iter().for_each(|member| bus.ping_if_idle(view, member, now));
+    }
+
+    fn may_be_electing(&self, view: &View, now: Now) -> bool {
+        self.requested.is_some_and(|at| now.since(at) <= view.options().manual_failover_timeout_ms)
+    }
+
+    fn hand_over(&mut self, view: &mut View, bus: &mut Bus, successor: NodeIx, limit_ms: u64, now: Now) -> bool {
+        let node = &view.nodes[successor];
+        let position = view.position_at(successor, node.replication_offset);
+        let is_stuck = !reaches_majority(view) && !node.is_foreign();
+        let since = *self.ahead_since.insert(self.ahead_since.filter(|_| !is_stuck).unwrap_or(now));
+        if now.since(since) > limit_ms.max(2 * COLLECT_TIMEOUT_MS) {
+            let waits = self.may_be_electing(view, now);
+            if !waits {
+                log::warn!("No replica took over: serving the local dataset.");
+            }
+            return waits;
+        }
+        if node.is_foreign() {
+            self.log(format_args!("Replica {node} is ahead ({position}). Run CLUSTER FAILOVER FORCE on it"), now);
+            return true;
+        }
+        if is_stuck {
+            self.log(format_args!("Replica {node} is ahead, and needs a majority of the primaries. Start them"), now);
+        }
+        if self.requested.is_none() {
+            log::warn!("Replica {node} is ahead ({position}): requesting a failover.");
+        }
+        if self.requested.is_none_or(|at| now.since(at) > REQUEST_INTERVAL_MS) {
+            self.requested = Some(now);
+            bus.send_to(view, successor, Body::TakeOver);
+        }
+        true
+    }
+
+    fn log(&mut self, message: std::fmt::Arguments<'_>, now: Now) {
+        if now.mono_ms > self.next_log_ms {
+            self.next_log_ms = now.mono_ms + LOG_INTERVAL_MS;
+            log::warn!("{message}, or run CONFIG SET cluster-startup-wait 0 here to serve the local dataset.");
+        }
+    }
+
+    /// Returns a member whose report is missing and needed.
+    fn awaited(&self, view: &View, now: Now) -> Option<NodeIx> {
+        // A replica that was following this node when it stopped is as good a successor as in any failover.
+        let has_successor = self.reports(view).any(|(_, member)| member.has_stream && self.own.was_followed_by(member));
+        members(view).filter(|member| !has_reported(view, *member)).find(|member| {
+            let node = &view.nodes[*member];
+            let may_have_confirmed = view.is_in_strict_shard() && !node.has_failed();
+            let brief_ms = if node.dialing.refused.is_some() { REFUSED_TIMEOUT_MS } else { COLLECT_TIMEOUT_MS };
+            let may_be_ahead = node.replicaof() == Some(view.me()) || self.own.files_predate_role();
+            self.may_be_stale && may_be_ahead && !has_successor
+                || may_have_confirmed
+                || now.since(self.began) <= brief_ms
+        })
+    }
+
+    fn reports(&self, view: &View) -> impl Iterator<Item = (NodeIx, Member)> {
+        members(view).filter(|member| has_reported(view, *member)).map(|ix| {
+            let node = &view.nodes[ix];
+            let member = Member {
+                position: view.position_at(ix, node.replication_offset),
+                // Earlier releases do not report `has_stream`, so also accept `is_eligible`, which implies it. Redis and Valkey
+                // report neither, but only an operator can promote them.
+                has_stream: node.terms().has_stream
+                    || node.terms().is_eligible
+                    || node.is_foreign() && self.may_be_stale,
+                is_predecessor: self.predecessors.contains(&node.id),
+                is_whole: node.report.is_some_and(|report| report.is_whole),
+            };
+            (ix, member)
+        })
     }
 }
 
-fn awaits_replicas(view: &View, waited_ms: u64, keeps_trying: bool) -> bool {
-    let max_wait_ms =
-        |node: &Node| if node.dialing.refused.is_some() { REFUSED_TIMEOUT_MS } else { COLLECT_TIMEOUT_MS };
-    candidates(view).any(|(_, node)| !has_reported(node) && (keeps_trying || waited_ms <= max_wait_ms(node)))
+/// Returns the other nodes that may have this shard's data and may be promoted.
+fn members(view: &View) -> impl Iterator<Item = NodeIx> {
+    let replicas = |primary: NodeIx| view.nodes.replicas_of(primary).map(|(ix, _)| ix);
+    let predecessors = view.tenure.predecessors().iter().filter_map(|id| view.find_peer(*id));
+    let all = replicas(view.me()).chain(predecessors).flat_map(move |ix| replicas(ix).chain([ix]));
+    all.filter(|ix| !view.nodes[*ix].flags().any(NodeFlags::NO_FAILOVER))
 }
 
-fn replica_ahead_of(view: &View, dataset: Dataset) -> Option<NodeIx> {
-    let (Dataset::Snapshot(offset) | Dataset::Log(offset)) = dataset;
-    let may_replace = |node: &Node| match dataset {
-        Dataset::Snapshot(_) => true,
-        // Earlier releases do not report `has_stream`, so also accept `is_eligible`, which implies it.
-        Dataset::Log(_) => node.terms().has_stream || node.terms().is_eligible,
-    };
-    let ahead = candidates(view)
-        .filter(|(_, node)| has_reported(node) && node.replication_offset > offset && may_replace(node));
-    ahead.max_by_key(|(_, node)| (node.terms().is_eligible, node.replication_offset)).map(|(replica, _)| replica)
+/// Returns whether `member` has loaded its data, and has reported its position as a replica of this node.
+fn has_reported(view: &View, member: NodeIx) -> bool {
+    let node = &view.nodes[member];
+    is_up(node) && node.replicaof() == Some(view.me()) && node.report.is_none_or(|report| !report.is_loading)
+}
+
+fn is_up(node: &Node) -> bool {
+    node.link.is_some_and(|link| link.pongs > 0) && !node.is_suspected()
 }
 
 fn reaches_majority(view: &View) -> bool {
-    let is_up = |node: &Node| node.is_myself() || has_reported(node) && !node.is_suspected() && !node.has_failed();
-    view.slots.owners().filter(|ix| is_up(&view.nodes[*ix])).count() > view.slots.owners().count() / 2
-}
-
-fn candidates(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
-    view.nodes.replicas_of(view.me()).filter(|(_, node)| node.is_electable())
-}
-
-fn has_reported(node: &Node) -> bool {
-    node.link.is_some() && node.data_received.is_some()
+    view.slots.owners().filter(|ix| *ix == view.me() || is_up(&view.nodes[*ix])).count() >= view.quorum()
 }

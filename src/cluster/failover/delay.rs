@@ -11,6 +11,7 @@
 //! shard waits one *turn*, a fixed time of at most `TURN_MS`, for each shard before it. It does not wait for their elections to
 //! finish, so a stalled candidate cannot block the rest.
 
+use super::succession::outranks;
 use crate::lease::promised_until;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
@@ -143,27 +144,28 @@ impl Ranking<'_> {
         }
     }
 
-    /// Counts the siblings with a higher offset.
+    /// Counts the siblings with newer data.
     pub fn rank_among_replicas(&self, primary: NodeIx) -> u64 {
-        let offset = self.view.replication.offset;
-        self.competitors(primary).filter(|node| node.replication_offset > offset).count() as u64
+        self.competitors(primary).filter(|(ix, _)| outranks(self.view.position_of(*ix), self.view.position())).count()
+            as u64
     }
 
-    /// Counts the siblings with an equal offset and a lower ID.
+    /// Counts the siblings with equal data and a lower ID.
     fn tie_rank(&self, primary: NodeIx) -> u64 {
-        let (offset, id) = (self.view.replication.offset, self.view.myself().id);
-        self.competitors(primary).filter(|node| node.replication_offset == offset && node.id < id).count() as u64
+        let own = self.view.position();
+        let is_tied = |theirs| !outranks(theirs, own) && !outranks(own, theirs);
+        let tied = self.competitors(primary).filter(|(ix, _)| is_tied(self.view.position_of(*ix)));
+        tied.filter(|(_, node)| node.id < self.view.myself().id).count() as u64
     }
 
     /// Returns whether every reachable sibling has reported its offset since `asked`.
     fn all_offsets_known(&self, primary: NodeIx, asked: Now) -> bool {
         let has_reported = |node: &Node| node.data_received.is_some_and(|at| at.mono_ms >= asked.mono_ms);
-        self.competitors(primary).all(|node| node.has_failed() || node.is_suspected() || has_reported(node))
+        self.competitors(primary).all(|(_, node)| node.has_failed() || node.is_suspected() || has_reported(node))
     }
 
-    fn competitors(&self, primary: NodeIx) -> impl Iterator<Item = &Node> {
-        let replicas = self.view.nodes.replicas_of(primary).map(|(_, node)| node);
-        replicas.filter(|node| !node.is_myself() && node.is_electable())
+    fn competitors(&self, primary: NodeIx) -> impl Iterator<Item = (NodeIx, &Node)> {
+        self.view.nodes.replicas_of(primary).filter(|(_, node)| !node.is_myself() && node.is_electable())
     }
 
     /// Counts the failed shards that are ready for an election and whose turn precedes this shard's.

@@ -36,6 +36,15 @@ struct Attempt {
     retries: u32,
     rank: u64,
     stage: Stage,
+    /// The vote requests that can still win, oldest first.
+    rounds: Vec<Round>,
+}
+
+#[derive(Debug)]
+struct Round {
+    epoch: u64,
+    at: Now,
+    voters: BTreeSet<NodeId>,
 }
 
 #[derive(Debug)]
@@ -43,8 +52,8 @@ enum Stage {
     /// `until` is the monotonic time at which to request votes. It is `u64::MAX` while the election is blocked, either because
     /// this replica may lack writes of its primary, or because another replica of that primary may have a higher offset.
     Waiting { until: u64 },
-    /// Votes were requested in `epoch`.
-    Requesting { epoch: u64, at: Now, voters: BTreeSet<NodeId> },
+    /// Votes were requested at this time.
+    Requesting { at: Now },
 }
 
 /// What the caller must do next, and in which epoch.
@@ -84,6 +93,11 @@ impl Election {
         }
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.primary == view.nodes[primary].id);
         let Some(attempt) = attempt else { return Ok(Step::Schedule) };
+        attempt.rounds.retain(|round| now.since(round.at) <= view.vote_timeout_ms());
+        view.own.is_candidate = !attempt.rounds.is_empty();
+        if let Some(round) = attempt.rounds.iter().rfind(|round| round.voters.len() >= view.quorum()) {
+            return Ok(Step::Promote(round.epoch));
+        }
         match &mut attempt.stage {
             Stage::Waiting { .. } if manual => {}
             Stage::Waiting { until } => {
@@ -102,15 +116,15 @@ impl Election {
                     return Err(Blocker::Sibling);
                 }
             }
-            Stage::Requesting { at, .. } if now.since(*at) > retry_ms(view, attempt.retries) => {
+            Stage::Requesting { at } if now.since(*at) > retry_ms(view, attempt.retries) => {
                 return Ok(Step::Schedule);
             }
-            Stage::Requesting { at, .. } if now.since(*at) > view.vote_timeout_ms() => return Err(Blocker::Expired),
-            Stage::Requesting { voters, .. } if voters.len() < view.quorum() => return Err(Blocker::Votes),
-            Stage::Requesting { epoch, .. } => return Ok(Step::Promote(*epoch)),
+            Stage::Requesting { at } if now.since(*at) > view.vote_timeout_ms() => return Err(Blocker::Expired),
+            Stage::Requesting { .. } => return Err(Blocker::Votes),
         }
         let epoch = view.epochs().current().saturating_add(1);
-        attempt.stage = Stage::Requesting { epoch, at: now, voters: BTreeSet::new() };
+        attempt.stage = Stage::Requesting { at: now };
+        attempt.rounds.push(Round { epoch, at: now, voters: BTreeSet::new() });
         view.own.is_candidate = true;
         Ok(Step::RequestVotes(epoch))
     }
@@ -127,29 +141,34 @@ impl Election {
     pub fn schedule(&mut self, view: &mut View, primary: NodeIx, jitter: u64, last_ping: u64, now: Now) -> bool {
         let (id, manual) = (view.nodes[primary].id, view.own.force_ack);
         let previous = self.attempt.take().filter(|attempt| attempt.primary == id);
-        let retries = previous.map_or(0, |attempt| attempt.retries.saturating_add(1));
+        let retries = previous.as_ref().map_or(0, |attempt| attempt.retries.saturating_add(1));
+        // A retry normally withdraws the earlier requests, which frees their votes for other replicas. But Redis does not vote twice
+        // within two node timeouts, and a manual failover has no time to outgrow slow voters.
+        let keeps_votes = manual || view.slots.owners().any(|voter| view.nodes[voter].is_foreign());
+        let rounds = previous.filter(|_| keeps_votes).map(|attempt| attempt.rounds).unwrap_or_default();
         let ranking = Ranking { view, last_request: self.last_request };
         let rank = ranking.rank_among_replicas(primary);
         let until = if manual { now.mono_ms } else { ranking.election_time(primary, now, jitter, retries, now) };
         log::warn!(
             "Start of election delayed for {} milliseconds (rank #{rank}, offset {}).",
             until.saturating_sub(now.mono_ms),
-            view.replication.offset
+            view.reported_offset()
         );
         let stage = Stage::Waiting { until };
-        self.attempt = Some(Attempt { primary: id, began: now, jitter, retries, rank, stage });
-        (view.own.election_ping, view.own.is_candidate) = (Some(last_ping), false);
+        self.attempt = Some(Attempt { primary: id, began: now, jitter, retries, rank, stage, rounds });
+        view.own.election_ping = Some(last_ping);
+        view.own.is_candidate = self.is_requesting();
         retries > 0
     }
 
     /// Counts a vote if its epoch equals the epoch of the request. Redis also accepts later epochs, but a vote for this attempt
     /// never carries one.
     pub fn record_vote(&mut self, view: &View, sender: NodeIx, vote_epoch: u64) {
-        if let Some(Attempt { stage: Stage::Requesting { epoch, voters, .. }, .. }) = &mut self.attempt
+        let mut rounds = self.attempt.iter_mut().flat_map(|attempt| &mut attempt.rounds);
+        if let Some(round) = rounds.find(|round| round.epoch == vote_epoch)
             && view.is_voter(sender)
-            && vote_epoch == *epoch
         {
-            voters.insert(view.nodes[sender].id);
+            round.voters.insert(view.nodes[sender].id);
         }
     }
 
@@ -159,10 +178,6 @@ impl Election {
         }
     }
 
-    pub fn was_requested_against(&self, primary: NodeId) -> bool {
-        self.last_request.is_some_and(|request| request.primary == primary)
-    }
-
     /// Returns whether a replica of another primary has recently requested votes.
     pub fn follows_other_shard(&self, view: &View, primary: NodeIx, now: Now) -> bool {
         self.last_request
@@ -170,7 +185,7 @@ impl Election {
     }
 
     pub fn is_requesting(&self) -> bool {
-        matches!(self.attempt, Some(Attempt { stage: Stage::Requesting { .. }, .. }))
+        self.attempt.as_ref().is_some_and(|attempt| !attempt.rounds.is_empty())
     }
 
     pub fn wake_at(&self) -> Option<u64> {
@@ -219,10 +234,7 @@ mod tests {
         }
 
         pub fn votes(&self) -> usize {
-            match &self.attempt {
-                Some(Attempt { stage: Stage::Requesting { voters, .. }, .. }) => voters.len(),
-                _ => 0,
-            }
+            self.attempt.as_ref().and_then(|attempt| attempt.rounds.last()).map_or(0, |round| round.voters.len())
         }
     }
 

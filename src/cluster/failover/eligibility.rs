@@ -21,11 +21,12 @@
 //! A replica counts as lost while the majority cannot reach it, and after a restart until it connects to its primary. If N
 //! replicas become unreachable together with the primary, the election waits two more node timeouts for them.
 
+use super::position::Position;
+use super::succession::outranks;
 use crate::Replication;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::view::View;
-use crate::wire::Terms;
 use coreslot_contract::topology::{NodeFlags, NodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -88,13 +89,14 @@ pub fn max_data_age_ms(view: &View) -> Option<u64> {
 pub fn primary_to_replace(view: &View) -> Option<NodeIx> {
     let primary = view.myself().replicaof()?;
     let wanted = view.own.force_ack || view.is_fenced() && Evidence::own(view).is_enabled;
-    (view.myself().is_replica() && wanted && view.slots.count(primary) > 0).then_some(primary)
+    (view.myself().is_replica() && wanted && !view.dataset.is_stopping() && view.slots.count(primary) > 0)
+        .then_some(primary)
 }
 
 impl View {
     /// Returns whether this replica is eligible and has replicated from its current primary.
     pub fn is_eligible(&self) -> bool {
-        self.has_stream() && Evidence::own(self).check().is_ok()
+        self.has_stream() && !self.dataset.is_stopping() && Evidence::own(self).check().is_ok()
     }
 
     /// Returns whether this replica has replicated from its current primary, however long ago.
@@ -118,8 +120,9 @@ impl View {
     pub fn is_freshest(&self) -> bool {
         let Some((primary, last_ping)) = self.myself().replicaof().zip(self.own.election_ping) else { return false };
         !awaits_lost_siblings(self, primary, self.own.clock.unwrap_or_default())
-            && self.siblings(self.me(), primary).all(|Node { reply, .. }| {
-                let is_ahead = is_ahead((reply.terms, reply.offset), self.is_eligible(), self.replication.offset);
+            && self.siblings(self.me(), primary).all(|(sibling, Node { reply, .. })| {
+                let theirs = reply.terms.is_eligible.then(|| self.position_at(sibling, reply.offset));
+                let is_ahead = outranks(theirs, self.position().filter(|_| self.is_eligible()));
                 reply.ping > last_ping && reply.terms.is_fenced && !is_ahead
             })
     }
@@ -135,12 +138,11 @@ impl View {
 
     /// Returns the other electable coreslot replicas of `primary`. Includes replicas of those replicas, because this node's
     /// record of their primary may be stale.
-    pub fn siblings(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = &Node> {
+    pub fn siblings(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = (NodeIx, &Node)> {
         let follows = move |upstream: NodeIx| upstream == primary || self.nodes[upstream].replicaof() == Some(primary);
         let is_sibling =
             move |(other, node): &(NodeIx, &Node)| *other != replica && node.replicaof().is_some_and(follows);
-        let others = self.nodes.iter().filter(is_sibling).map(|(_, node)| node);
-        others.filter(|node| node.is_electable() && !node.is_foreign())
+        self.nodes.iter().filter(is_sibling).filter(|(_, node)| node.is_electable() && !node.is_foreign())
     }
 }
 
@@ -161,7 +163,7 @@ impl Fence {
     pub fn finish_unfencing(&mut self, view: &View, now: Now) {
         let Some((primary, last_ping, began)) = self.0 else { return };
         let primary = view.myself().replicaof().filter(|current| view.nodes[*current].id == primary);
-        let is_unfenced = |node: &Node| node.reply.ping > last_ping && !node.reply.terms.is_fenced;
+        let is_unfenced = |(_, node): (NodeIx, &Node)| node.reply.ping > last_ping && !node.reply.terms.is_fenced;
         if now.since(began) > view.vote_timeout_ms()
             || primary.is_none_or(|primary| view.siblings(view.me(), primary).all(is_unfenced))
         {
@@ -184,17 +186,11 @@ fn awaits_lost_siblings(view: &View, primary: NodeIx, now: Now) -> bool {
 pub fn may_be_freshest(view: &View, candidate: NodeIx, primary: NodeIx) -> bool {
     let (node, is_strict) = (&view.nodes[candidate], view.nodes[primary].terms().is_strict);
     let Some(terms) = node.lease.terms.filter(|terms| terms.is_strict || is_strict) else { return true };
-    let is_better = |sibling: &Node| {
-        sibling.terms().is_fenced
-            && is_ahead((sibling.terms(), sibling.replication_offset), terms.is_eligible, node.replication_offset)
-    };
+    let position =
+        |ix: NodeIx| -> Option<Position> { view.position_of(ix).filter(|_| view.nodes[ix].terms().is_eligible) };
+    let is_better =
+        |(ix, sibling): (NodeIx, &Node)| sibling.terms().is_fenced && outranks(position(ix), position(candidate));
     terms.is_freshest && !view.siblings(candidate, primary).any(is_better)
-}
-
-/// Returns whether a sibling is ahead of a candidate. Offsets are compared only if both are eligible: an ineligible sibling is
-/// never ahead, and an eligible one is always ahead of an ineligible candidate.
-fn is_ahead((terms, sibling_offset): (Terms, u64), is_eligible: bool, offset: u64) -> bool {
-    terms.is_eligible && (!is_eligible || sibling_offset > offset)
 }
 
 #[cfg(test)]
@@ -218,6 +214,6 @@ mod tests {
     fn a_demoted_primary_counts_its_former_replicas_as_siblings() {
         let mut view = view_of(3);
         view.nodes.set_replicaof(NodeIx(4), Some(view.me()));
-        assert!(view.siblings(view.me(), NodeIx(0)).map(|node| node.id).eq([view.nodes[NodeIx(4)].id]));
+        assert!(view.siblings(view.me(), NodeIx(0)).map(|(_, node)| node.id).eq([view.nodes[NodeIx(4)].id]));
     }
 }

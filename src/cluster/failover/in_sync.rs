@@ -5,11 +5,13 @@
 //! ([`OffsetReports`]), and the candidate and every voter compare the candidate's offset with the last report. The primary sends
 //! stream data before it reports an offset that includes the data, so a healthy replica always reaches that offset.
 //!
-//! Offsets are not comparable across a restart of the primary. If the primary answers a ping after the replication link went
-//! down, it may have restarted or continued alone, so the replica stops trusting its own offset. A paused or partitioned replica
-//! may not notice a restart. Voters that see one therefore distrust each replica's offset until that replica sends another
-//! packet.
+//! A restart of the primary begins a new history, which its term shows (`position.rs`). Redis, Valkey and earlier releases report
+//! no terms, so a restart is also inferred. If the primary answers a ping after the replication link went down, it may have restarted
+//! or continued alone, so the replica stops trusting its own position. A paused or partitioned replica may not notice that. Voters
+//! that see a restart therefore distrust each replica's position until that replica sends another packet.
 
+use super::position::Position;
+use super::succession::has_caught_up;
 use crate::LinkId;
 use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx, SyncEvidence};
@@ -55,12 +57,15 @@ impl View {
     /// Returns whether `primary` is down, and all its electable replicas appear to be behind its last reported offset. Those
     /// replicas request no votes before the node timeout.
     pub fn has_only_stale_replicas(&self, primary: NodeIx) -> bool {
-        let node = &self.nodes[primary];
-        let is_stale =
-            |it: &Node| !it.is_foreign() && !it.is_myself() && Some(it.replication_offset) < node.sync.last_offset();
+        let is_stale = |ix: NodeIx, it: &Node| !it.is_foreign() && !it.is_myself() && self.lags_report(ix, primary);
         self.options().fast_failure_detection
             && self.contact(primary) == Contact::Closed
-            && self.nodes.replicas_of(primary).all(|(_, replica)| !replica.is_electable() || is_stale(replica))
+            && self.nodes.replicas_of(primary).all(|(ix, replica)| !replica.is_electable() || is_stale(ix, replica))
+    }
+
+    fn lags_report(&self, replica: NodeIx, primary: NodeIx) -> bool {
+        let reported = self.nodes[primary].sync.last_offset().map(|offset| self.position_at(primary, offset));
+        reported.is_some_and(|reported| !has_caught_up(self.position_of(replica), reported))
     }
 
     /// Returns whether to ping the replica `node`, because it may have missed its primary's restart. A reply makes its offset
@@ -95,10 +100,11 @@ pub fn is_before_timeout(view: &View, primary: NodeIx, now: Now) -> bool {
     down_ms <= view.options().node_timeout_ms
 }
 
-/// Returns whether a candidate at `offset` must wait for the node timeout. If it must, and `primary` is disconnected, also sets
+/// Returns whether a candidate at `position` must wait for the node timeout. If it must, and `primary` is disconnected, also sets
 /// the primary's `is_awaited` flag, so that the failover ends if the primary returns.
-fn must_wait(view: &mut View, primary: NodeIx, offset: Option<u64>, now: Now) -> bool {
-    let is_in_sync = required_offset(view, primary).zip(offset).is_some_and(|(required, offset)| offset >= required);
+fn must_wait(view: &mut View, primary: NodeIx, position: Option<Position>, now: Now) -> bool {
+    let is_in_sync =
+        required_offset(view, primary).is_some_and(|offset| has_caught_up(position, view.position_at(primary, offset)));
     let must_wait = !is_in_sync && is_before_timeout(view, primary, now);
     let node = &mut view.nodes[primary];
     node.sync.is_awaited |= must_wait && node.link.is_none();
@@ -107,9 +113,8 @@ fn must_wait(view: &mut View, primary: NodeIx, offset: Option<u64>, now: Now) ->
 
 /// Returns whether a voter must defer its vote until the node timeout, because `candidate` is not in sync.
 pub fn must_defer_vote(view: &mut View, candidate: NodeIx, primary: NodeIx, now: Now) -> bool {
-    let node = &view.nodes[candidate];
-    let offset = (!node.sync.missed_restart).then_some(node.replication_offset);
-    must_wait(view, primary, offset, now)
+    let position = view.position_of(candidate).filter(|_| !view.nodes[candidate].sync.missed_restart);
+    must_wait(view, primary, position, now)
 }
 
 /// The replica's side: detects a primary that keeps running without the replication link.
@@ -124,24 +129,24 @@ impl LinkWatch {
         self.lost_after = (!view.replication.link_up).then(|| self.lost_after.unwrap_or(last_ping));
     }
 
-    /// Returns this replica's offset, unless the primary may have continued without it.
-    fn offset(&self, view: &View, primary: NodeIx) -> Option<u64> {
+    /// Returns this replica's position, unless the primary may have continued without it.
+    fn position(&self, view: &View, primary: NodeIx) -> Option<Position> {
         let primary_continued = self.lost_after.is_some_and(|ping| view.nodes[primary].reply.ping > ping);
-        (view.replication.primary_silent_ms.is_some() && !primary_continued).then_some(view.replication.offset)
+        view.position().filter(|_| view.has_stream() && !primary_continued)
     }
 
     /// Pings the primary while this replica is disconnected or behind. If the primary is down, the unanswered ping also starts
     /// the node timeout promptly.
     pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
         let Some(primary) = view.myself().replicaof() else { return };
-        if self.lost_after.is_some() || view.nodes[primary].sync.last_offset() > Some(view.replication.offset) {
+        if self.lost_after.is_some() || view.lags_report(view.me(), primary) {
             bus.ping_if_idle(view, primary, now);
         }
     }
 
     /// Returns whether this replica must defer its election until the node timeout, because it is not in sync.
     pub fn must_wait(&self, view: &mut View, primary: NodeIx, now: Now) -> bool {
-        !view.own.force_ack && must_wait(view, primary, self.offset(view, primary), now)
+        !view.own.force_ack && must_wait(view, primary, self.position(view, primary), now)
     }
 }
 
@@ -163,7 +168,8 @@ impl OffsetReports {
         }
         let [older, last] = self.ticks;
         self.ticks = [last, view.replication.offset];
-        if candidates(view).any(|(ix, node)| !view.is_idle(ix) || node.replication_offset < older) {
+        let older = Position::new(view.me(), view.report().term, older);
+        if candidates(view).any(|(ix, _)| !view.is_idle(ix) || !has_caught_up(view.position_of(ix), older)) {
             report_to_voters(view, bus);
         }
         if view.replication.offset != last {

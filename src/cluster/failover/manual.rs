@@ -8,16 +8,19 @@
 //!  wins, PONG  ------------------>  becomes a replica and redirects the paused writes
 //! ```
 //!
-//! Both sides time out after `cluster-manual-failover-timeout`. The replica times out first.
+//! The replica gives up after `cluster-manual-failover-timeout`. The primary then finds out whether it has won (`pause.rs`).
+//!
+//! **Invariant:** the condition under which a replica may start its election still holds when it wins.
 
+use super::pause::Pause;
+use super::succession::has_caught_up;
 use crate::Action;
+use crate::gossip::Bus;
 use crate::nodes::NodeIx;
 use crate::now::Now;
 use crate::view::View;
+use crate::wire::Header;
 use coreslot_contract::topology::NodeId;
-
-/// The maximum write pause, as a multiple of the manual failover timeout. Source: Redis 7.0 `CLUSTER_MF_PAUSE_MULT`.
-const PAUSE_TIMEOUTS: u64 = 2;
 
 /// The manual failover in progress and its monotonic deadline.
 #[derive(Debug, Default)]
@@ -25,12 +28,19 @@ pub struct ManualFailover(Option<(Side, u64)>);
 
 #[derive(Debug)]
 enum Side {
-    /// Writes are paused for the given replica.
-    Primary(NodeId),
+    Primary(Pause),
     /// This replica waits for the paused primary to report its offset, and then replicates up to that offset.
-    Replica { primary_offset: Option<u64> },
-    /// This replica may be elected though its primary has not failed. It needs no data if it was forced while it had none.
-    MayStart { needs_data: bool },
+    Coordinated {
+        primary_offset: Option<u64>,
+    },
+    /// The request of a restarted primary may have been delayed, so a reply to a later ping must show that it still waits.
+    Invited {
+        after_ping: u64,
+    },
+    /// This replica needs no data if it was forced while it had none.
+    Forced {
+        needs_data: bool,
+    },
 }
 
 /// The variants of CLUSTER FAILOVER.
@@ -44,65 +54,94 @@ pub enum Mode {
     Takeover,
 }
 
+fn deadline(view: &View, now: Now) -> u64 {
+    now.mono_ms + view.options().manual_failover_timeout_ms
+}
+
 impl ManualFailover {
     fn set(&mut self, view: &mut View, state: Option<(Side, u64)>) {
         view.own.in_manual_failover = state.is_some();
-        view.own.force_ack = matches!(state, Some((Side::MayStart { .. }, _)));
+        view.own.force_ack = false;
+        view.own.reports_pause = false;
         self.0 = state;
     }
 
     pub fn start(&mut self, view: &mut View, mode: Mode, now: Now) {
-        let side = if mode == Mode::Coordinated {
-            Side::Replica { primary_offset: None }
-        } else {
-            Side::MayStart { needs_data: !view.replication.data_missing }
+        let side = match mode {
+            Mode::Coordinated => Side::Coordinated { primary_offset: None },
+            Mode::Forced | Mode::Takeover => Side::Forced { needs_data: !view.replication.data_missing },
         };
-        self.set(view, Some((side, now.mono_ms + view.options().manual_failover_timeout_ms)));
+        self.set(view, Some((side, deadline(view, now))));
+    }
+
+    /// Starts the failover that a restarted primary has requested.
+    pub fn accept_invitation(&mut self, view: &mut View, after_ping: u64, now: Now) {
+        self.set(view, Some((Side::Invited { after_ping }, deadline(view, now))));
     }
 
     /// Pauses writes at the request of `replica`.
     pub fn accept(&mut self, view: &mut View, replica: NodeIx, now: Now) {
-        // Wait for the new pause to be confirmed, because the pause of an earlier attempt may have expired.
-        view.replication.writes_paused = false;
-        let timeout_ms = view.options().manual_failover_timeout_ms;
-        self.set(view, Some((Side::Primary(view.nodes[replica].id), now.mono_ms + timeout_ms)));
-        view.pending.actions.push(Action::PauseWrites(Some(now.mono_ms.saturating_add(PAUSE_TIMEOUTS * timeout_ms))));
+        let deadline = deadline(view, now);
+        let pause = Pause::begin(view, replica, self.pause(), deadline);
+        self.set(view, Some((Side::Primary(pause), deadline)));
         log::warn!("Manual failover requested by replica {}.", view.nodes[replica]);
     }
 
-    /// Records the first offset that the paused primary reports. Returns whether to start the election.
-    pub fn primary_paused(&mut self, view: &mut View, offset: u64) -> bool {
-        let Some((Side::Replica { primary_offset: target @ None }, _)) = &mut self.0 else { return false };
-        *target = Some(offset);
-        log::warn!("Received replication offset for paused master manual failover: {offset}");
-        self.catch_up(view)
+    /// Records the first offset that the paused primary reports, and forgets it if the primary has resumed writes.
+    pub fn primary_reported(&mut self, header: &Header) {
+        let Some((Side::Coordinated { primary_offset }, _)) = &mut self.0 else { return };
+        if !header.message_flags.paused {
+            primary_offset.take_if(|paused| header.offset > *paused);
+        } else if primary_offset.is_none() {
+            *primary_offset = Some(header.offset);
+            log::warn!("Received replication offset for paused master manual failover: {}", header.offset);
+        }
     }
 
-    /// Returns true once, when this replica reaches the offset of its paused primary.
-    pub fn catch_up(&mut self, view: &mut View) -> bool {
-        let Some((Side::Replica { primary_offset: Some(offset) }, deadline)) = self.0 else { return false };
-        if view.replication.offset >= offset {
-            self.set(view, Some((Side::MayStart { needs_data: true }, deadline)));
+    /// Decides whether this replica may be elected although its primary has not failed, and sets `force_ack` accordingly.
+    pub fn review(&mut self, view: &mut View, now: Now) {
+        let Some(((side, deadline), primary)) = self.0.as_ref().zip(view.myself().replicaof()) else { return };
+        let node = &view.nodes[primary];
+        let may_start = match *side {
+            _ if now.mono_ms > *deadline => false,
+            Side::Primary(_) | Side::Coordinated { primary_offset: None } => false,
+            Side::Coordinated { primary_offset: Some(offset) } => {
+                view.replication.link_up && has_caught_up(view.position(), view.position_at(primary, offset))
+            }
+            Side::Invited { after_ping } => {
+                let is_waiting = node.reply.ping > after_ping && node.report.is_none_or(|report| report.is_loading);
+                is_waiting && view.position().is_some()
+            }
+            Side::Forced { needs_data } => !(needs_data && view.replication.data_missing),
+        };
+        if may_start && !view.own.force_ack && matches!(side, Side::Coordinated { .. }) {
             log::warn!("All master replication stream processed, manual failover can start.");
         }
-        view.own.force_ack
+        view.own.force_ack = may_start;
     }
 
-    /// Returns whether this replica has flushed its data for a full sync during the election. It must not win before it has loaded.
-    pub fn has_lost_data(&self, view: &View) -> bool {
-        matches!(self.0, Some((Side::MayStart { needs_data: true }, _))) && view.replication.data_missing
-    }
-
-    pub fn expire(&mut self, view: &mut View, now: Now) {
-        if self.0.as_ref().is_some_and(|(_, deadline)| now.mono_ms > *deadline) {
+    pub fn tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        let Some((side, deadline)) = &mut self.0 else { return };
+        let mut is_over = now.mono_ms > *deadline;
+        match side {
+            Side::Primary(pause) if is_over => is_over = pause.resolve(view, bus, now),
+            Side::Primary(pause) => pause.report(view, bus, now),
+            Side::Invited { .. } => bus.ping_if_idle(view, view.shard_of(view.me()), now),
+            Side::Coordinated { .. } | Side::Forced { .. } => {}
+        }
+        if is_over {
             log::warn!("Manual failover timed out.");
             self.reset(view);
         }
     }
 
+    fn pause(&self) -> Option<&Pause> {
+        if let Some((Side::Primary(pause), _)) = &self.0 { Some(pause) } else { None }
+    }
+
     /// Returns the replica for which this primary has paused writes.
     pub fn requester(&self) -> Option<NodeId> {
-        if let Some((Side::Primary(replica), _)) = self.0 { Some(replica) } else { None }
+        self.pause().map(Pause::requester)
     }
 
     /// Returns whether this primary's manual failover has timed out but is not reset yet.
@@ -111,7 +150,11 @@ impl ManualFailover {
     }
 
     pub fn awaits_pause(&self) -> bool {
-        matches!(self.0, Some((Side::Replica { primary_offset: None }, _)))
+        matches!(self.0, Some((Side::Coordinated { primary_offset: None }, _)))
+    }
+
+    pub fn is_invited(&self) -> bool {
+        matches!(self.0, Some((Side::Invited { .. }, _)))
     }
 
     /// Ends the manual failover. Writes resume only after the new topology is published. Otherwise a demoted primary would
@@ -128,33 +171,77 @@ impl ManualFailover {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Replication;
+    use crate::failover::position::Report;
+    use crate::testing::{at, view_of};
+    use crate::wire::Body;
+
+    fn replica_at(offset: u64) -> View {
+        let mut view = view_of(3);
+        view.replication = Replication { offset, link_up: true, primary_silent_ms: Some(0), ..Replication::default() };
+        view
+    }
+
+    fn report(manual: &mut ManualFailover, offset: u64, paused: bool) {
+        let mut header = view_of(0).packet(Body::AuthAck).header;
+        header.offset = offset;
+        header.message_flags.paused = paused;
+        manual.primary_reported(&header);
+    }
+
+    fn may_start(manual: &mut ManualFailover, view: &mut View) -> bool {
+        manual.review(view, at(0));
+        view.own.force_ack
+    }
 
     #[test]
     fn a_replica_that_flushes_during_the_election_must_not_win() {
         for (mode, had_data) in [(Mode::Coordinated, true), (Mode::Forced, true), (Mode::Forced, false)] {
-            let (mut manual, view) = (ManualFailover::default(), &mut crate::testing::view_of(3));
+            let manual = &mut ManualFailover::default();
+            let view = &mut replica_at(0);
             view.replication.data_missing = !had_data;
-            manual.start(view, mode, Now::default());
-            manual.primary_paused(view, 0);
-            assert!(view.own.force_ack && !manual.has_lost_data(view));
+            manual.start(view, mode, at(0));
+            report(manual, 0, true);
+            assert!(may_start(manual, view));
             view.replication.data_missing = true;
-            assert_eq!(manual.has_lost_data(view), had_data);
+            assert_eq!(may_start(manual, view), !had_data);
         }
     }
 
     #[test]
-    fn the_election_starts_once_at_the_first_paused_offset() {
-        let mut manual = ManualFailover::default();
-        let view = &mut crate::testing::view_of(3);
-        view.replication.offset = 9;
-        manual.start(view, Mode::Coordinated, Now::default());
-        assert!(!manual.catch_up(view));
-        assert!(!manual.primary_paused(view, 10));
-        assert!(!manual.primary_paused(view, 20));
+    fn the_election_needs_the_first_paused_offset_and_the_link() {
+        let manual = &mut ManualFailover::default();
+        let view = &mut replica_at(9);
+        manual.start(view, Mode::Coordinated, at(0));
+        assert!(!may_start(manual, view));
+        report(manual, 10, true);
+        report(manual, 20, true);
+        assert!(!may_start(manual, view));
         view.replication.offset = 10;
-        assert!(manual.catch_up(view));
-        assert!(view.own.force_ack && !manual.catch_up(view));
-        manual.reset(view);
-        assert!(!view.own.force_ack && !view.own.in_manual_failover);
+        for link_up in [false, true] {
+            view.replication.link_up = link_up;
+            assert_eq!(may_start(manual, view), link_up);
+        }
+        manual.review(view, at(5001));
+        assert!(!view.own.force_ack, "a vote after the deadline must not count");
+        for (unpaused, is_valid) in [(10, true), (11, false)] {
+            report(manual, unpaused, false);
+            assert_eq!(may_start(manual, view), is_valid);
+        }
+    }
+
+    #[test]
+    fn an_invitation_is_valid_only_while_the_primary_waits() {
+        for case @ (ping, is_loading, data_missing) in
+            [(8, true, false), (7, true, false), (8, false, false), (8, true, true)]
+        {
+            let manual = &mut ManualFailover::default();
+            let view = &mut replica_at(9);
+            manual.accept_invitation(view, 7, at(0));
+            view.replication.data_missing = data_missing;
+            view.nodes[NodeIx(0)].reply.ping = ping;
+            view.nodes[NodeIx(0)].report = Some(Report { is_loading, ..Report::default() });
+            assert_eq!(may_start(manual, view), case == (8, true, false));
+        }
     }
 }

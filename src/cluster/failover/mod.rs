@@ -8,19 +8,26 @@
 //!  takes epoch and slots, saves, PONG  ------->  the higher epoch wins
 //! ```
 //!
+//! `succession.rs` decides whose data is newest.
+//!
 //! Invariants:
 //! - A voter casts at most one vote per epoch, and persists it before sending the ACK.
 //! - A vote counts once, in the epoch of the request, and only until the vote timeout.
 
 pub(super) mod comparison;
+pub(super) mod dataset;
 mod delay;
 mod election;
 mod eligibility;
 pub(super) mod in_sync;
 pub(super) mod manual;
 mod orphans;
+mod pause;
+pub(super) mod position;
 mod spread;
 pub mod step_down;
+mod succession;
+pub(super) mod tenure;
 mod vote;
 
 use super::gossip::Bus;
@@ -31,7 +38,7 @@ use super::view::View;
 use super::wire::{Body, GossipKind, Header};
 use coreslot_base::simulation::RarePath;
 use coreslot_contract::topology::NodeId;
-use election::{Blocker, Step};
+use election::Step;
 use eligibility::Evidence;
 use rand_xoshiro::rand_core::Rng;
 
@@ -41,7 +48,11 @@ pub(super) struct Failover {
     pub voter: vote::Voter,
     pub manual: manual::ManualFailover,
     pub fence: eligibility::Fence,
-    pub comparison: comparison::OffsetComparison,
+    comparison: Option<comparison::Comparison>,
+    /// `cluster-startup-wait`, unless it is derived from the node timeout.
+    pub startup_wait_ms: Option<u64>,
+    /// The term that this node last announced as a primary.
+    announced: position::Term,
     pub link: in_sync::LinkWatch,
     pub reports: in_sync::OffsetReports,
     pub orphans: orphans::Orphans,
@@ -54,14 +65,20 @@ impl Failover {
         assert!(self.manual.requester().is_none() || view.myself().is_primary(), "a replica pauses writes");
     }
 
-    /// Runs the timers of a manual failover. Returns whether to start its election.
-    pub fn manual_tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) -> bool {
-        self.manual.expire(view, now);
-        let requester = self.manual.requester().filter(|_| view.replication.writes_paused);
-        if let Some(replica) = requester.and_then(|id| view.nodes.find(id)) {
-            bus.ping(view, replica, now);
+    /// Runs the timers of a manual failover and of startup, and announces a new term.
+    pub fn tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        self.manual.tick(view, bus, now);
+        self.comparison.iter().for_each(|comparison| comparison.tick(view, bus, now));
+        let term = view.tenure.term();
+        if view.is_voter(view.me()) && std::mem::replace(&mut self.announced, term) != term {
+            bus.gossip_with(view, GossipKind::Pong, |node| node.report.is_some());
         }
-        self.manual.catch_up(view)
+    }
+
+    /// Records this replica's promotion, which the caller announces.
+    pub fn promoted(&mut self, view: &mut View, old: NodeIx) {
+        view.succeed(old);
+        self.announced = view.tenure.term();
     }
 
     /// On a restarted primary, advances the check for a replica that has more data (`comparison.rs`). On a replica whose primary
@@ -72,23 +89,30 @@ impl Failover {
         self.fence.finish_unfencing(view, now);
     }
 
-    /// Applies a header. Returns whether to start the election of a manual failover.
-    pub fn header_received(&mut self, view: &mut View, sender: NodeIx, header: &Header) -> bool {
+    /// Applies a header.
+    pub fn header_received(&mut self, view: &View, sender: NodeIx, header: &Header) {
         self.voter.release_ballots(header);
-        let is_paused_primary = view.myself().replicaof() == Some(sender) && header.message_flags.paused;
-        is_paused_primary && self.manual.primary_paused(view, header.offset)
+        if view.myself().replicaof() == Some(sender) {
+            self.manual.primary_reported(header);
+        }
     }
 
     /// Advances the election. Returns true if it is won, and this replica must be promoted.
     pub fn elect(&mut self, view: &mut View, bus: &mut Bus, now: Now) -> bool {
         let election = &mut self.election;
+        let was_manual = view.own.force_ack;
+        self.manual.review(view, now);
+        if was_manual && !view.own.force_ack {
+            // The voters skipped the checks of an automatic election.
+            election.withdraw(view);
+        }
         let Some(primary) = eligibility::primary_to_replace(view) else {
             election.withdraw(view);
             return false;
         };
         let step = match self.link.must_wait(view, primary, now) {
             true => Err(election.await_sync()),
-            false if self.manual.has_lost_data(view) => Err(Blocker::NotInSync),
+
             false => election.poll(view, primary, now),
         };
         match step {
@@ -216,7 +240,7 @@ impl Failover {
                 bus.send_to(view, sibling, Body::Fail(view.nodes[primary].id));
             }
         }
-        let siblings: Vec<NodeId> = view.siblings(view.me(), primary).map(|node| node.id).collect();
+        let siblings: Vec<NodeId> = view.siblings(view.me(), primary).map(|(_, node)| node.id).collect();
         bus.gossip_with(view, GossipKind::Ping, |node| siblings.contains(&node.id));
     }
 
@@ -228,29 +252,42 @@ impl Failover {
         }
     }
 
-    pub fn poll_comparison(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        let is_electing = self.election.was_requested_against(view.myself().id);
-        if let Some(replica) = self.comparison.poll(view, is_electing, now) {
-            bus.send_to(view, replica, Body::TakeOver);
+    /// Starts comparing the data that was loaded at startup with the rest of the shard.
+    pub fn compare(&mut self, view: &mut View, bus: &mut Bus, loaded: dataset::Loaded<'_>, now: Now) {
+        self.comparison = comparison::Comparison::begin(view, loaded, now);
+        match self.comparison {
+            Some(_) => self.poll_comparison(view, bus, now),
+            None => view.end_startup(),
+        }
+    }
+
+    pub fn is_comparing(&self) -> bool {
+        self.comparison.is_some()
+    }
+
+    fn poll_comparison(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        if self.comparison.take_if(|comparison| !comparison.poll(view, bus, self.startup_wait_ms, now)).is_some() {
+            view.end_startup();
+        }
+    }
+
+    /// Handles TAKE_OVER from a primary that restarted with older data. The request overrides a CLUSTER FAILOVER that is still
+    /// waiting to reach the primary's offset, because the restart has invalidated that offset.
+    pub fn take_over(&mut self, view: &mut View, bus: &mut Bus, primary: NodeIx, now: Now) {
+        if !view.own.force_ack && !self.manual.is_invited() {
+            log::warn!("The primary restarted with a lower offset and requests a failover.");
+            self.abort(view);
+            self.manual.accept_invitation(view, bus.links.last_ping(), now);
+            bus.ping_again(view, primary, now);
         }
     }
 }
 
 impl View {
-    /// Returns whether to accept TAKE_OVER from a primary that restarted with less data. The request overrides a CLUSTER FAILOVER
-    /// that is still waiting to reach the primary's offset, because the restart has invalidated that offset.
-    pub fn accept_take_over(&self, primary: NodeIx) -> bool {
-        let is_able = !self.replication.data_missing && !self.own.force_ack && self.slots.count(primary) > 0;
-        if is_able {
-            log::warn!("The primary restarted with a lower offset and requests a failover.");
-        }
-        is_able
-    }
-
     /// Returns whether to accept STEP_DOWN from a primary that is shutting down.
     pub fn accept_step_down(&self, primary: NodeIx) -> bool {
-        let has_data = self.replication.link_up && !self.replication.data_missing;
-        let is_able = has_data && !self.nodes[primary].is_unreachable() && !self.own.in_manual_failover;
+        let may_lead = self.replication.link_up && !self.dataset.is_stopping();
+        let is_able = may_lead && !self.nodes[primary].is_unreachable() && !self.own.in_manual_failover;
         if is_able {
             log::warn!("The primary is shutting down and requests a failover.");
         }

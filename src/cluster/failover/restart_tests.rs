@@ -124,7 +124,9 @@ fn comparison_times_out_on_unreachable_replicas() {
         let mut network = three_shards(Options::default());
         network.set(3, machine);
         restart_at(&mut network, 0, 0);
-        network.run_until(2200, |network| !network.members[0].cluster.compares_data());
+        network.run(29_000);
+        assert!(network.members[0].cluster.compares_data());
+        network.run_until(1200, |network| !network.members[0].cluster.compares_data());
         assert!(is_primary(&network, 0));
     }
 }
@@ -134,6 +136,8 @@ fn comparison_times_out_if_take_over_is_ignored() {
     let mut network = three_shards(Options::default());
     network.members[3].cluster.drop_kind(Some(MessageKind::Module));
     restart_at(&mut network, 0, 0);
-    network.run_until(1500, |network| !network.members[0].cluster.compares_data());
+    network.run(30_000);
+    assert!(network.members[0].cluster.compares_data());
+    network.run_until(5500, |network| !network.members[0].cluster.compares_data());
     assert!(is_primary(&network, 0) && all_agree(&network, 0));
 }

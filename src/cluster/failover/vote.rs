@@ -10,6 +10,7 @@
 
 use super::eligibility::may_be_freshest;
 use super::in_sync::must_defer_vote;
+use super::succession::outranks;
 use crate::lease::Lease;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
@@ -138,8 +139,8 @@ impl Voter {
             return None;
         }
         let node = &view.nodes[candidate];
-        let is_ahead = |sibling: &Node| sibling.is_electable() && sibling.replication_offset > node.replication_offset;
-        let is_best = !view.nodes.replicas_of(primary).any(|(_, sibling)| is_ahead(sibling));
+        let is_ahead = |sibling: NodeIx| outranks(view.position_of(sibling), view.position_of(candidate));
+        let is_best = !view.nodes.replicas_of(primary).any(|(ix, sibling)| sibling.is_electable() && is_ahead(ix));
         (is_best && (node.is_foreign() || node.terms().is_candidate)).then_some((candidate, header))
     }
 

@@ -3,6 +3,7 @@
 use super::Bus;
 use super::extensions::restrict_extensions;
 use super::ports::add_tls_ports;
+use crate::failover::dataset::carries_report;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::view::View;
@@ -28,7 +29,7 @@ impl View {
         // A vote request also lists the slots that are still assigned to the primary although it no longer claims them, because
         // voters must check every slot that the winner would take.
         let asks_for_votes = matches!(body, Body::AuthRequest) && owner != self.me();
-        let paused = myself.is_primary() && self.own.in_manual_failover && self.replication.writes_paused;
+        let paused = self.own.reports_pause && self.replication.writes_paused;
         let header = Header {
             sender: myself.id,
             flags: myself.flags(),
@@ -38,7 +39,7 @@ impl View {
             ip: options.announce_ip.clone().unwrap_or_default(),
             current_epoch: self.epochs().current(),
             config_epoch: self.nodes[owner].config_epoch(),
-            offset: self.replication.offset,
+            offset: self.reported_offset(),
             slots: if asks_for_votes { Box::new(*self.slots.bits(owner)) } else { self.slots.claimed_bits(owner) },
             replicaof: myself.replicaof().map(|primary| self.nodes[primary].id),
             down: self.state.down().is_some(),
@@ -48,7 +49,7 @@ impl View {
                 core_ports: myself.core_ports,
                 zone: myself.zone,
                 terms: self.terms(),
-                stamp: 0,
+                stamp: if carries_report(&body) { self.report().encode() } else { 0 },
             }),
         };
         Packet { header, body }
@@ -144,7 +145,8 @@ impl Bus {
     }
 
     pub fn send_lease(&mut self, view: &mut View, links: &[LinkId], kind: GossipKind, stamp: u64) {
-        self.send(view, links, self.gossip(view, kind, Vec::new()).stamped(stamp));
+        let packet = self.gossip(view, kind, Vec::new());
+        self.send(view, links, if stamp == 0 { packet } else { packet.stamped(stamp) });
     }
 
     /// Sends a gossip packet without entries.

@@ -88,7 +88,7 @@ pub struct Extras {
     /// The sender's lease and election state.
     pub terms: Terms,
     /// A value for the reply to echo: the timestamp of a lease request, the version number of the migration state in a
-    /// [`Body::OpenSlots`] packet, or 0.
+    /// [`Body::OpenSlots`] packet, or 0. Other pongs and vote requests use it to describe the sender's offset.
     pub stamp: u64,
 }
 

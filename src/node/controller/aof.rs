@@ -7,6 +7,7 @@
 
 pub(super) mod state;
 
+use super::cluster::FOR_PROMOTION;
 use super::{Controller, Phase, Requester, Then, monotonic_seconds};
 use crate::aof::writer::Event;
 use crate::config::key;
@@ -96,7 +97,12 @@ impl Controller {
                 Event::Flushed if self.aof.facts().placing => self.aof.flush(),
                 Event::Flushed if self.loading.phase() == Phase::Committing => self.request_load(outgoing),
                 Event::Flushed if self.loading.phase() == Phase::Flushing => self.open_load(outgoing),
-                Event::Synced(tickets, is_synced) => self.on_aof_synced(&tickets, is_synced, outgoing),
+                Event::Synced(mut tickets, is_synced) => {
+                    if tickets.extract_if(.., |ticket| *ticket == FOR_PROMOTION).count() > 0 && is_synced {
+                        self.cluster.iter_mut().for_each(|driver| driver.release_promotion());
+                    }
+                    self.on_aof_synced(&tickets, is_synced, outgoing)
+                }
                 Event::Closed => self.exit_now(),
                 Event::Rewritten(_) => {
                     self.publish_disk_state(outgoing);

@@ -7,19 +7,26 @@
 //! [`Action::WriteConfig`] waits only for write(2), which keeps slot migration fast: moving one slot takes six sequential
 //! commands, and each fsync would add about 10 ms.
 //!
+//! Gaining a role waits for the disk, but losing one never does: a topology in which this node stops serving slots overtakes the
+//! queue (`driver.rs`). A promotion also waits for the AOF, so that the files are not older than the role.
+//!
 //! If a write fails, the actions that depend on it are dropped: a vote is not sent, and a command gets an error. The control
 //! plane retries the write, and rejects configuration changes until it succeeds. (redis-server exits instead.)
 
+mod claim;
 pub(super) mod driver;
 
+use super::loading::state::Startup;
 use super::replication::role::current_primary;
 use super::{ClusterDriver, Controller, Holder, Then, cluster_disabled, now};
+use crate::config::key;
 use crate::controller::fan_out::Answers;
 use coreslot_base::simulation::Threshold;
 use coreslot_cluster::command::awaits_confirmation;
 use coreslot_cluster::gossip::LinkStats;
-use coreslot_cluster::{Action, Cluster, LinkId};
+use coreslot_cluster::{Action, Cluster, DataStatus, Files, LinkId};
 use coreslot_contract::publications::Publications;
+use coreslot_contract::settings::Fsync;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::bus::links::LinkCommand;
 use coreslot_plane::message::query::{Answer, Query, StoreQuery};
@@ -34,21 +41,67 @@ use std::sync::Arc;
 const NOT_SAVED: &str =
     "ERR the cluster configuration file can't be written: the change takes effect when it can; see the log";
 
+/// The ticket of the AOF fsync that a promotion waits for.
+pub(super) const FOR_PROMOTION: u64 = u64::MAX - 2;
+
 /// Pub/sub messages for other nodes, held until the cross-core rounds that published them complete.
 pub(super) type Broadcasts = MessageOrder<Publications>;
 
 impl Controller {
     /// Passes an event to the control plane and queues its actions.
     pub(crate) fn with_cluster(&mut self, outgoing: &mut Outgoing, feed: impl FnOnce(&mut Cluster) -> Vec<Action>) {
+        // Update the offset and failover eligibility together. The event may *fence* this replica: once it marks its primary FAIL,
+        // its acknowledgements no longer confirm writes under `ack-policy`. The offset that it then reports must cover every write
+        // that it acknowledged before.
+        self.update_cluster();
         if let Some(driver) = &mut self.cluster {
-            // Update the offset and failover eligibility together. The event may *fence* this replica: once it marks its
-            // primary FAIL, its acknowledgements no longer confirm writes under `ack-policy`. The offset that it then reports
-            // must cover every write that it acknowledged before.
-            driver.cluster.replication(driver.status(&self.replication, self.pause.is_drained()));
             let actions = feed(&mut driver.cluster);
             self.replication.is_heir = driver.cluster.acks_as_eligible();
             self.queue_actions(actions, Then::Nothing, outgoing);
             self.advance_startup(outgoing);
+        }
+    }
+
+    /// Tells the control plane the state of the data.
+    pub(super) fn update_cluster(&mut self) {
+        let Some(driver) = &mut self.cluster else { return };
+        let has_started = self.loading.stage() == Startup::Over;
+        if !has_started {
+            driver.cluster.set_startup_wait(self.config.number::<i64>(key!("cluster-startup-wait")).try_into().ok());
+        }
+        let files = match self.shutdown.has_saved() {
+            true => Files::Saved,
+            false if self.aof.is_on() => Files::Log,
+            false => Files::Stale,
+        };
+        driver.cluster.data_status(DataStatus {
+            replication_id: self.replication.id(),
+            is_loading: !has_started || self.replication.is_loading(),
+            is_stopping: self.shutdown.is_active(),
+            files: has_started.then_some(files),
+        });
+        driver.cluster.replication(driver.status(&self.replication, self.pause.is_drained()));
+    }
+
+    /// Makes the replication IDs of this primary name its shard and term.
+    pub(super) fn label_histories(&mut self) {
+        if let Some(label) = self.cluster.as_mut().and_then(ClusterDriver::take_new_label) {
+            self.replication.label_histories(label.to_string());
+        }
+    }
+
+    /// Lets a promotion be saved once the AOF has the writes that were durable, or confirmed, on the former primary.
+    fn advance_promotion(&mut self, outgoing: &mut Outgoing) {
+        let Some(driver) = self.cluster.as_mut().filter(|driver| driver.holds_promotion()) else { return };
+        let is_promised = match self.config.settings().appendfsync {
+            Fsync::Always => true,
+            Fsync::No => false,
+            _ => driver.cluster.is_in_strict_shard(),
+        };
+        if !is_promised || !self.aof.is_on() || self.aof.error().is_some() {
+            driver.release_promotion();
+        } else if !self.replication.is_replica() && self.replication.is_settled() && driver.take_promotion_sync() {
+            self.cores.drain(&[], Then::SyncPromotion, outgoing);
         }
     }
 
@@ -96,6 +149,7 @@ impl Controller {
     /// Executes a CLUSTER command. If it first needs a confirmation from other nodes, it is postponed, but not past the deadline
     /// `until` (monotonic ms).
     pub(super) fn try_cluster_command(&mut self, call: ClusterCall, until: u64, outgoing: &mut Outgoing) {
+        self.update_cluster();
         let (requester, may_wait) = (call.requester, now().mono_ms < until);
         let Some(driver) = &mut self.cluster else { return requester.fail(cluster_disabled(), outgoing) };
         let offset = driver.status(&self.replication, self.pause.is_drained()).offset;
@@ -120,10 +174,15 @@ impl Controller {
 
     /// Performs the queued actions that do not have to wait for nodes.conf.
     pub(crate) fn run_cluster_actions(&mut self, outgoing: &mut Outgoing) {
-        match self.cluster.as_mut().and_then(ClusterDriver::poll_failed_save) {
-            Some(Then::Reply(requester, _)) => requester.fail(Error::new(NOT_SAVED), outgoing),
-            Some(then) => self.resume(then, Answers::new(), outgoing),
-            None => {}
+        if self.role.has_begun() {
+            self.label_histories();
+        }
+        self.advance_promotion(outgoing);
+        for then in self.cluster.as_mut().map(ClusterDriver::poll_failed_save).unwrap_or_default() {
+            match then {
+                Then::Reply(requester, _) => requester.fail(Error::new(NOT_SAVED), outgoing),
+                then => self.resume(then, Answers::new(), outgoing),
+            }
         }
         while let Some(step) = self.cluster.as_mut().and_then(ClusterDriver::next_step) {
             match step {
@@ -149,7 +208,13 @@ impl Controller {
     fn perform(&mut self, action: Action, outgoing: &mut Outgoing) {
         match action {
             Action::SaveConfig | Action::WriteConfig => debug_assert!(false, "the driver consumes these"),
-            Action::StopReplication => self.set_primary(None, None, outgoing),
+            Action::StopReplication => {
+                // The shard's newest snapshot may be on the failed node, so this one needs its own.
+                if self.aof.is_off() && self.cluster().is_some_and(Cluster::has_failed_predecessor) {
+                    self.rdb.make_save_due();
+                }
+                self.set_primary(None, None, outgoing)
+            }
             // Already replicating this primary: at startup, replication can begin while this action still waits for nodes.conf.
             Action::Replicate { ip, port } if current_primary(&self.replication) == Some((ip.clone(), port)) => {}
             Action::Replicate { ip, port } => self.set_primary(Some((ip, port)), None, outgoing),

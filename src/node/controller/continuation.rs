@@ -1,8 +1,9 @@
 //! Continuations: what the controller does when a barrier (a wait for the data cores, see `fan_out`) or a list of cluster actions
 //! completes.
 
+use super::cluster::FOR_PROMOTION;
 use super::slot_migration::{ExportStep, ImportStep};
-use super::{ClusterCall, Controller, Requester, monotonic_seconds, now};
+use super::{ClusterCall, Controller, Holder, Requester, monotonic_seconds, now};
 use crate::controller::fan_out::{Answers, BarrierStatus};
 use crate::controller::rdb::state::Purpose;
 use crate::http::Metrics;
@@ -49,6 +50,8 @@ pub(crate) enum Then {
     WaitForDisks(u64, DiskWait),
     /// Fsync the AOF, whose writer has received the primary's stream up to this offset.
     SyncLog(u64),
+    /// Fsync the AOF, whose writer has received the whole stream of the former primary.
+    SyncPromotion,
     /// Release the replies that were withheld for failed AOF appends, up to the append with this number. The data cores are
     /// rejecting further writes by this time.
     Unwritten(u64),
@@ -109,6 +112,7 @@ impl Controller {
             Then::StateApplied => {
                 self.with_replication(outgoing, |replication| replication.stood());
                 self.advance_exports(outgoing);
+                self.run_cluster_actions(outgoing);
             }
             Then::Wait(ticket, _) | Then::WaitForDisks(ticket, _) if !self.waits.contains(ticket) => {}
             Then::Wait(ticket, DiskWait { replicas, timeout, answered, .. }) => {
@@ -116,6 +120,7 @@ impl Controller {
             }
             Then::WaitForDisks(ticket, wait) => self.await_local_sync(ticket, wait, outgoing),
             Then::SyncLog(offset) => self.aof.sync_stream(offset),
+            Then::SyncPromotion => self.aof.request_sync(FOR_PROMOTION),
             Then::Unwritten(number) => self.replication.log().disk().mark_written(number),
             Then::SavePoint => {
                 if !self.is_snapshotting() && self.rdb.reached_save_point(&self.config, sum, monotonic_seconds()) {
@@ -189,7 +194,7 @@ impl Controller {
     /// Pauses or resumes the primary's stream and slot imports, according to CLIENT PAUSE and backpressure.
     pub(super) fn throttle_streams(&mut self, outgoing: &mut Outgoing) {
         let is_full = self.applies_backpressure();
-        let is_paused = is_full || self.stream_paused_until.is_some();
+        let is_paused = is_full || self.stream_paused_until.is_some() || self.pause.is_held_by(Holder::Shutdown);
         self.migrations.imports.set_throttled(is_full);
         self.advance_imports(outgoing);
         self.with_replication(outgoing, |replication| replication.set_clients_paused(is_paused));

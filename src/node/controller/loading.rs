@@ -22,6 +22,7 @@ use crate::controller::rdb::state::NO_DATA_YET;
 use crate::controller::rdb::state::Purpose;
 use crate::log::last_words;
 use crate::service;
+use coreslot_cluster::Loaded;
 use coreslot_contract::audit::{self, Event};
 use coreslot_contract::settings::Fsync;
 use coreslot_cores::bus::driver::Outgoing;
@@ -196,7 +197,9 @@ impl Controller {
     pub(crate) fn on_populated_slots(&mut self, mut slots: Vec<Slot>, outgoing: &mut Outgoing) {
         let Some(driver) = &self.cluster else { return };
         let facts = self.loading.resumption().as_ref().map(|(facts, _)| facts);
-        let offset = facts.and_then(|facts| u64::try_from(facts.replication_offset?).ok()).unwrap_or(0);
+        let position = facts
+            .and_then(|facts| Some((facts.replication_id.clone()?, u64::try_from(facts.replication_offset?).ok()?)));
+        let has_keys = !slots.is_empty();
         let interrupted = interrupted_imports(&self.config, facts.and_then(|facts| facts.imports.as_deref()));
         let interrupted = interrupted.unwrap_or_else(|reason| self.fatal(&reason));
         let new_name = || self.replication.new_name();
@@ -209,12 +212,13 @@ impl Controller {
         // replicas use `ack-policy` or `read-policy`. An AOF without an offset thus either predates that use or has lost the
         // record, so assume offset 0. Under `appendfsync always` such an AOF is complete, so skip the comparison instead.
         let may_be_incomplete = self.config.settings().appendfsync != Fsync::Always;
-        let (has_log, log_offset) =
-            (self.loading.has_log(), self.loading.log_offset().or(may_be_incomplete.then_some(0)));
-        self.with_cluster(outgoing, |cluster| match has_log {
-            true => log_offset.map_or(Vec::new(), |offset| cluster.compare_log(offset, now())),
-            false => cluster.compare_data(offset, now()),
-        });
+        let loaded = match &position {
+            _ if self.loading.has_log() => Loaded::Log(self.loading.log_offset().or(may_be_incomplete.then_some(0))),
+            Some((id, offset)) => Loaded::Snapshot(id, *offset),
+            None if has_keys => Loaded::Snapshot("", 0),
+            None => Loaded::Nothing,
+        };
+        self.with_cluster(outgoing, |cluster| cluster.compare(loaded, now()));
         if self.loading.stage() == Startup::Replicas {
             // Comparing offsets with the replicas can take seconds, so accept clients meanwhile and reply LOADING.
             self.loading.mark_slow();
@@ -226,6 +230,7 @@ impl Controller {
     pub(crate) fn advance_startup(&mut self, outgoing: &mut Outgoing) {
         let compares = self.cluster().is_some_and(|cluster| cluster.compares_data());
         if self.loading.stage() == Startup::Replicas && !compares {
+            self.label_histories();
             self.finish_startup(outgoing);
         }
     }

@@ -519,7 +519,7 @@ impl ControlPlane for Controller {
 
     fn received(&mut self, link: LinkId, packet: Packet, ip: &str, outgoing: &mut Outgoing) {
         let is_diverged = self.replication.divergence_cause().is_some();
-        if matches!(packet.body, Body::StepDown) && (self.shutdown.is_active() || is_diverged) {
+        if matches!(packet.body, Body::StepDown) && is_diverged {
             return;
         }
         self.with_cluster(outgoing, |cluster| cluster.received(link, packet, ip, now()));

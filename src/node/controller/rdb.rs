@@ -177,7 +177,10 @@ impl Controller {
             Purpose::Command(requester) => requester.finish(result, outgoing),
             Purpose::Reload if result.is_ok() => self.request_load(outgoing),
             Purpose::Reload => self.end_reload(Some(result), outgoing),
-            Purpose::Shutdown => self.run_shutdown(self.shutdown.on_saved(result.is_ok()), outgoing),
+            Purpose::Shutdown => {
+                let step = self.shutdown.on_saved(result.is_ok());
+                self.run_shutdown(step, outgoing)
+            }
         }
         self.rdb.reply_to_flushall(outgoing);
     }

@@ -6,7 +6,8 @@
 //!         -> drain in-flight writes -> save -> close the AOF -> exit
 //! ```
 //!
-//! Invariant: with persistence on, every acknowledged write is in the final snapshot or the AOF.
+//! Invariant: with persistence on, every acknowledged write is in the final snapshot or the AOF. That includes the writes that a
+//! replica acknowledges to its primary. A replica that is stopping is not promoted.
 
 pub(super) mod state;
 
@@ -95,7 +96,7 @@ impl Controller {
             ShutdownStep::PauseWrites => {
                 self.stop_imports(outgoing);
                 // Pause writes until the exit, because later ones would be missing from the final snapshot and the AOF.
-                self.pause.set(Holder::Shutdown, INDEFINITELY, &mut self.cores, outgoing);
+                self.set_stopping(true, outgoing);
                 if !self.shutdown.await_replicas(timeout, self.replication.is_all_there()) {
                     return self.run_shutdown(ShutdownStep::StopWaitingForReplicas, outgoing);
                 }
@@ -121,12 +122,19 @@ impl Controller {
             ShutdownStep::Cancel => {
                 let Some(requesters) = self.shutdown.cancel(self.aof.is_rewrite_due(&self.config)) else { return };
                 self.rdb.cancel_exit();
-                self.pause.set(Holder::Shutdown, None, &mut self.cores, outgoing);
+                self.set_stopping(false, outgoing);
                 for requester in requesters {
                     requester.fail(Error::new("ERR Errors trying to SHUTDOWN. Check logs."), outgoing);
                 }
             }
         }
+    }
+
+    /// Pauses or resumes the writes of clients and of the primary.
+    fn set_stopping(&mut self, is_stopping: bool, outgoing: &mut Outgoing) {
+        self.pause.set(Holder::Shutdown, INDEFINITELY.filter(|_| is_stopping), &mut self.cores, outgoing);
+        self.replication.set_stopping(is_stopping);
+        self.throttle_streams(outgoing);
     }
 
     pub(crate) fn exit_now(&mut self) {
@@ -135,8 +143,9 @@ impl Controller {
         self.rdb.discard();
         self.full_sync.remove_spool();
         snapshot_file::remove_unfinished(self.config.dir());
+        self.update_cluster();
         if let Some(driver) = &mut self.cluster {
-            driver.save_pending();
+            driver.save_for_exit(self.shutdown.has_saved());
         }
         log::warn!("Redis is now ready to exit, bye bye...");
         // This is the last chance to flush the server log.

@@ -237,7 +237,7 @@ fn nofailover_flag_propagates() {
 #[test]
 fn replication_offset_propagates() {
     let mut network = Network::cluster(1, 1, quick());
-    let replication = crate::Replication { offset: 77, ..Default::default() };
+    let replication = crate::Replication { offset: 77, primary_silent_ms: Some(0), ..Default::default() };
     network.members[1].cluster.replication(replication);
     network.run(3000);
     assert!(network.reply_to(0, "CLUSTER SHARDS").contains("|replication-offset|:77|$6|health|$6|online|"));

@@ -74,6 +74,14 @@ pub(super) const ROWS: &[Directive] = &[
     .hidden(),
     memory("cluster-link-sendbuf-limit", 0, ULONG, "0", "Maximum send buffer of a bus link; 0 is no limit."),
     number(
+        "cluster-startup-wait",
+        -1,
+        INT,
+        "-1",
+        "Milliseconds a restarted primary waits for nodes of its shard that may have newer data; -1 means two node timeouts, \
+         and 0 serves the local data without comparing.",
+    ),
+    number(
         "cluster-lease-time",
         0,
         3_600_000,

@@ -1,16 +1,26 @@
 //! Delays the control plane's actions until the writes of nodes.conf that they depend on have completed.
+//!
+//! **Invariant:** the data cores serve only slots that both nodes.conf and the control plane give to this node. The fault sweep checks
+//! that a replaced primary with a full or hung disk acknowledges nothing.
 
+use super::claim::Claim;
 use crate::controller::replication::role::current_primary;
 use crate::controller::{Requester, Then, borrowed, now};
 use crate::saver::{Outlives, Saver};
 use coreslot_cluster::command::Facts;
-use coreslot_cluster::{Action, Cluster, Replication as Status};
+use coreslot_cluster::wire::Body;
+use coreslot_cluster::{Action, Cluster, Label, Replication as Status};
+use coreslot_contract::topology::{DownReason, Topology};
 use coreslot_plane::message::query::BusCommand;
 use coreslot_replication::Replication;
 use coreslot_replication::divergence::Cause;
 use coreslot_resp::{Error, Reply};
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
+
+/// The longest time for which a promotion waits for the AOF.
+const PROMOTION_SYNC_MS: u64 = 5000;
 
 /// The control plane, its queued actions, and the writer of nodes.conf.
 pub struct ClusterDriver {
@@ -21,8 +31,17 @@ pub struct ClusterDriver {
     last: u64,
     /// Whether the next write of nodes.conf must survive a power failure or only a process crash. `None` if no write is due.
     unsaved: Option<Outlives>,
-    /// The number of the last action list that the running write of nodes.conf covers, and that write's durability.
-    saving: Option<(u64, Outlives)>,
+    /// The number of the last action list that the running write of nodes.conf covers, and that write's durability and claim.
+    saving: Option<(u64, Outlives, Claim)>,
+    /// The claim in nodes.conf.
+    written_claim: Claim,
+    /// The claim in the last queued topology.
+    queued_claim: Claim,
+    /// While a promotion waits for the AOF: its deadline, and whether the fsync was requested.
+    promotion: Option<(u64, bool)>,
+    label: Option<Label>,
+    /// Since when failed writes have caused all packets to be dropped.
+    muted_since: Option<u64>,
     /// The number of the last action list whose changes have been written to nodes.conf, though not necessarily fsynced.
     written: u64,
     /// The number of the last action list whose changes have been fsynced.
@@ -45,6 +64,7 @@ pub struct ClusterCall {
 /// The actions from one call into the control plane.
 struct ActionList {
     number: u64,
+    queued_at: u64,
     actions: VecDeque<Action>,
     then: Then,
 }
@@ -59,6 +79,11 @@ impl ClusterDriver {
     /// Creates a driver with an empty queue.
     pub fn new(cluster: Cluster, saver: Saver) -> ClusterDriver {
         ClusterDriver {
+            written_claim: Claim::of(&cluster),
+            queued_claim: Claim::of(&cluster),
+            promotion: None,
+            label: None,
+            muted_since: None,
             cluster,
             saver,
             lists: VecDeque::new(),
@@ -76,6 +101,9 @@ impl ClusterDriver {
     /// Returns the replication status to pass to the control plane.
     pub(crate) fn status(&self, replication: &Replication, writes_paused: bool) -> Status {
         let upstream = replication.upstream();
+        // A queued action may still lift the current pause.
+        let mut queued = self.lists.iter().flat_map(|list| &list.actions);
+        let writes_paused = writes_paused && !queued.any(|action| matches!(action, Action::PauseWrites(_)));
         // A replica that skipped unsupported keys normally reports only the offset up to which its data is complete. During a
         // manual failover it reports its real offset: by running CLUSTER FAILOVER, the operator accepts the loss of those keys.
         let has_skipped = replication.has_data() && replication.divergence_cause() == Some(Cause::Skipped);
@@ -116,18 +144,12 @@ impl ClusterDriver {
         Ok((actions, bytes))
     }
 
-    pub(crate) fn add(&mut self, mut actions: Vec<Action>, then: Then) {
-        // A promotion must not wait behind earlier saves, because a full sync could flush the data meanwhile.
-        if matches!(actions.first(), Some(Action::StopReplication))
-            && !self
-                .lists
-                .iter()
-                .flat_map(|list| &list.actions)
-                .any(|action| matches!(action, Action::Replicate { .. }))
-            && let Some(oldest) = self.lists.front_mut()
-        {
-            oldest.actions.push_front(actions.remove(0));
-        }
+    pub(crate) fn add(&mut self, actions: Vec<Action>, then: Then) {
+        let is_promotion = matches!(actions.first(), Some(Action::StopReplication));
+        let topology = actions.iter().find_map(|action| match action {
+            Action::PublishTopology(topology) => Some(topology.clone()),
+            _ => None,
+        });
         self.last += 1;
         let wanted = actions.iter().filter_map(|action| match action {
             Action::SaveConfig => Some(Outlives::Machine),
@@ -135,7 +157,60 @@ impl ClusterDriver {
             _ => None,
         });
         self.unsaved = self.unsaved.max(wanted.max());
-        self.lists.push_back(ActionList { number: self.last, actions: actions.into(), then });
+        self.lists.push_back(ActionList { number: self.last, queued_at: now().mono_ms, actions: actions.into(), then });
+        if let Some(topology) = topology {
+            self.expedite_loss(&topology);
+        }
+        if is_promotion {
+            // Replication must stop at once, because a full sync could flush the data meanwhile.
+            self.expedite(changes_primary);
+            self.promotion = self.cluster.is_voting_primary().then(|| (now().mono_ms + PROMOTION_SYNC_MS, false));
+        }
+    }
+
+    /// Lets `topology`, the last in the queue, take effect now if this node serves less in it.
+    fn expedite_loss(&mut self, topology: &Topology) {
+        let earlier = std::mem::replace(&mut self.queued_claim, Claim::of(&self.cluster));
+        if !self.queued_claim.has_lost_since(&earlier) {
+            return;
+        }
+        if self.cluster.is_replica() {
+            self.expedite(|action| matches!(action, Action::PauseWrites(_)));
+            self.expedite(changes_primary);
+        }
+        if !self.queued_claim.has_slots_beyond(&self.written_claim) {
+            return self.expedite(is_topology);
+        }
+        // It also has a gain, so serve nothing until it is saved.
+        self.lists.iter_mut().rev().skip(1).for_each(|list| list.actions.retain(|action| !is_topology(action)));
+        let stopped = Topology { down: topology.down.or(Some(DownReason::Rejoining)), ..topology.clone() };
+        self.lists[0].actions.push_front(Action::PublishTopology(Arc::new(stopped)));
+    }
+
+    /// Moves the last queued action of a kind to the front, and drops the earlier ones, which it supersedes.
+    fn expedite(&mut self, is_of_kind: fn(&Action) -> bool) {
+        let last = self.lists.iter().flat_map(|list| &list.actions).rfind(|action| is_of_kind(action)).cloned();
+        self.lists.iter_mut().for_each(|list| list.actions.retain(|action| !is_of_kind(action)));
+        last.into_iter().for_each(|action| self.lists[0].actions.push_front(action));
+    }
+
+    /// Returns the label for this primary's replication IDs, if it has changed.
+    pub(crate) fn take_new_label(&mut self) -> Option<Label> {
+        self.cluster.history_label().filter(|label| self.label.replace(*label) != Some(*label))
+    }
+
+    /// Returns whether nodes.conf must not be written yet, because it has a promotion that waits for the AOF.
+    pub(crate) fn holds_promotion(&self) -> bool {
+        self.promotion.is_some_and(|(deadline, _)| now().mono_ms < deadline)
+    }
+
+    /// Returns true once per promotion. The caller must fsync the AOF, then call `release_promotion`.
+    pub(crate) fn take_promotion_sync(&mut self) -> bool {
+        self.promotion.as_mut().is_some_and(|(_, is_requested)| !std::mem::replace(is_requested, true))
+    }
+
+    pub(crate) fn release_promotion(&mut self) {
+        self.promotion = None;
     }
 
     /// Returns the next step, unless it has to wait for nodes.conf.
@@ -152,20 +227,46 @@ impl ClusterDriver {
         }
     }
 
-    /// Polls the writer of nodes.conf. If a write for the oldest action list failed, drops the actions that depend on that
-    /// write, and returns the list's `then`: the work, such as a reply, that was to follow its actions.
-    pub(crate) fn poll_failed_save(&mut self) -> Option<Then> {
+    /// Polls the writer of nodes.conf. If a write failed, drops the queued actions that depend on it. Returns the `then` of each list
+    /// that needed the write: the work, such as a reply, that was to follow its actions.
+    pub(crate) fn poll_failed_save(&mut self) -> Vec<Then> {
         debug_assert!(self.saved <= self.written);
-        let failed = self.collect_result();
+        let failed = if self.collect_result() { self.drop_unsaved() } else { Vec::new() };
         if self.saving.is_none() {
             self.save_pending();
         }
-        let failed = failed?;
+        failed
+    }
+
+    fn drop_unsaved(&mut self) -> Vec<Then> {
         self.cluster.save_failed();
-        let list = self.lists.front_mut().filter(|list| list.number <= failed)?;
-        list.actions
-            .retain(|action| matches!(action, Action::StopReplication) || self.cluster.survives_failed_save(action));
-        Some(std::mem::replace(&mut list.then, Then::Nothing))
+        self.unsaved = None;
+        // Each packet and topology repeats this node's claim, so none may pass while that is not saved.
+        let is_muted = Claim::of(&self.cluster).exceeds(&self.written_claim);
+        self.muted_since = is_muted.then(|| self.muted_since.unwrap_or(now().mono_ms));
+        let mut failed = Vec::new();
+        // The actions before the first save do not depend on it.
+        let mut is_due = true;
+        for list in &mut self.lists {
+            if list.actions.iter().any(is_save) {
+                failed.push(std::mem::take(&mut list.then));
+            }
+
+            list.actions.retain(|action| {
+                is_due &= !is_save(action);
+                is_due
+                    || match action {
+                        Action::StopReplication
+                        | Action::Replicate { .. }
+                        | Action::FlushAll
+                        | Action::PauseWrites(_) => true,
+                        Action::PublishTopology(_) => !is_muted,
+                        Action::Send(_, packet) => !is_muted && !is_promise(&packet.body),
+                        _ => self.cluster.survives_failed_save(action),
+                    }
+            });
+        }
+        failed
     }
 
     /// Tells the control plane if its actions have been waiting for nodes.conf since the last tick.
@@ -173,6 +274,9 @@ impl ClusterDriver {
         let blocked = self.lists.front().map(|list| list.number);
         if std::mem::replace(&mut self.blocked, blocked) == blocked && blocked.is_some() {
             self.cluster.save_is_slow(now());
+        }
+        if let Some(since) = self.muted_since.or(self.lists.front().map(|list| list.queued_at)) {
+            self.cluster.was_silenced(now().mono_ms.saturating_sub(since), now());
         }
     }
 
@@ -184,14 +288,16 @@ impl ClusterDriver {
         std::mem::take(&mut self.postponed)
     }
 
-    /// Collects the result of a finished write of nodes.conf. If the write failed, returns the number of the last action list
-    /// that it covered.
-    fn collect_result(&mut self) -> Option<u64> {
-        let result = self.saver.result()?.inspect_err(|error| self.log_write_error(error));
-        let (through, durability) = self.saving.take()?;
-        if result.is_err() {
-            return Some(through);
+    /// Collects the result of a finished write of nodes.conf. Returns whether it failed.
+    fn collect_result(&mut self) -> bool {
+        let Some(result) = self.saver.result() else { return false };
+        let Some((through, durability, claim)) = self.saving.take() else { return false };
+        if let Err(error) = result {
+            self.log_write_error(&error);
+            return true;
         }
+        self.written_claim = claim;
+        self.muted_since = None;
         self.cluster.saved();
         if self.warned_at.take().is_some() {
             log::info!("Writing the cluster configuration file succeeded again");
@@ -200,7 +306,7 @@ impl ClusterDriver {
         if durability == Outlives::Machine {
             self.saved = through;
         }
-        None
+        false
     }
 
     /// Logs a write error at most once per minute, because the write is retried continuously.
@@ -213,17 +319,43 @@ impl ClusterDriver {
         }
     }
 
+    /// Starts the last write of nodes.conf, which records whether the node `has_saved` its data.
+    pub(crate) fn save_for_exit(&mut self, has_saved: bool) {
+        self.unsaved = self.unsaved.max(has_saved.then_some(Outlives::Machine));
+        self.save_pending();
+    }
+
     /// Starts a write of nodes.conf if a queued action list needs one. The write covers all lists queued so far.
-    pub(crate) fn save_pending(&mut self) {
-        if let Some(durability) = self.unsaved.take() {
+    fn save_pending(&mut self) {
+        if !self.holds_promotion()
+            && let Some(durability) = self.unsaved.take()
+        {
             let text = self.cluster.nodes_conf();
             if durability == Outlives::Process && self.saving.is_none() && self.saver.overwrite(&text) {
                 self.cluster.saved();
                 self.written = self.last;
+                self.written_claim = Claim::of(&self.cluster);
             } else {
                 self.saver.save(text, durability);
-                self.saving = Some((self.last, durability));
+                self.saving = Some((self.last, durability, Claim::of(&self.cluster)));
             }
         }
     }
+}
+
+fn is_save(action: &Action) -> bool {
+    matches!(action, Action::SaveConfig | Action::WriteConfig)
+}
+
+fn is_topology(action: &Action) -> bool {
+    matches!(action, Action::PublishTopology(_))
+}
+
+fn changes_primary(action: &Action) -> bool {
+    matches!(action, Action::Replicate { .. } | Action::StopReplication)
+}
+
+/// Returns whether the receiver relies on this node remembering the packet after a restart.
+fn is_promise(body: &Body) -> bool {
+    matches!(body, Body::AuthRequest | Body::AuthAck | Body::OpenSlots(_) | Body::OpenSlotsKnown)
 }

@@ -50,6 +50,8 @@ pub struct RdbState {
     saved_at: u64,
     attempted_at: u64,
     checked_at: u64,
+    /// Whether to save without waiting for a save point.
+    is_due: bool,
 }
 
 /// The error reply to a save or reload on a replica that has flushed its data for a full sync.
@@ -209,12 +211,18 @@ impl RdbState {
         }
     }
 
+    /// Makes the next check of the save points, if there are any, start a save.
+    pub fn make_save_due(&mut self) {
+        self.is_due = true;
+        self.checked_at = 0;
+    }
+
     /// Returns whether a save point has been reached, and logs a message if so. `changed` is the current change count.
     pub fn reached_save_point(&self, config: &Config, changed: u64, now: u64) -> bool {
         let (age, changes) = (now.saturating_sub(self.saved_at), changed.saturating_sub(self.facts.changed));
         let may_try = !self.facts.failed || now > self.attempted_at + RETRY_SECS;
         let reached = |&(seconds, min_changes): &(i64, i64)| changes as i64 >= min_changes && age as i64 > seconds;
-        let is_due = may_try && save_points(config).iter().any(reached);
+        let is_due = may_try && (self.is_due || save_points(config).iter().any(reached));
         if is_due {
             log::info!("{changes} changes in {age} seconds. Saving...");
         }
@@ -352,6 +360,7 @@ impl RdbState {
             return log::error!("The snapshot could not be saved: {error}");
         }
         log::info!("DB saved on disk");
+        self.is_due = false;
         (self.facts.last, self.saved_at) = (seconds(), monotonic_seconds());
         if save.purpose != Purpose::FlushAll {
             self.facts.changed = save.changed;

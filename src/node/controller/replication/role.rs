@@ -12,6 +12,8 @@ use coreslot_replication::{Replication, SnapshotFacts};
 use coreslot_resp::Error;
 use coreslot_storage::load::Facts;
 
+const STOPPING: &str = "ERR This replica is shutting down. Promote another one, or run SHUTDOWN ABORT first";
+
 /// The host and port to replicate from, or `None` for a primary.
 pub type Primary = Option<(String, u16)>;
 
@@ -97,7 +99,7 @@ pub fn parse_replicaof(args: &[Vec<u8>], config: &Config, replication: &Replicat
         return Err(Error::new("ERR REPLICAOF not allowed in cluster mode."));
     }
     if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") {
-        return Ok(Some(None));
+        return if replication.refuses_promotion() { Err(Error::new(STOPPING)) } else { Ok(Some(None)) };
     }
     if replication.is_failing_over() {
         return Err(Error::new("ERR REPLICAOF not allowed while failing over."));
@@ -118,6 +120,7 @@ pub fn is_failover_request(command: &[Vec<u8>], replication: &Replication) -> Re
     match (replication.is_replica(), replication.is_history(&command[1])) {
         (false, _) => Err("ERR PSYNC FAILOVER can't be sent to a master."),
         (true, false) => Err("ERR PSYNC FAILOVER replid must match my replid."),
+        (true, true) if replication.refuses_promotion() => Err(STOPPING),
         (true, true) => Ok(true),
     }
 }

@@ -48,6 +48,7 @@ struct Attempt {
     deadline: u64,
     stage: Stage,
     step_down: StepDown,
+    has_saved: bool,
     commands: Vec<Requester>,
 }
 
@@ -156,7 +157,8 @@ impl Shutdown {
     pub fn request(&mut self, options: ShutdownOptions, requester: Option<Requester>, now: u64) -> ShutdownStep {
         let Some(attempt) = &mut self.attempt else {
             let (step_down, commands) = (StepDown::default(), requester.into_iter().collect());
-            self.attempt = Some(Attempt { options, deadline: now, stage: Stage::Failover, step_down, commands });
+            self.attempt =
+                Some(Attempt { options, deadline: now, stage: Stage::Failover, step_down, has_saved: false, commands });
             return ShutdownStep::StepDown;
         };
         attempt.commands.extend(requester);
@@ -228,7 +230,13 @@ impl Shutdown {
         ShutdownStep::Save
     }
 
-    pub fn on_saved(&self, is_saved: bool) -> ShutdownStep {
+    /// Returns whether the final snapshot is complete.
+    pub fn has_saved(&self) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.has_saved)
+    }
+
+    pub fn on_saved(&mut self, is_saved: bool) -> ShutdownStep {
+        self.attempt.iter_mut().for_each(|attempt| attempt.has_saved = is_saved);
         match is_saved {
             true => {}
             false if self.options().force => log::warn!("Error trying to save the DB. Exit anyway."),

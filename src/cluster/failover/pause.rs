@@ -1,0 +1,77 @@
+//! The primary's side of a manual failover.
+//!
+//! **Invariant:** once a primary has reported its paused offset, it resumes writes only if no replica has won, or if a winner that
+//! no voter has heard from can no longer take its slots. A timeout proves neither: the bus may have failed just after the election.
+
+use super::succession::can_catch_up;
+use crate::Action;
+use crate::gossip::Bus;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+use coreslot_contract::topology::NodeId;
+
+#[derive(Debug)]
+pub struct Pause {
+    requester: NodeId,
+    /// The current epoch when the paused offset was first reported. An election raises it.
+    reported_in: Option<u64>,
+    /// The number of the last ping before the timeout, once that has passed.
+    timed_out_after: Option<u64>,
+    /// When writes resume in any case. By then, a primary that cannot reach a quorum has stopped serving.
+    limit_ms: u64,
+}
+
+impl Pause {
+    /// Pauses writes for `requester`. `earlier` is a pause whose outcome is still open.
+    pub fn begin(view: &mut View, requester: NodeIx, earlier: Option<&Pause>, deadline: u64) -> Pause {
+        // Wait for the new pause to be confirmed, because the pause of an earlier attempt may have expired.
+        view.replication.writes_paused = false;
+        let limit_ms = deadline.saturating_add(view.vote_timeout_ms());
+        let until = limit_ms.saturating_add(view.options().manual_failover_timeout_ms);
+        view.pending.actions.push(Action::PauseWrites(Some(until)));
+        let reported_in = earlier.and_then(|pause| pause.reported_in);
+        Pause { requester: view.nodes[requester].id, reported_in, timed_out_after: None, limit_ms }
+    }
+
+    pub fn requester(&self) -> NodeId {
+        self.requester
+    }
+
+    /// Reports the paused offset, unless the requester's offset counts another history. An earlier release would mistake a higher
+    /// one for having caught up.
+    pub fn report(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        let Some(replica) = view.nodes.find(self.requester).filter(|_| view.replication.writes_paused) else { return };
+        if view.position().is_some_and(|own| can_catch_up(view.position_of(replica), own)) {
+            view.own.reports_pause = true;
+            self.reported_in.get_or_insert(view.epochs().current());
+        }
+        bus.ping_again(view, replica, now);
+    }
+
+    /// Asks for the outcome after the timeout. Returns whether writes may resume.
+    pub fn resolve(&mut self, view: &mut View, bus: &mut Bus, now: Now) -> bool {
+        view.own.reports_pause = false;
+        let Some(epoch) = self.reported_in.filter(|_| now.mono_ms <= self.limit_ms) else { return true };
+        let ping = *self.timed_out_after.get_or_insert(bus.links.last_ping());
+        let has_replied = |node: &Node| node.is_myself() || node.reply.ping > ping;
+        let replicas = view.nodes.replicas_of(view.me());
+        let in_doubt = replicas.filter(|(_, node)| !has_replied(node) || node.reply.terms.is_candidate);
+        let in_doubt: Vec<NodeIx> = in_doubt.map(|(ix, _)| ix).collect();
+        let (replied, silent): (Vec<_>, Vec<_>) = view.slots.owners().partition(|ix| has_replied(&view.nodes[*ix]));
+        let has_quorum = replied.len() >= view.quorum();
+        // A winner has raised the epoch of at least one node in each quorum.
+        if in_doubt.is_empty() || has_quorum && view.epochs().current() == epoch {
+            return true;
+        }
+        if has_quorum && in_doubt.iter().all(|ix| view.nodes[*ix].has_failed()) {
+            // The replica may have saved its promotion without announcing it, and must not return as the owner.
+            view.take_next_epoch();
+            view.pending.config_changed();
+            view.pending.announce = true;
+            return true;
+        }
+        silent.into_iter().chain(in_doubt).for_each(|node| bus.ping_if_idle(view, node, now));
+        false
+    }
+}

@@ -1,0 +1,110 @@
+//! What nodes.conf records about this node's time as a primary, so that it can judge its files after a restart.
+
+use super::position::Term;
+use crate::nodes::{Node, NodeIx};
+use crate::nodes_conf::{Problem, TENURE};
+use crate::view::View;
+use crate::wire::Header;
+use coreslot_contract::topology::NodeId;
+
+/// What a primary would have after a restart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Files {
+    /// At most a snapshot, of any age.
+    Stale,
+    /// An AOF, which can lack only the latest writes. This is assumed if nodes.conf says nothing.
+    #[default]
+    Log,
+    /// Everything, because it has saved for a shutdown.
+    Saved,
+}
+
+impl Files {
+    fn name(self) -> &'static str {
+        match self {
+            Files::Stale => "stale",
+            Files::Log => "aof",
+            Files::Saved => "saved",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tenure {
+    term: Term,
+    files: Files,
+    /// The shard's former primaries that have not returned since they were replaced.
+    predecessors: Vec<NodeId>,
+}
+
+impl Tenure {
+    /// Parses `TERM,FILES[,PREDECESSOR...]`.
+    pub fn parse(text: &str) -> Result<Tenure, Problem> {
+        let mut fields = text.split(',');
+        let term = fields.next().and_then(Term::parse).ok_or(Problem::Number)?;
+        let name = fields.next().unwrap_or_default();
+        let files =
+            [Files::Stale, Files::Log, Files::Saved].into_iter().find(|it| it.name().eq_ignore_ascii_case(name));
+        let predecessors = fields.map(|id| NodeId::parse(id.as_bytes()).ok_or(Problem::NodeId));
+        Ok(Tenure { term, files: files.ok_or(Problem::Flag)?, predecessors: predecessors.collect::<Result<_, _>>()? })
+    }
+
+    /// Returns the last history that this node began.
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
+    pub fn files(&self) -> Files {
+        self.files
+    }
+
+    pub fn predecessors(&self) -> &[NodeId] {
+        &self.predecessors
+    }
+}
+
+impl View {
+    /// Returns the variable for nodes.conf, if this is a primary whose data other nodes may have.
+    pub fn tenure_variable(&self) -> Option<String> {
+        let Tenure { term, files, predecessors } = &self.tenure;
+        let is_shared = !predecessors.is_empty() || self.nodes.replicas_of(self.me()).next().is_some();
+        let predecessors = String::from_iter(predecessors.iter().map(|id| format!(",{id}")));
+        (self.myself().is_primary() && is_shared).then(|| format!(" {TENURE} {term},{}{predecessors}", files.name()))
+    }
+
+    /// Records this replica's promotion. Must be called after its epoch is raised, and before its role changes.
+    pub fn succeed(&mut self, old: NodeIx) {
+        let was_replaced = |ix: NodeIx, node: &Node| {
+            node.is_primary() && !self.is_voter(ix) && node.shard_id() == self.myself().shard_id()
+        };
+        let predecessors = self.nodes.iter().filter(|(ix, node)| *ix == old || was_replaced(*ix, node));
+        self.tenure.predecessors = predecessors.map(|(_, node)| node.id).collect();
+        self.begin_term();
+        self.tenure.term = self.tenure.term.max(Term::elected(self.myself().config_epoch()));
+    }
+
+    /// Begins a history that follows all those of the shard that this node knows.
+    pub fn begin_term(&mut self) {
+        let primary = self.shard_of(self.me());
+        let members = self.nodes.replicas_of(primary).map(|(ix, _)| ix).chain([primary]);
+        let known = members.filter_map(|member| self.position_of(member)?.term());
+        self.tenure.term = known.fold(self.tenure.term, Term::max).next();
+        self.pending.save |= self.tenure_variable().is_some();
+    }
+
+    pub fn record_files(&mut self, files: Files) {
+        if std::mem::replace(&mut self.tenure.files, files) != files {
+            self.pending.save |= self.tenure_variable().is_some();
+        }
+    }
+
+    /// Forgets a predecessor once its header, which has been applied, shows that it has another role.
+    pub fn release_predecessor(&mut self, sender: NodeIx, header: &Header) {
+        if let Some(index) = self.tenure.predecessors.iter().position(|id| *id == header.sender)
+            && (header.replicaof.is_some() || self.is_voter(sender) || header.slots.iter().all(|bits| *bits == 0))
+        {
+            self.tenure.predecessors.remove(index);
+            self.pending.write_later = true;
+        }
+    }
+}

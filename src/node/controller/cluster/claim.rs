@@ -1,0 +1,36 @@
+//! What this node claims at one moment, to tell gains from losses.
+
+use coreslot_cluster::Cluster;
+use coreslot_cluster::wire::SlotBits;
+
+#[derive(Clone)]
+pub struct Claim {
+    epoch: u64,
+    slots: SlotBits,
+    is_down: bool,
+}
+
+impl Claim {
+    pub fn of(cluster: &Cluster) -> Claim {
+        let (epoch, slots) = cluster.own_claim();
+        Claim { epoch, slots: *slots, is_down: cluster.is_down() }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.slots.iter().all(|bits| *bits == 0)
+    }
+
+    pub fn has_slots_beyond(&self, other: &Claim) -> bool {
+        self.slots.iter().zip(&other.slots).any(|(own, other)| own & !other != 0)
+    }
+
+    /// Returns whether a node that restarts with `saved` would retract part of this claim.
+    pub fn exceeds(&self, saved: &Claim) -> bool {
+        self.has_slots_beyond(saved) || self.epoch > saved.epoch && !self.is_empty()
+    }
+
+    /// Returns whether the node has lost a slot since `earlier`, or has stopped serving its slots.
+    pub fn has_lost_since(&self, earlier: &Claim) -> bool {
+        earlier.has_slots_beyond(self) || self.is_down && !earlier.is_down && !self.is_empty()
+    }
+}
