@@ -65,7 +65,7 @@ impl View {
 
     fn lags_report(&self, replica: NodeIx, primary: NodeIx) -> bool {
         let reported = self.nodes[primary].sync.last_offset().map(|offset| self.position_at(primary, offset));
-        reported.is_some_and(|reported| !has_caught_up(self.position_of(replica), reported))
+        reported.is_some_and(|reported| !reported.is_origin() && !has_caught_up(self.position_of(replica), reported))
     }
 
     /// Returns whether to ping the replica `node`, because it may have missed its primary's restart. A reply makes its offset

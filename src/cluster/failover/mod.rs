@@ -299,3 +299,5 @@ impl View {
 mod restart_tests;
 #[cfg(test)]
 pub(super) mod tests;
+#[cfg(test)]
+mod transition_tests;

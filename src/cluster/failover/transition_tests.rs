@@ -1,0 +1,206 @@
+//! Tests of nodes that have just moved, restarted or begun to stop, and of manual failovers with an unknown outcome.
+
+use super::tests::{all_agree, is_primary, settle, three_shards};
+use crate::options::Options;
+use crate::stats::MessageKind;
+use crate::testing::{Machine, Network, at};
+use crate::{Action, Cluster, DataStatus, Files, Loaded, Replication};
+use rand_xoshiro::Xoshiro256PlusPlus;
+use rand_xoshiro::rand_core::SeedableRng;
+
+fn cluster(network: &mut Network, member: usize) -> &mut Cluster {
+    &mut network.members[member].cluster
+}
+
+fn history_of(network: &mut Network, primary: usize) -> String {
+    format!("0123456789abcd{}", cluster(network, primary).history_label().unwrap())
+}
+
+fn restart(network: &mut Network, member: usize, loaded: Loaded<'_>) {
+    network.set(member, Machine::Dead);
+    network.set(member, Machine::Up);
+    let now = network.now;
+    let actions = cluster(network, member).compare(loaded, now);
+    network.act(member, actions);
+}
+
+fn record_files(network: &mut Network, member: usize, files: Files) {
+    cluster(network, member).data_status(DataStatus { files: Some(files), ..DataStatus::default() });
+    network.run(100);
+}
+
+fn waits_after(network: &mut Network, member: usize, ms: u64) -> bool {
+    network.run(ms);
+    cluster(network, member).compares_data()
+}
+
+#[test]
+fn a_tenure_is_read_in_any_letter_case_and_written_back() {
+    let sample = include_str!("../../../tests/formats/coreslot-tenure.conf");
+    let load = |text: &str| Cluster::load(Options::default(), Xoshiro256PlusPlus::seed_from_u64(1), text, at(0));
+    for text in [sample, &sample.replace("tenure 7.2,stale", "TENURE 7.2,Stale").replace('\n', "\r\n")] {
+        assert_eq!(load(text).unwrap().nodes_conf().lines().last(), sample.lines().last());
+    }
+    for (good, bad) in [("7.2", "7"), ("stale", "fresh"), (",bbb", ",")] {
+        assert!(load(&sample.replace(good, bad)).err().unwrap().to_string().contains("line 3"));
+    }
+}
+
+#[test]
+fn a_moved_replica_reports_no_offset_even_after_a_restart() {
+    for is_labelled in [false, true] {
+        let network = &mut three_shards(Options::default());
+        let id = if is_labelled { history_of(network, 0) } else { String::new() };
+        cluster(network, 3).data_status(DataStatus { replication_id: &id, ..DataStatus::default() });
+        for restarts in [false, true] {
+            if restarts {
+                restart(network, 3, Loaded::Snapshot(&id, 100));
+            }
+            for (primary, offset) in [(1, 0), (0, 100)] {
+                network.run(500);
+                network.reply_to(3, &format!("CLUSTER REPLICATE {}", network.id(primary)));
+                assert_eq!(cluster(network, 3).view.reported_offset(), offset);
+            }
+        }
+        let other = history_of(network, 1);
+        restart(network, 3, Loaded::Snapshot(&other, 100));
+        assert_eq!(cluster(network, 3).view.reported_offset(), 0);
+    }
+}
+
+#[test]
+fn a_stopping_replica_starts_no_election() {
+    let network = &mut three_shards(Options::default());
+    cluster(network, 3).data_status(DataStatus { is_stopping: true, ..DataStatus::default() });
+    assert!(network.reply_to(3, "CLUSTER FAILOVER TAKEOVER").contains("shutting down"));
+    let view = &cluster(network, 3).view;
+    assert!(!view.is_eligible() && !view.accept_step_down(view.shard_of(view.me())));
+    network.set(0, Machine::Dead);
+    network.run(2000);
+    assert!(all_agree(network, 0));
+    cluster(network, 3).data_status(DataStatus::default());
+    network.run_until(1000, |network| all_agree(network, 3));
+}
+
+#[test]
+fn only_stale_files_make_a_primary_wait_for_a_dead_replica() {
+    let network = &mut three_shards(Options::default());
+    network.set(3, Machine::Dead);
+    for (files, loaded, waits) in [
+        (Files::Log, Loaded::Log(Some(0)), false),
+        (Files::Saved, Loaded::Snapshot("", 100), false),
+        (Files::Saved, Loaded::Nothing, true),
+        (Files::Stale, Loaded::Snapshot("", 100), true),
+        (Files::Stale, Loaded::Log(None), true),
+        (Files::Log, Loaded::Nothing, true),
+    ] {
+        record_files(network, 0, files);
+        restart(network, 0, loaded);
+        assert_eq!(waits_after(network, 0, 800), waits, "{files:?} {loaded:?}");
+    }
+    restart(network, 0, Loaded::Log(None));
+    assert!(waits_after(network, 0, 800), "the last startup created this AOF");
+    cluster(network, 0).set_startup_wait(Some(0));
+    assert!(!waits_after(network, 0, 100));
+}
+
+#[test]
+fn a_successor_returns_the_role_only_to_a_predecessor_with_newer_data() {
+    for (has_saved, has_log) in [(false, false), (false, true), (true, false), (true, true)] {
+        let network = &mut three_shards(Options::default());
+        let old = history_of(network, 0);
+        network.set(0, Machine::Dead);
+        network.run_until(1000, |network| all_agree(network, 3));
+        let id = if has_saved { history_of(network, 3) } else { old.clone() };
+        restart(network, 3, Loaded::Snapshot(&id, 50));
+        assert_eq!(waits_after(network, 3, 3000), !has_saved);
+        restart(network, 0, if has_log { Loaded::Log(None) } else { Loaded::Snapshot(&old, 100) });
+        assert!(!waits_after(network, 3, 2000));
+        assert!(all_agree(network, if has_saved { 3 } else { 0 }));
+        assert!([0, 3].into_iter().all(|member| cluster(network, member).view.tenure.predecessors().is_empty()));
+    }
+}
+
+#[test]
+fn a_restarted_primary_waits_for_a_replica_that_is_loading() {
+    let network = &mut three_shards(Options::default());
+    cluster(network, 3).data_status(DataStatus { is_loading: true, ..DataStatus::default() });
+    cluster(network, 3).replication(Replication { data_missing: true, ..Replication::default() });
+    restart(network, 0, Loaded::Nothing);
+    assert!(waits_after(network, 0, 3000));
+    cluster(network, 3).data_status(DataStatus::default());
+    settle(network);
+    assert!(all_agree(network, 3));
+}
+
+#[test]
+fn each_restart_announces_a_later_term() {
+    let network = &mut three_shards(Options::default());
+    for term in ["0.1", "0.2"] {
+        restart(network, 0, Loaded::Snapshot("", 100));
+        assert!(!waits_after(network, 0, 300));
+        for peer in 1..6 {
+            assert_eq!(network.view(peer, 0).unwrap().report.unwrap().term.unwrap().to_string(), term);
+        }
+    }
+}
+
+/// Starts a manual failover, in which the primary pauses at `offset`. The replica is at 100.
+fn pause_at(offset: u64) -> Network {
+    let mut network = three_shards(Options::default());
+    network.reply_to(3, "CLUSTER FAILOVER");
+    network.run(10);
+    cluster(&mut network, 0).replication(Replication { offset, writes_paused: true, ..Replication::default() });
+    network
+}
+
+fn has_resumed(network: &Network) -> bool {
+    network.members[0].data.iter().any(|action| matches!(action, Action::PauseWrites(None)))
+}
+
+#[test]
+fn a_primary_resumes_at_the_timeout_if_no_election_was_held() {
+    for (offset, isolated) in [(99, &[0][..]), (101, &[3]), (101, &[1, 2])] {
+        let network = &mut pause_at(offset);
+        network.run(4500);
+        assert!(!has_resumed(network));
+        isolated.iter().for_each(|member| network.set(*member, Machine::Isolated));
+        network.run_until(1000, has_resumed);
+        assert!(is_primary(network, 0));
+    }
+}
+
+#[test]
+fn a_primary_that_is_cut_off_from_the_election_stays_paused_while_it_could_serve() {
+    let network = &mut pause_at(100);
+    network.run_until(200, |network| network.members[0].cluster.view.own.reports_pause);
+    network.set(0, Machine::Isolated);
+    network.run_until(36_000, has_resumed);
+    assert!(is_primary(network, 3) && cluster(network, 0).is_down());
+}
+
+#[test]
+fn a_winner_that_never_announced_itself_does_not_return_as_the_owner() {
+    let network = &mut pause_at(100);
+    network.run_until(200, |network| network.members[1].cluster.view.epochs().last_vote() > 0);
+    network.set(3, Machine::Isolated);
+    network.run(7000);
+    assert!(is_primary(network, 3) && !has_resumed(network));
+    network.set(3, Machine::Dead);
+    network.run_until(2000, has_resumed);
+    network.set(3, Machine::Up);
+    network.run(3000);
+    assert!(all_agree(network, 0) && !is_primary(network, 3));
+}
+
+#[test]
+fn a_manual_election_counts_votes_that_arrive_after_a_retry() {
+    let network = &mut pause_at(100);
+    cluster(network, 3).drop_kind(Some(MessageKind::FailoverAuthAck));
+    network.run_until(200, |network| network.members[2].cluster.view.epochs().last_vote() > 0);
+    let votes = [1, 2].map(|voter| cluster(network, voter).view.packet(crate::wire::Body::AuthAck));
+    network.run(600);
+    cluster(network, 3).drop_kind(None);
+    votes.into_iter().for_each(|vote| _ = network.inject(3, vote, "10.0.0.2"));
+    assert!(is_primary(network, 3));
+}
