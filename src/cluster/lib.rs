@@ -20,6 +20,7 @@ pub mod failover;
 pub mod gossip;
 pub mod lease;
 pub mod load;
+mod members;
 pub mod migration;
 mod nodes;
 pub mod nodes_conf;

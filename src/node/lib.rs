@@ -25,6 +25,7 @@ pub mod placement;
 mod progress;
 mod recorder;
 pub mod resolver;
+mod rollback_files;
 pub mod saver;
 pub mod service;
 pub mod simple_client;

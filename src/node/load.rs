@@ -6,6 +6,7 @@ mod pool;
 use blocks::Blocks;
 use coreslot_base::simulation::Threshold;
 use coreslot_contract::settings::Settings;
+use coreslot_replication::lineage::Origin;
 use coreslot_storage::load::{Loaded, Plan};
 pub(super) use pool::Pool;
 use std::fs::File;
@@ -38,6 +39,11 @@ pub(super) fn load_file(
             return pool.finish().map(|loaded| (loaded, end));
         }
     }
+}
+
+/// Returns what a snapshot says about its origin.
+pub(crate) fn origin(Loaded { facts, keys, .. }: &Loaded) -> Origin {
+    Origin::new(facts.lineage.as_deref(), facts.replication_id.as_deref(), facts.replication_offset, *keys)
 }
 
 /// Returns the total delay for `keys` keys, at `delay` µs per key. A negative `delay` means 1 µs per `-delay` keys.

@@ -15,7 +15,7 @@
 use super::aof::received::ReceivedBase;
 use super::bulk_file::{BulkFile, Policy};
 use super::folder;
-use super::load::{Pool, load_file};
+use super::load::{Pool, load_file, origin};
 use super::progress::ProgressLog;
 use bytes::Bytes;
 use coreslot_base::lock::lock;
@@ -23,6 +23,7 @@ use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_contract::settings::Settings;
 use coreslot_cores::unpinned;
 use coreslot_cores::wake::Waker;
+use coreslot_replication::lineage::Origin;
 use coreslot_storage::load::{Loaded, Plan, Splitter};
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -63,13 +64,14 @@ pub struct SnapshotLoader {
     unfinished: Option<PathBuf>,
     events: Receiver<Event>,
     /// Dropping this cancels the load, so that the file is not renamed.
-    base: Arc<Mutex<Base>>,
+    shared: Arc<Mutex<Shared>>,
 }
 
-/// The request for an AOF base, and its result.
-struct Base {
-    path: Option<PathBuf>,
-    file: Option<ReceivedBase>,
+/// What the bus core and the loader thread exchange besides bytes and events.
+struct Shared {
+    base_path: Option<PathBuf>,
+    base: Option<ReceivedBase>,
+    origin: Option<Origin>,
 }
 
 impl SnapshotLoader {
@@ -97,8 +99,8 @@ impl SnapshotLoader {
         let (bytes, incoming) = sync_channel::<Bytes>(Threshold::LoadQueue.get());
         let (outgoing, events) = channel();
         let unfinished = spool.as_ref().map(|spool| spool.unfinished.clone());
-        let base = Arc::new(Mutex::new(Base { path: base_path.clone(), file: None }));
-        let wanted = Arc::downgrade(&base);
+        let shared = Arc::new(Mutex::new(Shared { base_path: base_path.clone(), base: None, origin: None }));
+        let wanted = Arc::downgrade(&shared);
         let spool_file = spool.map(|spool| SpoolFile::create(spool, wanted.clone())).transpose()?;
         unpinned::spawn("loader", move || {
             let (mut progress, mut received) = (ProgressLog::start(), 0);
@@ -123,7 +125,7 @@ impl SnapshotLoader {
             };
             notify(result.map_or_else(Event::Failed, |(loaded, saved)| Event::Loaded(Box::new(loaded), saved)));
         })?;
-        Ok(SnapshotLoader { bytes: Some(bytes), waiting: VecDeque::new(), ended: false, unfinished, events, base })
+        Ok(SnapshotLoader { bytes: Some(bytes), waiting: VecDeque::new(), ended: false, unfinished, events, shared })
     }
 
     /// Queues the next bytes of the snapshot for the loader thread.
@@ -148,12 +150,17 @@ impl SnapshotLoader {
 
     /// Changes where a spooled snapshot is kept for the AOF. Must precede `go_on`.
     pub(crate) fn set_base_path(&self, path: Option<PathBuf>) {
-        lock(&self.base).path = path;
+        lock(&self.shared).base_path = path;
+    }
+
+    /// Takes the origin of a snapshot that replaces some data, after [`Event::Kept`].
+    pub(crate) fn take_origin(&self) -> Option<Origin> {
+        lock(&self.shared).origin.take()
     }
 
     /// Takes the file for the AOF, after [`Event::Loaded`].
     pub(crate) fn take_base(&self) -> Option<ReceivedBase> {
-        lock(&self.base).file.take()
+        lock(&self.shared).base.take()
     }
 
     /// Deletes the temporary file. Called at shutdown, because the process may exit before the loader thread deletes it.
@@ -215,7 +222,7 @@ fn load_and_store(
     plan: &Plan,
     settings: &Settings,
     path: PathBuf,
-    wanted: &Weak<Mutex<Base>>,
+    wanted: &Weak<Mutex<Shared>>,
 ) -> Result<Loaded, String> {
     let base = ReceivedBase::at(path);
     let file = File::create(base.path()).map_err(unwritable)?;
@@ -223,7 +230,7 @@ fn load_and_store(
     let loaded = load(blocks, plan, settings, |block| file.append(block))?;
     let base = file.finish().and_then(|()| base.finish()).map_err(unwritable)?;
     let wanted = wanted.upgrade().ok_or(CANCELLED)?;
-    lock(&wanted).file = Some(base);
+    lock(&wanted).base = Some(base);
     Ok(loaded)
 }
 
@@ -236,11 +243,11 @@ struct SpoolFile {
     file: Arc<File>,
     spool: Spool,
     /// Cannot be upgraded once the load is cancelled.
-    wanted: Weak<Mutex<Base>>,
+    wanted: Weak<Mutex<Shared>>,
 }
 
 impl SpoolFile {
-    fn create(spool: Spool, wanted: Weak<Mutex<Base>>) -> io::Result<SpoolFile> {
+    fn create(spool: Spool, wanted: Weak<Mutex<Shared>>) -> io::Result<SpoolFile> {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&spool.unfinished)?;
         Ok(SpoolFile { file: file.into(), spool, wanted })
     }
@@ -265,7 +272,9 @@ impl SpoolFile {
         } else {
             let mut splitter = Splitter::new(plan, &strict);
             let size = self.store(incoming, true, |block| splitter.push(block).1.map_err(|error| error.to_string()))?;
-            splitter.finish([]).map_err(|error| error.to_string())?;
+            let keys = splitter.records();
+            let verified = splitter.finish([]).map_err(|error| error.to_string())?;
+            lock(&*self.wanted.upgrade().ok_or(CANCELLED)?).origin = Some(origin(&Loaded { keys, ..verified }));
             (None, size)
         };
         notify(Event::Kept);
@@ -279,11 +288,11 @@ impl SpoolFile {
             Some(loaded) => loaded,
             None => load_file(&self.file, plan, settings, &mut progress)?.0,
         };
-        let path = self.wanted.upgrade().and_then(|wanted| lock(&wanted).path.take());
+        let path = self.wanted.upgrade().and_then(|wanted| lock(&wanted).base_path.take());
         let base = path.map(|path| ReceivedBase::link(&self.spool.unfinished, path)).transpose().map_err(unwritable)?;
         progress(size)?;
         if let Some(wanted) = self.wanted.upgrade() {
-            lock(&wanted).file = base;
+            lock(&wanted).base = base;
         }
         let saved = self.rename_into_place().unwrap_or_else(|error| {
             log::error!("Cannot replace the local RDB file with the primary's snapshot: {error}");

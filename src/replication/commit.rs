@@ -22,6 +22,7 @@ pub mod disk;
 mod followers;
 mod spools;
 mod submitter;
+mod work;
 
 use super::LinkId;
 use super::offset_timeline::OffsetTimeline;
@@ -317,6 +318,9 @@ impl CommitLog {
             Piece::Commands { db, to, of_replica, bytes } => {
                 if !of_replica && to != Audience::Disk {
                     self.append_on(db, &bytes);
+                    if to == Audience::All {
+                        self.disk.lineage.wrote(self.stream.is_active().then(|| self.stream.end()), bytes.len());
+                    }
                 }
                 if to != Audience::Replicas {
                     self.disk.add(db, bytes);
@@ -339,6 +343,7 @@ impl CommitLog {
     /// Queues the newly sequenced commands for the AOF. Records how far the replicas' writers and the AOF writer must get before
     /// those commands count as committed.
     fn end_step(&mut self) {
+        self.disk.add_lineage(!self.is_copy, true);
         let (position, offset) = (self.sequenced, self.stream.end());
         let append = self.disk.flush((!self.is_copy).then_some(offset));
         match self.uncommitted.back_mut() {
@@ -348,46 +353,6 @@ impl CommitLog {
         }
         self.sequence_requests();
         self.trim();
-    }
-}
-
-/// Work that is deferred until the log is unlocked.
-impl CommitLog {
-    /// Returns the jobs and the sinks that no other thread has claimed.
-    pub fn take_work(&mut self) -> Work {
-        let mut work = Work::default();
-        self.add_work(&mut work);
-        work
-    }
-
-    /// Like [`take_work`](Self::take_work), but adds to `work`.
-    #[inline]
-    pub fn add_work(&mut self, work: &mut Work) {
-        let replicas = self.followers.take_due(self.stream.end(), self.acks.is_due() && self.cut.is_none());
-        replicas.chain(self.disk.take_due()).for_each(|sink| work.sinks.push(sink));
-        for (from, to) in [(&mut self.unclaimed, &mut work.jobs), (&mut self.retired, &mut work.retired)] {
-            while let Some(job) = from.pop() {
-                to.push(job);
-            }
-        }
-    }
-
-    /// Returns what has changed for other threads since the last call.
-    pub fn take_progress(&mut self) -> Progress {
-        let (sent, written, mut committed) = (self.followers.committed(), self.disk.written(), None);
-        while let Some(mark) = self.uncommitted.pop_front_if(|mark| mark.offset <= sent && mark.append <= written) {
-            committed = Some(mark.position);
-        }
-        let is_reached = self.awaited.take_if(|position| *position <= self.sequenced).is_some();
-        Progress {
-            committed,
-            wakes_bus: std::mem::take(&mut self.wakes_bus) || is_reached || self.has_unreported_miss(),
-        }
-    }
-
-    /// Wakes the bus core once `position` is sequenced.
-    pub fn wake_bus_at(&mut self, position: Option<u64>) {
-        self.awaited = position;
     }
 }
 
@@ -411,6 +376,7 @@ impl CommitLog {
     /// Starts keeping a backlog.
     pub fn activate(&mut self) {
         self.stream.activate();
+        self.disk.lineage.share();
     }
 
     /// Frees the backlog and unregisters the replicas.
@@ -600,6 +566,17 @@ impl CommitLog {
     pub fn record_offsets(&mut self, is_wanted: bool) {
         self.disk.set_offsets(is_wanted);
         self.disk.flush((!self.is_copy).then_some(self.stream.end()));
+    }
+
+    pub(crate) fn lineage(&mut self) -> &mut crate::lineage::Tracker {
+        &mut self.disk.lineage
+    }
+
+    /// Appends the lineage to the AOF, if that lacks it.
+    #[doc(hidden)]
+    pub fn record_lineage(&mut self) {
+        self.disk.add_lineage(!self.is_copy, false);
+        self.disk.flush(None);
     }
 
     /// Starts or stops collecting the commands for a slot export.

@@ -28,6 +28,8 @@ pub mod divergence;
 pub mod failover;
 pub mod framer;
 mod invariants;
+#[doc(hidden)]
+pub mod lineage;
 pub mod offset_timeline;
 pub mod options;
 pub mod pacing;

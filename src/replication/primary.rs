@@ -68,6 +68,10 @@ impl Replication {
                 self.ensure_backlog();
             }
         }
+        if !self.is_replica() {
+            // DEBUG CHANGE-REPL-ID takes effect only when a replica learns the new ID.
+            self.name_writes();
+        }
         for stalled in self.replicas.add(replica, self.now) {
             self.close_replica(stalled, "it has reconnected");
         }
@@ -82,10 +86,13 @@ impl Replication {
             return;
         }
         if self.upstream.is_none() {
+            self.assume_unlogged_writes();
             self.history.renew();
             log::info!("Replication backlog created, my new replication ID is '{}'", self.history.id);
         }
-        self.log().activate();
+        let mut log = self.log();
+        log.lineage().set_id(&self.history.id);
+        log.activate();
     }
 
     /// Returns the error for SYNC and PSYNC, if they must be refused now.
@@ -168,7 +175,9 @@ impl Replication {
         }
     }
 
+    /// Disconnects all replicas after the replication ID has changed.
     pub(super) fn disconnect_replicas(&mut self, reason: &str) {
+        self.name_writes();
         for link in self.replicas.links(|_| true) {
             self.close_replica(link, reason);
         }
@@ -196,6 +205,7 @@ impl Replication {
         if is_primary && self.has_backlog() && self.replicas.is_backlog_expired(ttl, self.now) {
             log::info!("Replication backlog freed after {} seconds without connected replicas.", ttl / 1000);
             self.history.renew();
+            self.name_writes();
             self.log().deactivate();
         }
         self.feed_replicas();
@@ -325,7 +335,8 @@ impl Replication {
         if self.upstream.is_none() {
             self.log().forget_db();
         }
-        let header = (self.header)(&position, number & snapshot_kind::FOR_VALKEY != 0);
+        let mut header = (self.header)(&position, number & snapshot_kind::FOR_VALKEY != 0);
+        self.lineage().append_to(&mut header);
         self.replicas.begin_full_syncs(&position, header, &self.options, &self.log, &mut self.actions);
         self.replicas.request_first_parts(self.router.cores(), &mut self.actions);
         self.release_cut_hold();

@@ -66,6 +66,12 @@ impl Replication {
         replicas.chain(self.upstream().map(|upstream| upstream.unexecuted() as u64)).max().unwrap_or(0)
     }
 
+    /// Returns the bytes on disk that wait for replicas.
+    #[doc(hidden)]
+    pub fn spooled_bytes(&self) -> u64 {
+        self.replicas.iter().map(|replica| self.log().spooled(replica.link) + replica.on_disk() as u64).sum()
+    }
+
     fn info_upstream(&self, upstream: &Upstream, field: &mut impl FnMut(&str, &dyn std::fmt::Display)) {
         let offset = self.offset();
         let last_io = if upstream.is_up() { (upstream.silence(self.now) / 1000) as i64 } else { -1 };

@@ -131,6 +131,7 @@ impl Replication {
         // Prevent partial resyncs with the former replication ID. A replica that resumed could keep the deleted keys, because
         // cores that still have the replica role omit the flush from the stream.
         self.history.forget_former();
+        self.set_lineage(Default::default());
         self.actions.push(Action::FlushAll);
     }
 
@@ -371,6 +372,7 @@ impl Replication {
 impl Replication {
     fn start_streaming(&mut self) {
         self.log().activate();
+        self.name_writes();
         let framing = self.framing();
         if let Some(upstream) = &mut self.upstream {
             upstream.start_streaming(framing, &mut self.actions);

@@ -3,6 +3,7 @@
 
 mod acknowledgements;
 mod aof_base;
+mod rollback;
 mod slow_receivers;
 mod timeouts;
 
@@ -17,6 +18,26 @@ const NODE: [&str; 8] =
 
 fn start(cores: &str) -> Node {
     Node::start(&[&NODE[..], &["--data-cores", cores]].concat())
+}
+
+/// Starts a node whose `dir` is a file system of `size`. Also returns a path to it, unless the host forbids mount namespaces.
+fn start_on_small_disk(size: &str) -> Option<(Node, std::path::PathBuf)> {
+    if !std::process::Command::new("unshare").args(["-rm", "true"]).status().unwrap().success() {
+        eprintln!("skipped: this host does not allow mount namespaces");
+        return None;
+    }
+    let script = format!(r#"mkdir data && mount -t tmpfs -o size={size} none data && exec "$0" "$@""#);
+    let args = [&NODE[..], &["--dir", "data", "--save", "3600 1", "--repl-sync-spool-size", "4gb"]].concat();
+    let node = Node::spawn_under(&["unshare", "-rm", "sh", "-c", &script], &args).ready();
+    let dir = format!("/proc/{}/root{}/data", node.info("process_id"), node.folder().display());
+    Some((node, dir.into()))
+}
+
+/// Takes all but `left` bytes of the free space of a small disk.
+fn fill_disk(dir: &std::path::Path, left: u64) {
+    let disk = rustix::fs::statvfs(dir).unwrap();
+    // The node may take some of the space first.
+    _ = std::fs::write(dir.join("filler"), vec![0; (disk.f_bavail * disk.f_frsize - left) as usize]);
 }
 
 /// Runs `test` with one data core and with three, concurrently.

@@ -94,6 +94,9 @@ pub struct Facts {
     pub imports: Option<String>,
     /// Whether the snapshot was written by a replica that had missed writes from its primary.
     pub diverged: bool,
+    /// The replication histories in which the data was written.
+    #[doc(hidden)]
+    pub lineage: Option<String>,
 }
 
 /// Loads a stream on the caller's thread.
@@ -152,6 +155,7 @@ impl Facts {
             b"repl-id" if value.len() == 40 => self.replication_id = Some(value.into()),
             b"repl-offset" => self.replication_offset = value.parse().ok(),
             b"repl-diverged" => self.diverged = value == "1",
+            b"repl-lineage" => self.lineage = Some(value.into()),
             b"slot-imports" => self.imports = Some(value.into()),
             b"repl-stream-db" => self.replication_db = value.parse().ok(),
             _ => {}

@@ -16,6 +16,7 @@ use coreslot_cores::wake::Waker;
 use coreslot_plane::registry::Registry;
 use coreslot_replication::apply_queue::QueuedFrame;
 use coreslot_replication::framer::Framer;
+use coreslot_replication::lineage::{Lineage, Replay};
 use coreslot_replication::router::Router;
 use coreslot_storage::load::{Loaded, Loader, Plan};
 use coreslot_storage::rdb::write;
@@ -42,6 +43,9 @@ pub enum Event {
     /// The last replication offset that the AOF file records. Commands may follow that record, so the actual offset can be
     /// higher.
     Offset(u64),
+    /// The lineage of the loaded data.
+    #[doc(hidden)]
+    Lineage(Lineage),
     /// There is nothing to load.
     Missing,
     /// Reading has finished. Carries the current state of the directory.
@@ -122,7 +126,7 @@ fn read(request: Request, notifier: &Notifier) -> Result<Directory, String> {
         total += directory.size(name)?;
     }
     notifier.event(Event::Total(total));
-    let mut file = LogFile { request: &request, notifier, before: 0, has_base: false };
+    let mut file = LogFile { request: &request, notifier, before: 0, has_base: false, lineage: Replay::default() };
     for (index, name) in parts.iter().enumerate() {
         let started = Instant::now();
         file.load(name, &directory, directory.is_last(index))?;
@@ -130,6 +134,7 @@ fn read(request: Request, notifier: &Notifier) -> Result<Directory, String> {
         log::info!("DB loaded from {kind} file {name}: {:.3} seconds", started.elapsed().as_secs_f64());
     }
     file.ensure_base()?;
+    notifier.event(Event::Lineage(file.lineage.finish()));
     Ok(opened)
 }
 
@@ -141,6 +146,7 @@ struct LogFile<'r> {
     before: u64,
     /// Whether `Event::Base` has been sent.
     has_base: bool,
+    lineage: Replay,
 }
 
 impl LogFile<'_> {
@@ -172,7 +178,9 @@ impl LogFile<'_> {
         }
         self.ensure_base()?;
         let mut scan = Scan::new(BufReader::with_capacity(limits::AOF_READ_BATCH, file), position);
+        *scan.lineage() = std::mem::take(&mut self.lineage);
         let result = self.commands(&mut scan);
+        self.lineage = std::mem::take(scan.lineage());
         self.before += scan.valid();
         scan.offset().into_iter().for_each(|offset| self.notifier.event(Event::Offset(offset)));
         let (Err(fault), valid) = (result, scan.valid()) else { return Ok(()) };
@@ -230,6 +238,7 @@ impl LogFile<'_> {
         let (notifier, before) = (self.notifier, self.before);
         let progress = |bytes| notifier.event(Event::Progress(before + bytes));
         let (loaded, end) = load_from(file, plan, &self.request.settings, progress)?;
+        self.lineage = Replay::new(crate::load::origin(&loaded).into_lineage());
         self.has_base = true;
         self.notifier.event(Event::Base(Box::new(loaded)));
         Ok(end)

@@ -5,6 +5,7 @@
 
 use arrayvec::ArrayVec;
 use coreslot_command::foreign;
+use coreslot_replication::lineage::Replay;
 use coreslot_resp::parse::{Args, Limits, ParseState, Parsed, Span, parse};
 use std::io::{self, BufRead, Read};
 
@@ -51,12 +52,27 @@ pub struct Scan<R> {
     /// The replication offset in the last offset annotation.
     offset: Option<u64>,
     timestamp: Option<u64>,
+    lineage: Replay,
 }
 
 impl<R: BufRead> Scan<R> {
     /// Scans `source`, whose current file offset is `position`.
     pub fn new(source: R, position: u64) -> Scan<R> {
-        Scan { source, position, valid: position, line: Vec::new(), spans: Args::new(), offset: None, timestamp: None }
+        Scan {
+            source,
+            position,
+            valid: position,
+            line: Vec::new(),
+            spans: Args::new(),
+            offset: None,
+            timestamp: None,
+            lineage: Replay::default(),
+        }
+    }
+
+    /// Returns the lineage up to the last unit.
+    pub(super) fn lineage(&mut self) -> &mut Replay {
+        &mut self.lineage
     }
 
     /// Returns the end offset of the last complete unit.
@@ -78,6 +94,7 @@ impl<R: BufRead> Scan<R> {
     /// Appends the next unit to `unit` in RESP. Returns false at a clean end of file. `is_known` receives a command's name and
     /// first argument, and returns whether the command exists.
     pub fn next(&mut self, unit: &mut Vec<u8>, is_known: impl Fn(&[&[u8]]) -> bool) -> Result<bool, Fault> {
+        let start = unit.len();
         let mut in_transaction = false;
         loop {
             match self.command(unit, &is_known) {
@@ -87,6 +104,7 @@ impl<R: BufRead> Scan<R> {
                 Ok(Some(CommandKind::Other)) if in_transaction => {}
                 Ok(Some(_)) => {
                     self.valid = self.position;
+                    self.lineage.count(unit.len() - start);
                     return Ok(true);
                 }
                 Err(fault) => return Err(fault),
@@ -146,6 +164,7 @@ impl<R: BufRead> Scan<R> {
             if !self.read_line()? {
                 return Ok(false);
             }
+            self.lineage.read(&self.line);
             match self.line.first() {
                 Some(b'#') if self.line.starts_with(b"#TS:") => self.timestamp = number(&self.line[4..]),
                 Some(b'#') => self.offset = annotated_offset(&self.line).or(self.offset),

@@ -13,6 +13,7 @@ const CORE_CAPACITY: u64 = 30 << 30;
 
 const BACKLOG: &str = key!("repl-backlog-size").name();
 const SPOOL: &str = key!("repl-sync-spool-size").name();
+const ROLLBACK: &str = key!("rollback-max-size").name();
 /// Of this directive's three client classes, only the limits for replicas are derived from the machine.
 const LIMITS: &str = key!("client-output-buffer-limit").name();
 
@@ -39,7 +40,9 @@ impl Sizing {
 
     /// Returns whether the user gave this setting a value, or `None` if it is not one of the derived settings.
     pub fn is_explicit(&self, name: &str) -> Option<bool> {
-        [BACKLOG, SPOOL, LIMITS, key!("batch-wait-us").name()].contains(&name).then(|| self.explicit.contains(&name))
+        [BACKLOG, SPOOL, ROLLBACK, LIMITS, key!("batch-wait-us").name()]
+            .contains(&name)
+            .then(|| self.explicit.contains(&name))
     }
 }
 
@@ -83,6 +86,9 @@ impl Config {
         {
             let hard = (memory / 16 / MIB).clamp(256, 256 * cores) * MIB;
             *replica = OutputLimit { hard, soft: hard / 4, ..*replica };
+        }
+        if is_derived(ROLLBACK) {
+            self.values.insert(ROLLBACK, Value::Number(((2 * memory / MIB).max(4096) * MIB).into()));
         }
         if is_derived(SPOOL) {
             // Spool only if the replica output limits are at least Redis's defaults. A lower limit means that the user wants slow

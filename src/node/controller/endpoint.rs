@@ -87,7 +87,7 @@ impl Controller {
             slots_to_move,
             slots_moved,
             longest_halt_ns,
-            replication: replication.info(),
+            replication: replication.info() + &self.rollbacks.info(),
             syncs: replication.counters.all(),
             stream_bytes,
             backlog_bytes,

@@ -7,7 +7,7 @@
 //! - Waiting for the data cores: `fan_out`, `continuation`, `pause`, `windows`.
 //! - Commands: `requester`, `config`, `acl`, `failover`, `connections`, `shutdown`.
 //! - Other nodes: `cluster`, `slot_migration`, `replication`, `apply_errors`.
-//! - Persistence: `rdb`, `chunks`, `aof`, `loading`.
+//! - Persistence: `rdb`, `chunks`, `aof`, `loading`, `rollback`.
 //! - The process: `data_cores`, `memory`, `oom_score`, `endpoint`, `watchdog`.
 
 mod acl;
@@ -30,6 +30,7 @@ mod pause;
 mod rdb;
 mod replication;
 mod requester;
+mod rollback;
 mod shutdown;
 mod slot_migration;
 mod tls_reload;
@@ -137,6 +138,7 @@ pub struct Controller {
     spool: Option<Spool>,
     windows: InFlightWindows,
     full_sync: FullSync,
+    rollbacks: rollback::Rollbacks,
     connections: Connections,
     rdb: RdbState,
     aof: AofState,
@@ -199,6 +201,7 @@ impl Controller {
             spool: None,
             windows: InFlightWindows::default(),
             full_sync: FullSync::default(),
+            rollbacks: Default::default(),
             connections: Connections::default(),
             rdb: RdbState::new(),
             aof: AofState::new(resources.aof_writer, log),
@@ -295,6 +298,7 @@ impl Controller {
             }
             Query::Stats(StatsQuery::ResetStats) => {
                 self.replication.counters = Default::default();
+                self.rollbacks.reset_stats();
                 self.resizer.reset_stats();
                 self.migrations.reset_stats();
                 requester.answer(Answer::Done, outgoing);
@@ -364,6 +368,7 @@ impl ControlPlane for Controller {
         self.advance_client_pause(outgoing);
         self.tick_replication(outgoing);
         self.poll_sequencer(outgoing);
+        self.tick_rollbacks(outgoing);
         self.tick_aof(outgoing);
         self.tick_cluster(loads, outgoing);
         self.tick_migrations(outgoing);

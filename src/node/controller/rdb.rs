@@ -169,11 +169,14 @@ impl Controller {
             self.aof.base_written(save, result);
             return self.publish_disk_state(outgoing);
         }
+        if let Purpose::Rollback(_) = save.purpose {
+            return self.rollbacks.end_save(result);
+        }
         self.rdb.record_result(&save, &result);
         self.publish_disk_state(outgoing);
         let result = result.map_err(|_| Error::new("ERR"));
         match save.purpose {
-            Purpose::Background | Purpose::FlushAll | Purpose::Rewrite => {}
+            Purpose::Background | Purpose::FlushAll | Purpose::Rewrite | Purpose::Rollback(_) => {}
             Purpose::Command(requester) => requester.finish(result, outgoing),
             Purpose::Reload if result.is_ok() => self.request_load(outgoing),
             Purpose::Reload => self.end_reload(Some(result), outgoing),

@@ -121,6 +121,7 @@ impl Controller {
         let writes_drained = self.pause.is_drained();
         self.with_replication(outgoing, |replication| {
             replication.tick(now().mono_ms);
+            replication.tick_lineage();
             replication.advance_failover(writes_drained);
         });
         if !self.role.has_begun() {
@@ -141,6 +142,7 @@ impl Controller {
         if let Some(offset) = self.loading.log_offset().filter(|_| !is_replica) {
             self.replication.continue_after(offset);
         }
+        self.replication.restore_lineage(self.loading.take_lineage(), self.loading.has_log());
         self.run_replication(outgoing);
         self.set_log_role();
     }
@@ -194,6 +196,7 @@ impl Controller {
     fn perform_replication(&mut self, action: Action, outgoing: &mut Outgoing) {
         match action {
             Action::Stand(node_state) => {
+                self.observe_shard();
                 self.oom_score.apply(&self.config, self.replication.is_replica());
                 self.cores.ask_all(&Query::SetState(Arc::new(node_state)), Then::StateApplied, outgoing);
             }
@@ -205,7 +208,7 @@ impl Controller {
                 let op = GlobalOp::Cut(number, self.migrations.slots_of_snapshot(number));
                 outgoing.push((ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(op))));
             }
-            Action::FileCut(number, facts) => self.rdb.set_position(number, facts),
+            Action::FileCut(number, facts) => self.rdb.set_position(number, facts, self.replication.lineage()),
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
             Action::Proceed(core, number) => outgoing.notify(core.into(), Notice::MakePart(number)),
             Action::Connect(link, host, port) => {
@@ -247,7 +250,7 @@ impl Controller {
             Action::Copy(primary) => self.set_primary(primary, None, outgoing),
             Action::Load(bytes) => _ = self.full_sync.loader().map(|loader| loader.push(bytes)),
             Action::EndLoad => self.full_sync.loader().into_iter().for_each(SnapshotLoader::end),
-            Action::AbortLoad => self.full_sync.abort(),
+            Action::AbortLoad => self.abort_full_sync(outgoing),
             Action::FlushAll => _ = self.cores.run_global(GlobalOp::FlushAll, outgoing),
             Action::RestartLog => self.restart_aof(outgoing),
             Action::Apply(number, window) => {

@@ -17,7 +17,7 @@ const MAX_LAG_BYTES: f64 = 16.0 * MIB;
 pub(super) fn assess(node: &Node) -> Vec<Finding> {
     match &node.contact {
         Contact::Answered(report) => {
-            let rules = [stuck, loading, maxmemory, resident_memory, open_slots, diverged, link];
+            let rules = [stuck, loading, maxmemory, resident_memory, open_slots, diverged, rollback, link];
             let findings = rules.into_iter().filter_map(|rule| rule(node, report));
             findings.chain(persistence(node, report)).chain(lag(node, report)).collect()
         }
@@ -110,6 +110,21 @@ fn diverged(node: &Node, report: &Report) -> Option<Finding> {
         let fix = format!("fix the cause in its log, then resynchronize: {}", cli(node, "client kill type master"));
         Finding::new(Critical, "replica-diverged", &[node], problem, fix)
     })
+}
+
+fn rollback(node: &Node, Report { info, .. }: &Report) -> Option<Finding> {
+    let (kept, fix) = if info.number("rollback_files") > 0.0 {
+        (
+            "keeps them in rollback files",
+            format!("recover what you need, then delete the files in rollback/ under: {}", cli(node, "config get dir")),
+        )
+    } else if info.number("rollbacks_unsaved") > 0.0 {
+        ("has no copy of them", format!("find the cause in its log, then: {}", cli(node, "config resetstat")))
+    } else {
+        return None;
+    };
+    let problem = format!("{node} has discarded writes that its primary lacked, and {kept}");
+    Some(Finding::new(Warning, "rollback", &[node], problem, fix))
 }
 
 fn link(node: &Node, report: &Report) -> Option<Finding> {

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use std::fmt;
 
 /// The names of all rules. Within a severity, findings are sorted in this order.
-pub const RULES: [&str; 22] = [
+pub const RULES: [&str; 23] = [
     "cluster-down",
     "quorum",
     "coverage",
@@ -34,6 +34,7 @@ pub const RULES: [&str; 22] = [
     "slot-owners",
     "open-slots",
     "replica-diverged",
+    "rollback",
     "replica-link",
     "replica-lag",
     "no-replica",

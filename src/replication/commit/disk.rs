@@ -43,6 +43,7 @@ pub struct DiskFeed {
     undriven: usize,
     /// Whether the AOF is closed for shutdown.
     is_closed: bool,
+    pub(super) lineage: crate::lineage::Tracker,
 }
 
 impl DiskFeed {
@@ -50,6 +51,7 @@ impl DiskFeed {
     pub fn begin_file(&mut self, sink: Option<Arc<dyn DiskSink>>) {
         (self.sink, self.selected, self.offset) = (sink.filter(|_| !self.is_closed), None, None);
         self.timestamp = 0;
+        self.lineage.begin_file();
     }
 
     /// Drops all further commands, and stops waiting for the writer.
@@ -123,9 +125,19 @@ impl DiskFeed {
         }
         self.add_timestamp();
         if self.selected.replace(db) != Some(db) {
-            self.chunks.push(select(db).into());
+            let command = select(db);
+            self.lineage.count(command.len());
+            self.chunks.push(command.into());
         }
+        self.lineage.count(commands.len());
         self.chunks.push(commands);
+    }
+
+    #[inline]
+    pub(super) fn add_lineage(&mut self, is_primary: bool, follows_commands: bool) {
+        if self.sink.is_some() && follows_commands != self.chunks.is_empty() {
+            self.chunks.extend(self.lineage.annotation(is_primary, follows_commands).map(Bytes::from));
+        }
     }
 
     /// Queues the buffered commands as one append. `offset` is the replication offset after them, or `None` on a replica. Returns

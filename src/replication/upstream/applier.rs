@@ -18,6 +18,8 @@ use std::sync::Arc;
 struct InFlight {
     number: u64,
     bytes: Bytes,
+    /// A position in `bytes` within the last write.
+    last_write: Option<u64>,
     wants_ack: bool,
     spans_cores: bool,
     applied: bool,
@@ -124,6 +126,7 @@ impl Applier {
         self.in_flight.push_back(InFlight {
             number: self.last_window,
             bytes: window.stream.clone(),
+            last_write: crate::lineage::last_write(&window),
             wants_ack: window.wants_ack,
             spans_cores: window.together,
             applied: window.parts.is_empty(),
@@ -145,7 +148,10 @@ impl Applier {
     pub fn commit(&mut self, log: &SharedLog) -> bool {
         let mut wants_ack = false;
         while let Some(window) = self.in_flight.pop_front_if(|window| window.applied) {
-            lock(log).append(&window.bytes);
+            let mut log = lock(log);
+            let start = log.stream().end();
+            log.append(&window.bytes);
+            log.lineage().applied(window.last_write.map(|at| start + at), start + window.bytes.len() as u64);
             wants_ack |= window.wants_ack;
         }
         wants_ack

@@ -55,6 +55,7 @@ impl Replication {
     fn flush_old_data(&mut self) {
         self.disconnect_replicas("the replication history changed");
         self.log().deactivate();
+        self.set_lineage(Default::default());
         if let Some(upstream) = &mut self.upstream {
             upstream.flush_old_data(&mut self.actions);
         }

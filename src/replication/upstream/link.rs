@@ -374,9 +374,7 @@ impl Upstream {
         self.mark_seen(now);
         self.state = State::Handshake;
         self.keys = None;
-        if options.load != Load::Beside {
-            actions.push(Action::CountKeys);
-        }
+        actions.push(Action::CountKeys);
         if options.stall_timeout.is_some() {
             actions.extend(self.link.map(|link| Action::SetStallTimeout(link, options.stall_timeout)));
         }

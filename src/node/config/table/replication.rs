@@ -58,6 +58,14 @@ pub(super) const ROWS: &[Directive] = &[
         "0",
         "Disk space for each full sync, backup or slot migration; 0 is off. If unset, it grows with the node.",
     ),
+    memory(
+        "rollback-max-size",
+        0,
+        LONG,
+        "4gb",
+        "Disk space for all rollback files; 0 is off. If unset, it grows with the node.",
+    ),
+    number("rollback-max-age", 0, INT, "604800", "Seconds for which a rollback file is kept; 0 is off."),
     number("repl-backlog-ttl", 0, LONG, "3600", "Seconds without replicas before the backlog is freed; 0 is never."),
     number("repl-timeout", 1, INT, "60", "Timeout of replication links, in seconds."),
     number("repl-ping-replica-period", 1, INT, "10", "Seconds between a primary's pings to its replicas.")

@@ -295,6 +295,7 @@ impl AofState {
         if self.state != State::Off {
             log::info!("Calling fsync() on the AOF file.");
         }
+        lock(&self.log).record_lineage();
         lock(&self.log).disk().close();
         self.closed = true;
         self.writer.give(Task::Close);

@@ -20,6 +20,7 @@ use coreslot_plane::message::GlobalOp;
 use coreslot_plane::message::stats::LoadFacts;
 use coreslot_plane::registry::Registry;
 use coreslot_replication::apply_queue::{ApplyQueue, RouteTask};
+use coreslot_replication::lineage::Lineage;
 use coreslot_replication::router::{Router, Window};
 use coreslot_resp::Error;
 use coreslot_storage::load::{Facts, Loaded, Plan};
@@ -113,6 +114,7 @@ pub struct LoadState {
     is_slow: bool,
     had_data: bool,
     is_ready: bool,
+    lineage: Lineage,
     windows: u64,
 }
 
@@ -205,6 +207,10 @@ impl LoadState {
     /// Marks the node as ready. Returns true on the first call.
     pub fn mark_ready(&mut self) -> bool {
         !std::mem::replace(&mut self.is_ready, true)
+    }
+
+    pub fn take_lineage(&mut self) -> Lineage {
+        std::mem::take(&mut self.lineage)
     }
 
     pub fn mark_slow(&mut self) {
@@ -353,7 +359,11 @@ impl LoadState {
                 reader::Event::Offset(offset) => self.log_offset = Some(offset),
                 reader::Event::Frame(frame) => load.queue.push(frame),
                 reader::Event::End(directory) => load.ended = Some(Some(directory)),
-                reader::Event::Base(loaded) => return Some(LoadStep::Install(loaded)),
+                reader::Event::Base(loaded) => {
+                    self.lineage = crate::load::origin(&loaded).into_lineage();
+                    return Some(LoadStep::Install(loaded));
+                }
+                reader::Event::Lineage(lineage) => self.lineage = lineage,
                 reader::Event::Missing if self.reload.is_none() => load.ended = Some(None),
                 reader::Event::Missing => return Some(LoadStep::Fail("there is no snapshot file".into())),
                 reader::Event::Failed(reason) => return Some(LoadStep::Fail(reason)),

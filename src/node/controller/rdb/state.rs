@@ -15,6 +15,7 @@ use coreslot_plane::message::replication::SnapshotPart;
 use coreslot_plane::message::stats::{SaveFacts, SaveProgress};
 use coreslot_plane::message::{Message, Notice, ThreadId};
 use coreslot_replication::SnapshotFacts;
+use coreslot_replication::lineage::Lineage;
 use coreslot_resp::Error;
 use coreslot_slot::set::SlotSet;
 use coreslot_storage::key::KeyHasher;
@@ -76,6 +77,7 @@ pub struct Save {
     keys: u64,
     total_keys: u64,
     position: Option<SnapshotFacts>,
+    lineage: Lineage,
 }
 
 /// Why a snapshot is written.
@@ -90,7 +92,9 @@ pub enum Purpose {
     FlushAll,
     Reload,
     Shutdown,
-    /// An AOF rewrite, which writes a base file. All other purposes write the RDB file.
+    /// The data that a full sync discards, for the rollback file of this Unix time in milliseconds.
+    Rollback(u64),
+    /// An AOF rewrite, which writes a base file.
     Rewrite,
 }
 
@@ -117,7 +121,7 @@ impl RdbState {
 
     pub fn enqueue(&mut self, purpose: Purpose) {
         match purpose {
-            Purpose::Shutdown => self.waiting.push_front(purpose),
+            Purpose::Shutdown | Purpose::Rollback(_) => self.waiting.push_front(purpose),
             _ => self.waiting.push_back(purpose),
         }
     }
@@ -178,6 +182,19 @@ impl RdbState {
 
     pub fn is_final_save_queued(&self) -> bool {
         self.waiting.contains(&Purpose::Shutdown)
+    }
+
+    /// Returns whether a save for `purpose` is running or queued.
+    pub fn has(&self, purpose: Purpose) -> bool {
+        self.purpose() == Some(purpose) || self.waiting.contains(&purpose)
+    }
+
+    /// Cancels the save for `purpose`, whether it is running or queued.
+    pub fn withdraw(&mut self, purpose: Purpose, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
+        self.waiting.retain(|waiting| *waiting != purpose);
+        if self.purpose() == Some(purpose) {
+            self.end(cores, outgoing);
+        }
     }
 
     pub fn dequeue(&mut self) -> Option<Purpose> {
@@ -254,9 +271,10 @@ impl RdbState {
         self.find(number).into_iter().for_each(|save| save.total_keys = keys);
     }
 
-    pub fn set_position(&mut self, number: u64, position: Option<SnapshotFacts>) {
+    pub fn set_position(&mut self, number: u64, position: Option<SnapshotFacts>, lineage: Lineage) {
         if let Some(save) = self.find(number) {
             save.position = position;
+            save.lineage = lineage;
         }
     }
 
@@ -281,6 +299,9 @@ impl RdbState {
         save.is_snapshot = matches!(destination.format, Format::Snapshot { .. });
         let writer = save.writer.insert(SnapshotWriter::start(destination, waker.try_clone()?)?);
         let mut bytes = header(config.rdb_version(), save.position.as_ref().filter(|_| !base), base);
+        if !base {
+            save.lineage.append_to(&mut bytes);
+        }
         if let Some(slots) = imports {
             write::aux(&mut bytes, "slot-imports", slots.to_string().as_bytes());
         }
@@ -414,7 +435,10 @@ impl RdbState {
             let name = if is_last { std::process::id().to_string() } else { name };
             return Destination {
                 unfinished: dir.join(format!("temp-{name}.rdb")),
-                path: snapshot_path(config),
+                path: match self.purpose() {
+                    Some(Purpose::Rollback(time)) => crate::rollback_files::file_path(config, time),
+                    _ => snapshot_path(config),
+                },
                 keeps_name: true,
                 format: Format::Snapshot { checked },
                 policy: Policy {

@@ -10,6 +10,7 @@ use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::clock;
 use coreslot_cores::wake::Waker;
 use coreslot_plane::message::{GlobalOp, Notice, ThreadId};
+use coreslot_replication::lineage::Lineage;
 use coreslot_replication::upstream::LoadedSnapshot;
 use coreslot_storage::load::{Loaded, Plan};
 use std::io;
@@ -23,6 +24,7 @@ pub(crate) struct Files {
     pub base: Option<ReceivedBase>,
     /// Whether they contain keys that were not loaded.
     pub has_skipped: bool,
+    pub lineage: Lineage,
 }
 
 /// A snapshot that is being installed.
@@ -74,7 +76,8 @@ impl FullSync {
     pub fn end_load(&mut self, loaded: Option<(Box<Loaded>, bool)>) {
         let base = self.loader.take().and_then(|loader| loader.take_base());
         if let Some((loaded, is_saved)) = loaded {
-            let files = Files { is_saved, base, has_skipped: loaded.skipped > 0 };
+            let lineage = crate::load::origin(&loaded).into_lineage();
+            let files = Files { is_saved, base, has_skipped: loaded.skipped > 0, lineage };
             self.loaded = Some((loaded, files));
         }
     }

@@ -7,7 +7,7 @@
 //! Invariant: a sync succeeds only once a restart would no longer load the AOF of before it.
 
 use super::full_sync;
-use crate::controller::{Controller, Then};
+use crate::controller::{Controller, Then, now};
 use crate::loader::Event;
 use coreslot_base::ids::QueryId;
 use coreslot_cores::bus::driver::Outgoing;
@@ -16,6 +16,7 @@ use coreslot_replication::Replication;
 
 impl Controller {
     pub(super) fn begin_load(&mut self, spooled: bool, outgoing: &mut Outgoing) {
+        self.rollbacks.begin_transfer(now().mono_ms);
         let spool = spooled.then(|| full_sync::spool(&self.config, self.aof.is_off(), self.replication.has_no_keys()));
         if let Err(error) = self.full_sync.begin(self.load_plan(true), &self.config, spool, &self.waker) {
             self.with_replication(outgoing, |replication| replication.loaded(Err(error.to_string())));
@@ -27,16 +28,28 @@ impl Controller {
             // The loader's queue may have room again.
             None if self.full_sync.is_active() => self.run_replication(outgoing),
             None => {}
-            Some(Event::Kept) => self.with_replication(outgoing, |replication| replication.snapshot_kept()),
+            Some(Event::Kept) => {
+                let origin = self.full_sync.loader().and_then(|loader| loader.take_origin());
+                self.replace_data_after_rollback(origin, outgoing);
+            }
             Some(Event::Loaded(loaded, saved)) => {
                 log::info!("MASTER <-> REPLICA sync: {} keys loaded", loaded.keys);
+                let origin = crate::load::origin(&loaded);
                 self.full_sync.end_load(Some((loaded, saved)));
-                self.install_full_sync(outgoing);
+                self.replace_data_after_rollback(Some(origin), outgoing);
             }
             Some(Event::Failed(reason)) => {
                 self.full_sync.end_load(None);
                 self.with_replication(outgoing, |replication| replication.loaded(Err(reason)));
             }
+        }
+    }
+
+    /// Discards the old data for a snapshot that is either spooled or loaded.
+    pub(crate) fn replace_data(&mut self, outgoing: &mut Outgoing) {
+        match self.full_sync.loader() {
+            Some(_) => self.with_replication(outgoing, Replication::snapshot_kept),
+            None => self.install_full_sync(outgoing),
         }
     }
 
@@ -58,6 +71,7 @@ impl Controller {
     /// that load would overwrite the snapshot with the old data.
     pub(crate) fn install_full_sync(&mut self, outgoing: &mut Outgoing) {
         if !(self.loading.is_reloading() && self.loading.is_loading())
+            && !self.rollbacks.is_saving()
             && self.full_sync.install(&mut self.rdb, &mut self.cores, outgoing)
         {
             self.replication.begin_install();
@@ -82,6 +96,7 @@ impl Controller {
                 self.with_replication(outgoing, Replication::drain_log);
                 self.aof.rebase(&self.config, files.base, files.has_skipped);
             }
+            self.replication.set_lineage(files.lineage);
             self.finish_full_sync(outgoing);
         } else if self.loading.installed(id) {
             match result {

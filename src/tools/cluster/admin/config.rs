@@ -15,7 +15,8 @@ get PATTERN             List the matching settings
 set NAME VALUE ...      Change settings on every node, and rewrite its file";
 
 /// The settings whose defaults follow the machine's memory, which varies slightly even between equal machines.
-const SIZED: [&str; 3] = ["repl-backlog-size", "repl-sync-spool-size", "client-output-buffer-limit"];
+const SIZED: [&str; 4] =
+    ["repl-backlog-size", "rollback-max-size", "repl-sync-spool-size", "client-output-buffer-limit"];
 
 pub fn command() -> Command {
     super::subcommand("config", "Compare the nodes' settings, or change them everywhere", ACTIONS)

@@ -81,7 +81,8 @@ fn differences(wanted: &Settings, new: &Member) -> Result<Settings> {
     wanted.retain(|name, value| {
         let is_settable = table::find(name.as_bytes()).is_some_and(|row| row.mutable && !row.protected);
         let differs = own.get(name).is_some_and(|own| own != value && (name != "maxmemory" || own == "0"));
-        differs && is_settable && model::is_shared(name) && !name.starts_with("tls-") && name != "repl-sync-spool-size"
+        let is_disk_size = ["repl-sync-spool-size", "rollback-max-size"].contains(&name.as_str());
+        differs && is_settable && model::is_shared(name) && !name.starts_with("tls-") && !is_disk_size
     });
     Ok(wanted)
 }

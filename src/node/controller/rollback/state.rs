@@ -1,0 +1,152 @@
+//! The rollback in progress, and the record of earlier ones.
+
+use super::shard::Shard;
+use crate::config::Config;
+use crate::rollback_files::{Janitor, Request, Survey, file_path};
+use coreslot_cluster::now::Now;
+
+/// What the controller does next. Each variant holds the time that names the file.
+pub enum Step {
+    Save(u64),
+    /// End the save if it still runs, and let the sync continue.
+    Replace(u64),
+}
+
+enum Stage {
+    /// Waiting for a survey with a higher number, which creates the folder.
+    Preparing(u64),
+    Saving,
+    /// Waiting for a survey with a higher number, which applies the limits to the new file.
+    Checking(u64),
+    Failed(String),
+}
+
+struct Rollback {
+    stage: Stage,
+    unix_ms: u64,
+    deadline: u64,
+}
+
+#[derive(Default)]
+pub struct Rollbacks {
+    current: Option<Rollback>,
+    shard: Shard,
+    janitor: Option<Janitor>,
+    /// The number of surveys requested, and the last result.
+    requested: u64,
+    survey: Survey,
+    /// Whether the folder cannot have gained a file since the last request.
+    is_surveyed: bool,
+    /// When the transfer of the last full sync began, in monotonic milliseconds.
+    transfer_began: u64,
+    count: u64,
+    unsaved: u64,
+    last_time: u64,
+}
+
+impl Rollbacks {
+    pub fn shard(&mut self) -> &mut Shard {
+        &mut self.shard
+    }
+
+    pub fn is_saving(&self) -> bool {
+        self.current.is_some()
+    }
+
+    pub fn begin_transfer(&mut self, now_ms: u64) {
+        self.transfer_began = now_ms;
+    }
+
+    /// Starts a rollback, with a file unless there is a `refusal`. The file may take `timeout` ms longer than the transfer did.
+    pub fn begin(&mut self, refusal: Option<&str>, timeout: u64, now: Now) {
+        let stage = refusal.map_or(Stage::Preparing(self.requested), |reason| Stage::Failed(reason.to_owned()));
+        let deadline = now.mono_ms + now.mono_ms.saturating_sub(self.transfer_began) + timeout;
+        self.current = Some(Rollback { stage, unix_ms: now.unix_ms, deadline });
+    }
+
+    pub fn cancel(&mut self) -> Option<u64> {
+        self.is_surveyed &= self.current.is_none();
+        self.current.take().map(|rollback| rollback.unix_ms)
+    }
+
+    pub fn end_save(&mut self, result: Result<(), String>) {
+        if let Some(rollback) = &mut self.current {
+            rollback.stage = result.map_or_else(Stage::Failed, |()| Stage::Checking(self.requested));
+        }
+    }
+
+    /// Advances the rollback. `has_save` returns whether its save is running or queued.
+    pub fn poll(&mut self, config: &Config, has_save: impl Fn(u64) -> bool, now: Now) -> Option<Step> {
+        const DISCARDS: &str = "Rollback: a full sync discards writes that the new primary lacks.";
+        const SHORT: &str = "the disk of 'dir' is nearly full";
+        let rollback = self.current.as_mut()?;
+        let path = file_path(config, rollback.unix_ms);
+        let failure = match &rollback.stage {
+            Stage::Failed(reason) => Some(reason.as_str()),
+            Stage::Preparing(number) if self.survey.number > *number && self.survey.is_short => Some(SHORT),
+            Stage::Preparing(number) if self.survey.number > *number => {
+                rollback.stage = Stage::Saving;
+                return Some(Step::Save(rollback.unix_ms));
+            }
+            Stage::Saving if self.survey.is_short => Some(SHORT),
+            Stage::Saving if !has_save(rollback.unix_ms) => Some("its save was cancelled"),
+            Stage::Checking(number) if self.survey.number > *number => {
+                (!self.survey.files.contains(&path)).then_some("it exceeds rollback-max-size or the free disk space")
+            }
+            _ if now.mono_ms > rollback.deadline => Some("its save took too long (see repl-timeout)"),
+            _ => return None,
+        };
+        match failure {
+            None => log::warn!("{DISCARDS} The old data is kept in {}: load it on a spare node.", path.display()),
+            Some(reason) => log::warn!("{DISCARDS} The old data is not kept: {reason}."),
+        }
+        self.count += 1;
+        self.unsaved += u64::from(failure.is_some());
+        self.last_time = now.unix_ms / 1000;
+        self.cancel().map(Step::Replace)
+    }
+
+    /// Surveys the disk while it has rollback files, or `spooled` bytes for replicas. One survey is in flight at a time.
+    pub fn watch_disk(&mut self, config: &Config, is_syncing: bool, spooled: u64) {
+        if let Some(survey) = self.janitor.as_ref().and_then(Janitor::poll) {
+            self.survey = survey;
+        }
+        if self.survey.number < self.requested {
+            return;
+        }
+        if self.is_surveyed && self.current.is_none() && self.survey.files.is_empty() && spooled == 0 {
+            self.janitor = None;
+            self.survey.lacks_room_to_save = false;
+            return;
+        }
+        self.janitor = self.janitor.take().or_else(|| Janitor::start().ok());
+        if let Some(janitor) = &self.janitor {
+            let creates = matches!(self.current, Some(Rollback { stage: Stage::Preparing(_), .. }));
+            self.requested += 1;
+            self.is_surveyed = true;
+            janitor.request(Request::new(self.requested, config, creates, is_syncing, spooled));
+        }
+    }
+
+    /// Returns whether the spools of full syncs take disk space that a save needs. Automatic saves and rewrites then wait.
+    pub fn lacks_room_to_save(&self) -> bool {
+        self.survey.lacks_room_to_save
+    }
+
+    pub fn reset_stats(&mut self) {
+        self.count = 0;
+        self.unsaved = 0;
+    }
+
+    /// Returns the fields for INFO replication.
+    pub fn info(&self) -> String {
+        let fields = [
+            ("rollbacks", self.count),
+            ("rollbacks_unsaved", self.unsaved),
+            ("rollback_last_time", self.last_time),
+            ("rollback_files", self.survey.files.len() as u64),
+            ("rollback_bytes", self.survey.bytes),
+        ];
+        fields.map(|(name, value)| format!("{name}:{value}\r\n")).concat()
+    }
+}
