@@ -16,6 +16,7 @@
 //! then *complete* only up to the offset before the first missing write.
 
 mod applier;
+mod backoff;
 mod disk_ack;
 mod full_sync;
 mod handshake;

@@ -5,6 +5,7 @@ mod acknowledgements;
 mod aof_base;
 mod rollback;
 mod slow_receivers;
+mod tight_disk;
 mod timeouts;
 
 use crate::common::client::{Client, encode};

@@ -4,6 +4,9 @@
 //! The [commit log](coreslot_replication::commit) keeps unsent bytes in memory until they are in a spool file. It later tells the
 //! writer thread of the replica's connection which ranges to read back from the files. Nothing is fsynced, because the files are
 //! deleted when the connection closes.
+//!
+//! Invariant: spooling never fails a transfer whose output would have fit in memory. A spool leaves room for a save for as long
+//! as memory lasts, and moves back to memory if the disk fails or fills up.
 
 use crate::commit::GroupCommit;
 use bytes::Bytes;
@@ -47,6 +50,11 @@ impl SpoolOptions {
         Ok(self.disk.min(disk_share(used, free_space(self)?, self.reserved)?))
     }
 
+    /// Returns the most that a spool may keep in memory instead. `memory` is a quarter of the lowest limit on buffered output.
+    fn max_memory(&self) -> u64 {
+        4 * self.memory
+    }
+
     /// Says how to raise that limit.
     pub(super) fn remedy(&self, limit: u64) -> &'static str {
         if limit < self.disk {
@@ -57,11 +65,36 @@ impl SpoolOptions {
     }
 }
 
-/// A file with a range of the stream.
+/// A range of the stream.
 #[derive(Clone)]
 struct Segment {
     offsets: Range<u64>,
-    file: Arc<File>,
+    content: Content,
+}
+
+#[derive(Clone)]
+enum Content {
+    File(Arc<File>),
+    Memory(Bytes),
+}
+
+impl Segment {
+    fn file(&self) -> Option<&Arc<File>> {
+        if let Content::File(file) = &self.content { Some(file) } else { None }
+    }
+
+    /// Reads as much of `offsets` as this segment has.
+    fn read(&self, offsets: Range<u64>) -> io::Result<Bytes> {
+        let start = offsets.start - self.offsets.start;
+        let size = (offsets.end.min(self.offsets.end) - offsets.start) as usize;
+        match &self.content {
+            Content::Memory(bytes) => Ok(bytes.slice(start as usize..start as usize + size)),
+            Content::File(file) => {
+                let mut bytes = vec![0; size];
+                file.read_exact_at(&mut bytes, start).map(|()| bytes.into())
+            }
+        }
+    }
 }
 
 /// The spool files of one replica. One thread appends and deletes, and another reads. The lock is not held during I/O.
@@ -71,27 +104,29 @@ pub(super) struct Spool(Mutex<VecDeque<Segment>>);
 impl Spool {
     /// Spools for the replica on `link` until it has caught up or is gone.
     ///
-    /// If this returns an error, the caller must close the connection, which frees the disk space. A failure while the spool is
-    /// empty is only logged, and the stream is buffered in memory instead.
+    /// If this returns an error, the caller must close the connection, which frees the disk space.
     pub fn run(&self, snapshot: &Spool, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
-        match self.follow(snapshot, link, options, commit) {
-            Err(error) if self.delete_before(0) == 0 => log::warn!(
-                "Cannot spool the writes during a full sync, so they are buffered in memory: {error}. Check the disk of 'dir'."
-            ),
-            result => result?,
+        if let Err(error) = self.follow(snapshot, link, options, commit) {
+            self.leave_disk(error, options)?;
+            while let Some(unsent) = commit.update(|log| log.read_for_spool(link, u64::MAX, 0, &mut VecDeque::new())) {
+                self.delete_before(unsent.start);
+                std::thread::sleep(POLL_INTERVAL);
+            }
         }
         self.delete_before(u64::MAX);
         Ok(())
     }
 
     fn follow(&self, snapshot: &Spool, link: LinkId, options: &SpoolOptions, commit: &GroupCommit) -> io::Result<()> {
-        let (mut chunks, mut has_warned) = (VecDeque::new(), false);
-        let max_bytes = options.step();
-        while let Some(unsent) = commit.update(|log| log.read_for_spool(link, options.memory, max_bytes, &mut chunks)) {
-            let (used, size) = (
-                self.delete_before(unsent.start) + snapshot.delete_before(0),
-                chunks.iter().map(|it| it.len() as u64).sum::<u64>(),
-            );
+        let mut chunks = VecDeque::new();
+        let mut has_warned = false;
+        let unreserved = SpoolOptions { reserved: 0, ..options.clone() };
+        while let Some((unsent, end)) = commit.update(|log| {
+            log.read_for_spool(link, options.memory, options.step(), &mut chunks).zip(Some(log.stream().end()))
+        }) {
+            let used = self.delete_before(unsent.start) + snapshot.delete_before(0);
+            let size = chunks.iter().map(|it| it.len() as u64).sum::<u64>();
+            let options = if end - unsent.end > options.max_memory() / 4 * 3 { &unreserved } else { options };
             let limit = if used + size > 0 { options.limit(used)? } else { 0 };
             if size > 0 && used + size <= limit {
                 RarePath::StreamSpooled.reached();
@@ -111,16 +146,30 @@ impl Spool {
         Ok(())
     }
 
+    /// Moves the spool to memory because of `error`, or returns that error if it is too large. Nothing may be appended afterwards.
+    pub fn leave_disk(&self, error: io::Error, options: &SpoolOptions) -> io::Result<()> {
+        if self.delete_before(0) > options.max_memory() {
+            return Err(error);
+        }
+        let count = lock(&self.0).len();
+        for index in 0..count {
+            let segment = lock(&self.0)[index].clone();
+            let bytes = segment.read(segment.offsets.clone())?;
+            lock(&self.0)[index].content = Content::Memory(bytes);
+        }
+        log::warn!("Cannot spool a transfer, so it is buffered in memory: {error}. Check the disk of 'dir'.");
+        Ok(())
+    }
+
     /// Reads a range of the stream.
     pub fn read(&self, mut offsets: Range<u64>, out: &mut VecDeque<Bytes>) -> io::Result<()> {
         while !offsets.is_empty() {
             let segment = lock(&self.0).iter().find(|segment| segment.offsets.contains(&offsets.start)).cloned();
             let segment = segment.ok_or_else(|| io::Error::other("the replica was removed"))?;
-            let mut bytes = vec![0; (offsets.end.min(segment.offsets.end) - offsets.start) as usize];
-            let read = segment.file.read_exact_at(&mut bytes, offsets.start - segment.offsets.start);
-            read.inspect_err(|error| log::warn!("Reading the spool of a full sync failed: {error}"))?;
+            let read = segment.read(offsets.clone());
+            let bytes = read.inspect_err(|error| log::warn!("Reading the spool of a full sync failed: {error}"))?;
             offsets.start += bytes.len() as u64;
-            out.push_back(bytes.into());
+            out.push_back(bytes);
         }
         Ok(())
     }
@@ -129,7 +178,7 @@ impl Spool {
     pub fn delete_before(&self, offset: u64) -> u64 {
         let pop = || lock(&self.0).pop_front_if(|segment| segment.offsets.end <= offset);
         std::iter::from_fn(pop).for_each(drop);
-        lock(&self.0).iter().map(|segment| segment.offsets.end - segment.offsets.start).sum()
+        lock(&self.0).iter().filter(|it| it.file().is_some()).map(|it| it.offsets.end - it.offsets.start).sum()
     }
 
     /// Appends a range of the stream to a spool that may grow to `limit` bytes.
@@ -143,17 +192,17 @@ impl Spool {
         let fits =
             |last: &Segment| last.offsets.end == offsets.start && offsets.start - last.offsets.start < limit / SEGMENTS;
         let last = lock(&self.0).back().cloned().filter(fits);
-        let file = match last {
-            Some(last) => last.file,
+        let file = match last.as_ref().and_then(Segment::file) {
+            Some(file) => file.clone(),
             None => tempfile::tempfile_in(&options.dir)?.into(),
         };
         let mut writer = BufWriter::with_capacity(64 * 1024, &*file);
         chunks.try_for_each(|chunk| writer.write_all(&chunk))?;
         writer.into_inner()?;
         let mut segments = lock(&self.0);
-        match segments.back_mut().filter(|last| Arc::ptr_eq(&last.file, &file)) {
+        match segments.back_mut().filter(|last| last.file().is_some_and(|last| Arc::ptr_eq(last, &file))) {
             Some(last) => last.offsets.end = offsets.end,
-            None => segments.push_back(Segment { offsets, file }),
+            None => segments.push_back(Segment { offsets, content: Content::File(file) }),
         }
         Ok(())
     }

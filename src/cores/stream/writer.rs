@@ -142,7 +142,14 @@ impl Writer {
             let limit = match own {
                 0 if size == 0 => Ok(0),
                 0 => options.limit(used),
-                _ => Ok(options.limit(used)?),
+                _ => match options.limit(used) {
+                    Err(error) => {
+                        self.overflow.leave_disk(error, options)?;
+                        is_broken = true;
+                        continue;
+                    }
+                    limit => limit,
+                },
             };
             // Half is left for the replication stream, without which a sync fails.
             has_advanced =

@@ -124,7 +124,7 @@ impl Controller {
     pub(crate) fn tick_aof(&mut self, outgoing: &mut Outgoing) {
         self.aof.update_backpressure(&self.cores, outgoing);
         self.aof.configure_writer(&self.config, self.is_snapshotting());
-        if !self.is_snapshotting() && !self.loading.is_loading() {
+        if !self.is_snapshotting() && !self.loading.is_loading() && !self.rollbacks.lacks_room_to_save() {
             self.aof.check_auto_rewrite(&self.config);
         }
         self.begin_scheduled(outgoing);

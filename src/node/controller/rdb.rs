@@ -113,7 +113,7 @@ impl Controller {
             service::extend_timeout(&self.config);
         }
         self.rdb.reply_to_flushall(outgoing);
-        if has_save_points(&self.config) && self.may_snapshot() {
+        if has_save_points(&self.config) && self.may_snapshot() && !self.rollbacks.lacks_room_to_save() {
             self.rdb.poll_save_points(monotonic_seconds(), &mut self.cores, outgoing);
         }
     }

@@ -223,7 +223,7 @@ impl Controller {
             Action::Send(link, bytes) => outgoing.send_stream(link, bytes),
             Action::Follow(link) => outgoing.streams.push(StreamCommand::Follow(link)),
             Action::SpoolStream(link) => {
-                outgoing.streams.extend(spool_options(&self.config, 0).map(|it| StreamCommand::Spool(link, it)))
+                outgoing.streams.extend(spool_options(&self.config).map(|it| StreamCommand::Spool(link, it)))
             }
             Action::SpoolSnapshot(link) => self.spool_snapshot(link, outgoing),
             Action::ReadKept(link, from, count) => self.submit_spool_task(spool::Task::Read(link, from, count)),
@@ -294,7 +294,7 @@ impl Controller {
     }
 
     pub(super) fn spool_snapshot(&self, link: LinkId, outgoing: &mut Outgoing) {
-        let options = spool_options(&self.config, crate::memory_monitor::resident());
+        let options = spool_options(&self.config);
         outgoing.streams.extend(options.map(|it| StreamCommand::SpoolSnapshot(link, it)));
     }
 
@@ -490,8 +490,8 @@ impl Controller {
     }
 }
 
-/// Returns the options for spooling a transfer to disk, or `None` if spooling is disabled. A save may take `save_bytes`.
-fn spool_options(config: &Config, save_bytes: u64) -> Option<SpoolOptions> {
+/// Returns the options for spooling a transfer to disk, or `None` if spooling is disabled.
+fn spool_options(config: &Config) -> Option<SpoolOptions> {
     let (disk, settings) = (config.number(key!("repl-sync-spool-size")), config.settings());
     // Spooling starts well before any limit at which the replica is disconnected.
     let limits = [settings.output_limit_replica.soft, settings.output_limit_replica.hard, memory_reserve() / 4];
@@ -505,7 +505,7 @@ fn spool_options(config: &Config, save_bytes: u64) -> Option<SpoolOptions> {
         dir: config.dir().to_owned(),
         disk,
         memory,
-        reserved: if saves { save_bytes } else { 0 },
+        reserved: if saves { crate::memory_monitor::resident() } else { 0 },
     })
 }
 

@@ -3,6 +3,7 @@
 mod loading;
 
 use super::applier::Applier;
+use super::backoff::{Backoff, MAX_BACKOFF_MS};
 use super::disk_ack::{AfterFsync, DiskAck};
 use super::handshake::{Handshake, Step};
 use super::transfer::{LoadMode, Transfer};
@@ -17,9 +18,6 @@ use coreslot_base::ids::Db;
 use coreslot_base::silence::Silence;
 use coreslot_contract::topology::NodeId;
 use std::sync::Arc;
-
-/// The longest delay before retrying after a snapshot failed to load.
-const MAX_BACKOFF_MS: u64 = 60_000;
 
 enum State {
     Idle,
@@ -71,6 +69,7 @@ pub struct Upstream {
     down_since: Option<u64>,
     /// The earliest time of the next connection attempt.
     retry_at: u64,
+    backoff: Backoff,
     /// The last load error, and the number of consecutive failures before it.
     load_failure: Option<(String, u32)>,
     /// Whether the link to this primary has ever been up.
@@ -228,6 +227,7 @@ impl Upstream {
             silence: Silence::default(),
             down_since: Some(now),
             retry_at: now,
+            backoff: Backoff::default(),
             load_failure: None,
             was_up: false,
             consistent: true,
@@ -293,7 +293,7 @@ impl Upstream {
     /// Connects if a retry is due and the previous connection's commands have been applied.
     pub(super) fn connect_if_due(&mut self, link: LinkId, now: u64, actions: &mut Vec<Action>) {
         let is_idle = matches!(self.state, State::Idle) && !self.promoting && !self.applier.is_held();
-        if !is_idle || !self.is_drained() || now < self.retry_at {
+        if !is_idle || !self.is_drained() || now < self.retry_at || !self.backoff.begin(now) {
             return;
         }
         self.state = State::Connecting;
@@ -308,7 +308,9 @@ impl Upstream {
 
     /// Handles the loss of the connection. Resets the state and returns true, unless a complete snapshot is still loading.
     pub(super) fn disconnected(&mut self, reason: &str, now: u64, actions: &mut Vec<Action>) -> bool {
-        self.link = None;
+        if self.link.take().is_some() && self.is_synchronising() {
+            self.backoff.abort(now);
+        }
         if matches!(self.state, State::Loading) && self.target.is_some() {
             log::warn!("The link to the primary closed: {reason}. Its snapshot is complete and will be loaded.");
             return false;
@@ -469,6 +471,9 @@ impl Upstream {
         self.state = State::Up;
         self.was_up = true;
         self.load_failure = None;
+        if self.link.is_some() {
+            self.backoff = Backoff::default();
+        }
         self.down_since = None;
         self.consistent = true;
         let mut input = self.applier.take_early();

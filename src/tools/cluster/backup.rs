@@ -28,6 +28,9 @@ use std::time::{Duration, Instant};
 const MAX_ROUNDS: usize = 10;
 /// Later rounds read from the primaries, in case the replicas are at fault.
 const REPLICA_ROUNDS: usize = 3;
+/// The pause after a round that saved nothing doubles from the first of these to the second.
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 pub fn command() -> Command {
     Command::new("backup")
@@ -110,7 +113,13 @@ fn save_all(
     destination: &mut Destination,
 ) -> Result<Vec<Part>> {
     let (mut parts, mut missing) = (Vec::new(), SlotSet::from_iter(Slot::all()));
+    let mut backoff = Duration::ZERO;
     for round in 0..MAX_ROUNDS {
+        if !backoff.is_zero() {
+            print(format!("the next attempt starts in {} s", backoff.as_secs_f64()));
+            std::thread::sleep(backoff);
+        }
+        backoff = (2 * backoff).clamp(MIN_BACKOFF, MAX_BACKOFF).min(value(options, "wait"));
         let owners = retry(value(options, "wait"), || Owner::find_all(&mut router, &missing))?;
         let jobs = Vec::from_iter(owners.into_iter().map(|owner| (owner, destination.new_name())));
         let prefers_replica = options.get_flag("from-replicas") && round < REPLICA_ROUNDS;
@@ -122,6 +131,7 @@ fn save_all(
             assert!(part.slots.without(&missing).is_empty(), "a slot is saved once");
             missing = missing.without(&part.slots);
             parts.push(part);
+            backoff = Duration::ZERO;
         }
         if missing.is_empty() {
             return Ok(parts);
