@@ -5,7 +5,7 @@
 //! over. Data from before the scenario may never be passed over.
 
 use super::ledger::{Custody, Fate, Incident, Ledger, Origin, Stop, Takeover, Trouble, Write};
-use super::setup::{NODE_TIMEOUT, Persistence, deployment};
+use super::setup::{NODE_TIMEOUT, Persistence, SLOW_FSYNC, deployment};
 use crate::kernel::{MS, SECOND};
 use crate::nodes::fleet::Node;
 
@@ -21,10 +21,13 @@ const POWER_LOSS: Row = "Power loss without a replica, `appendfsync everysec`";
 const REPORT_IN_FLIGHT: Row = "Writes acknowledged while that report is being sent";
 const SILENT_STALL: Row = "Paused, or its link stalls silently";
 const LATE_REPORT: Row = "a slow fsync of `nodes.conf` delays them";
+const STARTUP_WAIT: Row = "Only a timeout or an operator overrides this";
 const LOST_COPY: Row = "counts as a lost copy";
 
-/// The time for a write to cross a healthy network, or to reach a healthy disk.
+/// The time for a write to cross a healthy network.
 const IN_FLIGHT: u64 = 10 * MS;
+/// The time for a write to reach a healthy disk, behind the fsync in progress.
+const TO_DISK: u64 = 2 * SLOW_FSYNC + IN_FLIGHT;
 /// The granularity of the nodes' timers.
 const TICK: u64 = 100 * MS;
 /// How long after a fault its node may still be unreachable, because it is starting or TCP is backing off.
@@ -73,13 +76,13 @@ fn was_isolated(ledger: &Ledger, write: &Write) -> bool {
     ledger.incidents.iter().any(|it| {
         (it.node, it.trouble) == (write.node, Trouble::Partitioned)
             && (it.start - IN_FLIGHT..it.start + limit).contains(&write.sent)
-            && takeovers_during(ledger, it).any(|takeover| takeover.is_election)
+            && ledger.takeovers.iter().any(|takeover| takeover.is_election && covers(it, takeover))
     })
 }
 
-fn takeovers_during<'a>(ledger: &'a Ledger, incident: &'a Incident) -> impl Iterator<Item = &'a Takeover> {
-    let period = incident.start..incident.end + RECONNECT;
-    ledger.takeovers.iter().filter(move |it| it.node != incident.node && period.contains(&it.time))
+/// Returns whether another node has taken over during an incident.
+fn covers(incident: &Incident, takeover: &Takeover) -> bool {
+    takeover.node != incident.node && (incident.start..incident.end + RECONNECT).contains(&takeover.time)
 }
 
 /// Returns the row that allows a copy to be missing from the files after a stop.
@@ -97,8 +100,8 @@ fn erased(ledger: &Ledger, copy: Custody, stop: &Incident) -> Option<Row> {
         _ if copy.origin == Origin::Import => None,
         (Persistence::EverySecond, Trouble::Down(Stop::Power)) => is_within(SECOND + 2 * TICK).then_some(POWER_LOSS),
         // A replica's AOF follows its memory: only `replicas-disk` waits for it.
-        _ if copy.origin == Origin::Replication => is_within(IN_FLIGHT).then_some(LOST_COPY),
-        (Persistence::EverySecond, _) => is_within(IN_FLIGHT).then_some(CRASH),
+        _ if copy.origin == Origin::Replication => is_within(TO_DISK).then_some(LOST_COPY),
+        (Persistence::EverySecond, _) => is_within(TO_DISK).then_some(CRASH),
         (Persistence::Always, _) => None,
     }
 }
@@ -112,21 +115,42 @@ fn passed_over(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
     // A node that is paused in the middle of a command finishes it afterwards.
     let since = if node == write.node { write.sent } else { copy.since };
     let was_held = |time: u64| since < time && !matches!(copy.fate, Fate::Discarded(at) if at < time);
-    let mut outages = ledger.incidents.iter().filter(|it| it.node == node);
-    outages.find_map(|outage| {
-        takeovers_during(ledger, outage).filter(|it| was_held(it.time)).find_map(|takeover| {
-            let has_timed_out = takeover.time.min(outage.end) + TICK >= outage.start + NODE_TIMEOUT;
-            match outage.trouble {
-                Trouble::BusStalled | Trouble::StreamStalled | Trouble::Disk(_) => None,
-                Trouble::Down(_) | Trouble::Paused if since > outage.start => None,
-                _ if outage.was_replica => (takeover.is_election || has_timed_out).then_some(LOST_COPY),
-                Trouble::Down(Stop::Power) if takeover.is_election => Some(MACHINE_FAILS),
-                _ if has_timed_out => Some(STAYS_DOWN),
-                Trouble::Down(Stop::Kill) if takeover.is_election => unreported(ledger, copy, outage),
-                _ => None,
-            }
-        })
+    // The first leader without the write decides its loss.
+    let takeover =
+        ledger.takeovers.iter().find(|it| it.node != node && was_held(it.time) && lacks(ledger, it, write))?;
+    ledger.incidents.iter().filter(|it| it.node == node && covers(it, takeover)).find_map(|outage| {
+        let has_timed_out = takeover.time.min(outage.end) + TICK >= outage.start + NODE_TIMEOUT;
+        match outage.trouble {
+            Trouble::BusStalled | Trouble::StreamStalled | Trouble::Disk(_) => None,
+            Trouble::Down(_) | Trouble::Paused if since > outage.start => None,
+            _ if !takeover.is_election => resumed_alone(ledger, takeover).filter(|_| has_timed_out),
+            _ if outage.was_replica => Some(LOST_COPY),
+            Trouble::Down(Stop::Power) => Some(MACHINE_FAILS),
+            _ if has_timed_out => Some(STAYS_DOWN),
+            Trouble::Down(Stop::Kill) => unreported(ledger, copy, outage),
+            _ => None,
+        }
     })
+}
+
+/// Returns whether a node has begun to lead the write's shard without it.
+fn lacks(ledger: &Ledger, takeover: &Takeover, write: &Write) -> bool {
+    let has_it = write.copies[takeover.node].is_some_and(|copy| match copy.fate {
+        Fate::Held => true,
+        Fate::Erased(stop) => takeover.time < ledger.incidents[stop].start,
+        Fate::Discarded(time) => takeover.time < time,
+    });
+    !has_it && (takeover.role.is_in_shard_of(write.tag) || ledger.moves_keys)
+}
+
+/// Returns the row that allows a restarted primary to serve without hearing from an unreachable node.
+fn resumed_alone(ledger: &Ledger, takeover: &Takeover) -> Option<Row> {
+    let is_restart = |it: &&Incident| it.node == takeover.node && matches!(it.trouble, Trouble::Down(_));
+    let restart = ledger.incidents.iter().filter(is_restart).rfind(|it| it.end < takeover.time)?;
+    match (deployment().setup.persistence, restart.trouble) {
+        (Persistence::EverySecond, Trouble::Down(Stop::Power)) => Some(POWER_LOSS),
+        _ => (takeover.time >= restart.end + 2 * NODE_TIMEOUT).then_some(STARTUP_WAIT),
+    }
 }
 
 /// Returns the row that allows an early failover to miss a write, because the primary had not reported it when it crashed.
@@ -147,7 +171,7 @@ fn unreported(ledger: &Ledger, copy: Custody, crash: &Incident) -> Option<Row> {
 fn each_allowance_quotes_the_manual() {
     let manual = include_str!("../../../../docs/guarantees.md").split_whitespace().collect::<Vec<_>>().join(" ");
     let failovers = [STAYS_DOWN, MACHINE_FAILS, PARTITION, REPORT_IN_FLIGHT, SILENT_STALL, LATE_REPORT, LOST_COPY];
-    for row in failovers.into_iter().chain([SNAPSHOTS_ONLY, CRASH, POWER_LOSS]) {
+    for row in failovers.into_iter().chain([SNAPSHOTS_ONLY, CRASH, POWER_LOSS, STARTUP_WAIT]) {
         assert!(manual.contains(row), "guarantees.md no longer says \"{row}\": update or remove that allowance");
     }
 }

@@ -8,12 +8,17 @@ use super::steps::{self, Medium, Step};
 use super::verdict;
 use crate::kernel::{self, MS};
 use crate::nodes::fleet::Node;
+use crate::nodes::round::spawn;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A fault commutes with the steps that it cannot touch. At those, it is tried only if it was not tried for this long.
 const RETRY_AFTER: u64 = 100 * MS;
+/// No packet arrives in less time than this.
+const INSTANT: u64 = MS / 10;
+/// A silence of this length after a transfer or a file write is a step too. The clients have written meanwhile.
+const LULL: u64 = 50 * MS;
 /// After a first fault, one in this many second faults is tried.
 const SECOND_FAULTS: u64 = 100;
 
@@ -39,16 +44,31 @@ struct Explorer {
     steps: u64,
     injections: usize,
     candidates: u64,
+    lull_at: Option<u64>,
     last_tried: BTreeMap<(&'static str, Node), u64>,
 }
 
 static EXPLORER: Mutex<Option<Explorer>> = Mutex::new(None);
 
 pub fn begin(search: Search) {
-    let explorer =
-        Explorer { search, is_over: false, steps: 0, injections: 0, candidates: 0, last_tried: BTreeMap::new() };
+    let explorer = Explorer {
+        search,
+        is_over: false,
+        steps: 0,
+        injections: 0,
+        candidates: 0,
+        lull_at: None,
+        last_tried: BTreeMap::new(),
+    };
     *EXPLORER.lock().unwrap() = Some(explorer);
     steps::forget_repeats();
+    spawn("lulls".into(), || {
+        loop {
+            kernel::sleep(LULL);
+            let lull = EXPLORER.lock().unwrap().as_mut().and_then(|it| it.lull_at.take_if(|at| *at <= kernel::now()));
+            lull.into_iter().for_each(|_| mark("a lull"));
+        }
+    });
     mark("the scenario begins");
 }
 
@@ -88,6 +108,7 @@ pub fn visit(step: &Step) {
 impl Explorer {
     fn choose(&mut self, step: &Step) -> Option<(&'static Fault, Node)> {
         self.steps += 1;
+        self.lull_at = matches!(step.medium, Medium::Stream(_) | Medium::Write).then(|| kernel::now() + LULL);
         trace!("--- step {}: {}", self.steps, step.label);
         let prefix = verdict::case() + if self.injections == 0 { "" } else { "+" };
         for (fault, node) in FAULTS.iter().flat_map(|fault| deployment().nodes().map(move |node| (fault, node))) {
@@ -123,7 +144,10 @@ impl Explorer {
         }
         let now = kernel::now();
         let last = self.last_tried.entry((fault.name, node)).or_default();
-        let is_due = fault.touches(node, step) || now >= *last + RETRY_AFTER;
+        let is_due = match fault.touches(node, step) {
+            true => fault.preempts(node, step) || now >= *last + INSTANT,
+            false => now >= *last + RETRY_AFTER,
+        };
         if is_due {
             *last = now;
         }

@@ -114,13 +114,21 @@ impl Fault {
         }
     }
 
+    /// Returns whether it stops the step itself. Otherwise, it cannot separate steps that follow each other immediately.
+    pub fn preempts(&self, node: Node, step: &Step) -> bool {
+        step.node == node
+            && matches!(self.action, Action::Stop(Stop::Kill | Stop::Power) | Action::Pause | Action::Disk(_))
+    }
+
     /// Returns whether it matters if the fault comes just before or just after a step.
     pub fn touches(&self, node: Node, step: &Step) -> bool {
         let is_own = step.node == node;
         match (self.action, step.medium) {
             (_, Medium::Scenario) => true,
-            (Action::Disk(_) | Action::Stop(_), Medium::Disk) => is_own,
-            (Action::Disk(_), _) | (_, Medium::Disk) => false,
+            (Action::Stop(Stop::Kill), Medium::Write | Medium::Entry) => is_own,
+            (Action::Stop(Stop::Power) | Action::Disk(Health::Hung), Medium::Sync) => is_own,
+            (Action::Stop(Stop::Clean) | Action::Disk(_), Medium::Write) => is_own,
+            (Action::Disk(_), _) | (_, Medium::Write | Medium::Sync | Medium::Entry) => false,
             (Action::Cut(Links::Streams) | Action::Delay(Links::Streams), Medium::Bus(_)) => false,
             (Action::Cut(Links::Bus | Links::PeerBus) | Action::Delay(Links::Bus), Medium::Stream(_)) => false,
             (_, Medium::Bus(to) | Medium::Stream(to)) => is_own || to == node,

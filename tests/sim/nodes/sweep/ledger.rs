@@ -81,6 +81,7 @@ pub struct Takeover {
     pub time: u64,
     /// If false, it has restarted as a primary.
     pub is_election: bool,
+    pub role: claims::Role,
 }
 
 #[derive(Default)]
@@ -105,7 +106,8 @@ pub fn token(write: usize) -> String {
 
 /// Returns the writes whose tokens are in `bytes`.
 pub fn tokens(bytes: &[u8]) -> impl Iterator<Item = usize> {
-    bytes.split(|it| *it == b'<').skip(1).filter_map(|rest| {
+    memchr::memchr_iter(b'<', bytes).filter_map(|at| {
+        let rest = &bytes[at + 1..];
         let end = rest.iter().position(|it| *it == b'>')?;
         str::from_utf8(rest[..end].strip_prefix(b"w")?).ok()?.parse().ok()
     })
@@ -201,7 +203,7 @@ impl Ledger {
     fn take_over(&mut self, node: Node, is_election: bool) {
         trace!("=== node{node} leads");
         self.restarted.remove(&node);
-        self.takeovers.push(Takeover { node, time: kernel::now(), is_election });
+        self.takeovers.push(Takeover { node, time: kernel::now(), is_election, role: claims::role(node) });
     }
 
     /// Records that a node has acknowledged a write.

@@ -76,7 +76,9 @@ fn launch(node: Node) {
     trace!("=== start node{node}");
     steps::restart(node);
     claims::forget_rivals(node);
-    let pid = kernel::with(|kernel| kernel.spawn(host_of(node), 1024, || fleet::serve(&deployment().setup.config())));
+    let pid = kernel::with(|kernel| {
+        kernel.spawn(host_of(node), 1024, move || fleet::serve(&deployment().setup.config(node)))
+    });
     with(node, |it| it.pid = pid);
 }
 

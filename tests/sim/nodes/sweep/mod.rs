@@ -67,6 +67,10 @@ fn on_io(host: HostId, io: Io<'_>) {
         explorer::visit(&step);
     }
     claims::observe(node, io);
+    // On every other machine, an fsync of the AOF outlasts several round trips and a save of `nodes.conf`.
+    if node % 2 == 1 && matches!(io, Io::Sync(inode) if steps::is_log(node, inode)) {
+        kernel::sleep(setup::SLOW_FSYNC);
+    }
 }
 
 fn on_event(event: Event<'_>) {

@@ -138,14 +138,14 @@ fn join(node: Node) {
     linger("the replica waits for its sync");
 }
 
-/// Disconnects the replicas twice. The second time, the backlog lacks what they have missed.
+/// Disconnects the replicas twice. The second time, the backlog lacks what they have missed, unless `ack-policy` reserves it.
 fn resync() {
     _ = run(PRIMARY, "CLIENT KILL TYPE replica");
     linger("the replicas have reconnected");
     _ = run(PRIMARY, "CONFIG SET repl-backlog-size 16kb");
     fault::cut(PRIMARY, Links::Streams, || {
         _ = run(PRIMARY, "CLIENT KILL TYPE replica");
-        _ = Client::connect(machines::address(PRIMARY)).and_then(|mut client| {
+        _ = Client::connect(machines::address(PRIMARY)).map(Client::quiet).and_then(|mut client| {
             client.run("CLIENT ACK-POLICY memory")?;
             let key = format!("{{{}}}padding", Tag::Resident.text());
             (0..4).try_for_each(|_| client.run(&format!("SET {key} {}", "x".repeat(30_000))).map(drop))?;
@@ -155,8 +155,8 @@ fn resync() {
     linger("the replicas wait for their sync");
     let full_syncs =
         || Client::connect(machines::address(PRIMARY)).ok()?.quiet().fields("INFO stats").ok()?.number("sync_full");
-    expect("a full sync starts", SECOND, || {
-        verdict::has_fault() || full_syncs() > Some(deployment().setup.replicas as u64)
+    expect("a full sync starts", LONG, || {
+        verdict::has_fault() || deployment().setup.is_strict || full_syncs() > Some(deployment().setup.replicas as u64)
     });
 }
 

@@ -17,6 +17,7 @@ pub const MAX_NODES: usize = 7;
 /// The timeouts are shorter than the defaults, because a case costs CPU time in proportion to its simulated time.
 pub const NODE_TIMEOUT: u64 = 2 * SECOND;
 pub const MANUAL_FAILOVER_TIMEOUT: u64 = 1500 * MS;
+pub const SLOW_FSYNC: u64 = 15 * MS;
 
 /// A hash tag, whose keys are in one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +85,7 @@ pub static SETUPS: [Setup; 8] = [
     strict(setup("always-2-strict", Persistence::Always, 2, PRIMARY, "")),
     setup("everysec-2", Persistence::EverySecond, 2, PRIMARY, "repl-diskless-sync no"),
     strict(setup("none-1-strict", Persistence::None, 1, PRIMARY, "data-cores 2")),
-    setup("always-1", Persistence::Always, 1, NEIGHBOR, "data-cores 2"),
+    setup("always-1", Persistence::Always, 1, NEIGHBOR, "data-cores 2\nrepl-diskless-sync-delay 3"),
     strict(setup("snapshots-2-strict", Persistence::Snapshots, 2, PRIMARY, "")),
     setup("none-2", Persistence::None, 2, NEIGHBOR, "repl-diskless-load swapdb"),
     strict(setup("everysec-1-strict", Persistence::EverySecond, 1, NEIGHBOR, "")),
@@ -96,18 +97,21 @@ impl Setup {
     }
 
     /// Returns the configuration file. Snapshots are not compressed, so that the ledger can find the writes in them.
-    pub fn config(&self) -> String {
+    pub fn config(&self, node: Node) -> String {
         let persistence = match self.persistence {
-            Persistence::None => "save \"\"",
+            // Here, a primary that gave up waiting for a late replica would lose everything.
+            Persistence::None => "save \"\"\ncluster-startup-wait 9000",
             Persistence::Snapshots => "save 3600 1",
             Persistence::EverySecond => "appendonly yes\nappendfsync everysec",
             Persistence::Always => "appendonly yes\nappendfsync always\nsave \"\"",
         };
         let policy = if self.is_strict { "ack-policy \"replicas 1\"\nread-policy lease\nack-timeout 500" } else { "" };
+        // Machines differ, so that one node's save can outlast another's shutdown and failover.
+        let save_delay = if node == REPLICA { 130_000 } else { 20_000 };
         format!(
             "io-backend epoll\npin-cores no\njemalloc-bg-thread no\nbind 0.0.0.0\nprotected-mode no\ndir /data\n\
             enable-debug-command yes\ntcp-keepalive 3\ndata-cores 1\nhop-spin-us 0\nrdbcompression no\n\
-            rdb-key-save-delay 30000\nrepl-diskless-sync-delay 1\nrepl-ping-replica-period 2\nrepl-timeout 8\n\
+            rdb-key-save-delay {save_delay}\nrepl-diskless-sync-delay 1\nrepl-ping-replica-period 2\nrepl-timeout 8\n\
             shutdown-timeout 1\ncluster-enabled yes\ncluster-node-timeout {}\ncluster-manual-failover-timeout {}\n\
             {persistence}\n{policy}\n{}\n",
             NODE_TIMEOUT / MS,

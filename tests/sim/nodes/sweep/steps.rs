@@ -18,7 +18,10 @@ pub enum Medium {
     Bus(Node),
     /// Replication or migration traffic for this node.
     Stream(Node),
-    Disk,
+    Write,
+    Sync,
+    /// A change to a directory.
+    Entry,
     /// A point in the scenario, which concerns all nodes.
     Scenario,
 }
@@ -58,7 +61,7 @@ pub fn recognize(node: Node, io: Io<'_>) -> Option<Step> {
     let (medium, label) = match io {
         Io::Send(to, bytes) => activity.send(node, node_of(to?)?, bytes)?,
         _ if !deployment().takes_part(node) => return None,
-        _ => (Medium::Disk, activity.modify(io)?),
+        _ => activity.modify(io)?,
     };
     let repeats = activity.repeats.entry(label.clone()).or_default();
     *repeats += 1;
@@ -83,7 +86,7 @@ impl Activity {
         Some((Medium::Bus(to), format!("sends node{to} {message}")))
     }
 
-    fn modify(&mut self, io: Io<'_>) -> Option<String> {
+    fn modify(&mut self, io: Io<'_>) -> Option<(Medium, String)> {
         match io {
             Io::Write(inode, bytes) if is_client_traffic(bytes) || bytes.starts_with(b"#") => {
                 self.logs.insert(inode);
@@ -92,18 +95,23 @@ impl Activity {
             Io::Write(inode, bytes) => {
                 let text = if memmem::find(bytes, b"myself").is_some() { "nodes.conf".into() } else { words(bytes) };
                 self.written.insert(inode, text.clone());
-                Some(format!("writes '{text}'"))
+                Some((Medium::Write, format!("writes '{text}'")))
             }
             Io::Sync(inode) => match self.written.remove(&inode) {
-                Some(text) => Some(format!("fsyncs '{text}'")),
-                None => (!self.logs.contains(&inode)).then(|| format!("fsyncs inode {inode}")),
+                Some(text) => Some((Medium::Sync, format!("fsyncs '{text}'"))),
+                None => (!self.logs.contains(&inode)).then(|| (Medium::Sync, format!("fsyncs inode {inode}"))),
             },
             Io::Entry(path) => {
-                Some(format!("changes {}", path.escape_ascii()).replace(|it: char| it.is_ascii_digit(), ""))
+                let name = path.escape_ascii().to_string().replace(|it: char| it.is_ascii_digit(), "");
+                Some((Medium::Entry, format!("changes {name}")))
             }
             Io::Send(..) | Io::Received(_) => None,
         }
     }
+}
+
+pub fn is_log(node: Node, inode: Inode) -> bool {
+    ACTIVITIES.lock().unwrap().get(&node).is_some_and(|activity| activity.logs.contains(&inode))
 }
 
 fn is_client_traffic(bytes: &[u8]) -> bool {
