@@ -65,6 +65,8 @@ pub struct ClusterCall {
 struct ActionList {
     number: u64,
     queued_at: u64,
+    /// Whether its packets and topology have a claim that was not saved when it was queued.
+    has_gain: bool,
     actions: VecDeque<Action>,
     then: Then,
 }
@@ -157,7 +159,15 @@ impl ClusterDriver {
             _ => None,
         });
         self.unsaved = self.unsaved.max(wanted.max());
-        self.lists.push_back(ActionList { number: self.last, queued_at: now().mono_ms, actions: actions.into(), then });
+        let is_saved = self.unsaved.is_none() && self.saving.is_none();
+        let has_gain = !is_saved && Claim::of(&self.cluster).exceeds(&self.written_claim);
+        self.lists.push_back(ActionList {
+            number: self.last,
+            queued_at: now().mono_ms,
+            has_gain,
+            actions: actions.into(),
+            then,
+        });
         if let Some(topology) = topology {
             self.expedite_loss(&topology);
         }
@@ -260,8 +270,8 @@ impl ClusterDriver {
                         | Action::Replicate { .. }
                         | Action::FlushAll
                         | Action::PauseWrites(_) => true,
-                        Action::PublishTopology(_) => !is_muted,
-                        Action::Send(_, packet) => !is_muted && !is_promise(&packet.body),
+                        Action::PublishTopology(_) => !list.has_gain,
+                        Action::Send(_, packet) => !list.has_gain && !is_promise(&packet.body),
                         _ => self.cluster.survives_failed_save(action),
                     }
             });
