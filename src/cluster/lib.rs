@@ -180,7 +180,8 @@ impl Cluster {
         view.options().check()?;
         view.announce();
         view.pending.config_changed();
-        let (lease, failover, migration) = Default::default();
+        let (lease, migration) = Default::default();
+        let failover = failover::Failover::new(&view);
         Ok(Cluster {
             bus: Bus::new(&view, random),
             view,

@@ -203,6 +203,11 @@ impl Cluster {
     /// Runs the failover timers. Must be called after `gossip_tick`, which detects failures.
     pub(super) fn failover_tick(&mut self, now: Now) {
         self.failover.tick(&mut self.view, &mut self.bus, now);
+        // A new epoch could take back granted slots, or outbid a winner that is about to be invited. Without a lease, a strict
+        // shard confirms no write that a late claim could discard.
+        let is_idle = !self.hands_over() && !self.compares_data() && !self.is_in_manual_failover();
+        let confirms = !self.is_in_strict_shard() || self.lease.status(&self.view, now) != LeaseState::InDoubt;
+        self.failover.absence.tick(&mut self.view, &mut self.bus, is_idle && confirms, now);
         self.failover.link.tick(&mut self.view, &mut self.bus, now);
         self.failover.vote_deferred(&mut self.view, &mut self.bus, &self.lease, now);
         self.migration.sync_tick(&mut self.view, &mut self.bus, now);

@@ -17,6 +17,7 @@
 pub(super) mod comparison;
 pub(super) mod dataset;
 mod delay;
+mod doubt;
 mod election;
 mod eligibility;
 pub(super) mod in_sync;
@@ -46,6 +47,7 @@ use rand_xoshiro::rand_core::Rng;
 pub(super) struct Failover {
     pub election: election::Election,
     pub voter: vote::Voter,
+    pub absence: doubt::Absence,
     pub manual: manual::ManualFailover,
     pub fence: eligibility::Fence,
     comparison: Option<comparison::Comparison>,
@@ -59,6 +61,10 @@ pub(super) struct Failover {
 }
 
 impl Failover {
+    pub fn new(view: &View) -> Failover {
+        Failover { absence: doubt::Absence::new(view), ..Failover::default() }
+    }
+
     pub fn check_invariants(&self, view: &View) {
         self.voter.check_invariants();
         assert_eq!(view.own.is_candidate, self.election.is_requesting(), "headers misreport the candidacy");

@@ -3,10 +3,11 @@
 //! **Invariant:** once a primary has reported its paused offset, it resumes writes only if no replica has won, or if a winner that
 //! no voter has heard from can no longer take its slots. A timeout proves neither: the bus may have failed just after the election.
 
+use super::doubt::{Doubt, Outcome, outbid};
 use super::succession::can_catch_up;
 use crate::Action;
 use crate::gossip::Bus;
-use crate::nodes::{Node, NodeIx};
+use crate::nodes::NodeIx;
 use crate::now::Now;
 use crate::view::View;
 use coreslot_contract::topology::NodeId;
@@ -16,8 +17,8 @@ pub struct Pause {
     requester: NodeId,
     /// The current epoch when the paused offset was first reported. An election raises it.
     reported_in: Option<u64>,
-    /// The number of the last ping before the timeout, once that has passed.
-    timed_out_after: Option<u64>,
+    /// Set once the timeout has passed.
+    doubt: Option<Doubt>,
     /// When writes resume in any case. By then, a primary that cannot reach a quorum has stopped serving.
     limit_ms: u64,
 }
@@ -31,7 +32,7 @@ impl Pause {
         let until = limit_ms.saturating_add(view.options().manual_failover_timeout_ms);
         view.pending.actions.push(Action::PauseWrites(Some(until)));
         let reported_in = earlier.and_then(|pause| pause.reported_in);
-        Pause { requester: view.nodes[requester].id, reported_in, timed_out_after: None, limit_ms }
+        Pause { requester: view.nodes[requester].id, reported_in, doubt: None, limit_ms }
     }
 
     pub fn requester(&self) -> NodeId {
@@ -53,25 +54,18 @@ impl Pause {
     pub fn resolve(&mut self, view: &mut View, bus: &mut Bus, now: Now) -> bool {
         view.own.reports_pause = false;
         let Some(epoch) = self.reported_in.filter(|_| now.mono_ms <= self.limit_ms) else { return true };
-        let ping = *self.timed_out_after.get_or_insert(bus.links.last_ping());
-        let has_replied = |node: &Node| node.is_myself() || node.reply.ping > ping;
-        let replicas = view.nodes.replicas_of(view.me());
-        let in_doubt = replicas.filter(|(_, node)| !has_replied(node) || node.reply.terms.is_candidate);
-        let in_doubt: Vec<NodeIx> = in_doubt.map(|(ix, _)| ix).collect();
-        let (replied, silent): (Vec<_>, Vec<_>) = view.slots.owners().partition(|ix| has_replied(&view.nodes[*ix]));
-        let has_quorum = replied.len() >= view.quorum();
-        // A winner has raised the epoch of at least one node in each quorum.
-        if in_doubt.is_empty() || has_quorum && view.epochs().current() == epoch {
-            return true;
+        let doubt = self.doubt.get_or_insert(Doubt::since(epoch));
+        match doubt.outcome(view, now) {
+            Outcome::NoWinner => true,
+            // A winner that is cut off serves its clients until the node timeout.
+            Outcome::Unannounced if doubt.suspects(view).all(|replica| view.nodes[replica].has_failed()) => {
+                outbid(view);
+                true
+            }
+            _ => {
+                doubt.ask(view, bus, now);
+                false
+            }
         }
-        if has_quorum && in_doubt.iter().all(|ix| view.nodes[*ix].has_failed()) {
-            // The replica may have saved its promotion without announcing it, and must not return as the owner.
-            view.take_next_epoch();
-            view.pending.config_changed();
-            view.pending.announce = true;
-            return true;
-        }
-        silent.into_iter().chain(in_doubt).for_each(|node| bus.ping_if_idle(view, node, now));
-        false
     }
 }

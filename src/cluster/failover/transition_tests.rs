@@ -204,3 +204,24 @@ fn a_manual_election_counts_votes_that_arrive_after_a_retry() {
     votes.into_iter().for_each(|vote| _ = network.inject(3, vote, "10.0.0.2"));
     assert!(is_primary(network, 3));
 }
+
+#[test]
+fn a_restarted_primary_outbids_only_a_winner_that_cannot_be_serving() {
+    for (is_announced, is_voter_silent, owner) in [(false, false, 0), (true, false, 3), (false, true, 3)] {
+        let network = &mut three_shards(Options::default());
+        network.set(0, Machine::Dead);
+        network.run_until(1000, |network| network.members[1].cluster.view.epochs().last_vote() > 0);
+        network.run(if is_announced { 100 } else { 0 });
+        network.set(3, Machine::Isolated);
+        network.run_until(10, |network| is_primary(network, 3));
+        network.set(3, Machine::Dead);
+        if is_voter_silent {
+            network.set(2, Machine::Dead);
+        }
+        restart(network, 0, Loaded::Log(None));
+        network.run(2500);
+        restart(network, 3, Loaded::Log(None));
+        network.run(1000);
+        assert!(all_agree(network, owner), "{is_announced} {is_voter_silent}");
+    }
+}

@@ -1,0 +1,125 @@
+//! Finds out whether a replica has won an election that its primary has not heard of.
+//!
+//! A winner can crash or stall between saving its promotion and announcing it. If the primary serves on, the late claim would
+//! discard all those writes, so the primary takes a higher epoch first.
+//!
+//! **Invariant:** it does so only if the winner cannot be serving, because too many voters have not heard of it.
+
+use crate::gossip::Bus;
+use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
+use crate::view::View;
+
+/// A replica that has not answered for this long is assumed to be stalled.
+const STALLED_MS: u64 = 1000;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Doubt {
+    /// The current epoch before the possible election.
+    epoch: u64,
+    /// The current epoch when the peers were last asked, and the number of the last ping before that.
+    asked: Option<(u64, u64)>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Unknown,
+    NoWinner,
+    /// A replica that does not answer may have won, but has not announced it.
+    Unannounced,
+}
+
+impl Doubt {
+    pub fn since(epoch: u64) -> Doubt {
+        Doubt { epoch, asked: None }
+    }
+
+    /// Returns whether this node has heard of any election since.
+    pub fn has_cause(self, view: &View) -> bool {
+        view.epochs().current() > self.epoch
+    }
+
+    /// Asks the replicas and, if one is slow to answer, the voters.
+    pub fn ask(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        let current = view.epochs().current();
+        let is_repeated = self.asked.is_some_and(|(epoch, _)| epoch == current);
+        if !is_repeated {
+            self.asked = Some((current, bus.links.last_ping()));
+        }
+        let mut peers = Vec::from_iter(self.suspects(view));
+        if is_repeated && !peers.is_empty() {
+            peers.extend(self.silent_voters(view));
+        }
+        peers.into_iter().for_each(|peer| bus.ping_if_idle(view, peer, now));
+    }
+
+    pub fn outcome(self, view: &View, now: Now) -> Outcome {
+        let silent = self.silent_voters(view).count();
+        let has_quorum = view.slots.owners().count() - silent >= view.quorum();
+        // A winner has raised the epoch of at least one node in each quorum.
+        if self.suspects(view).next().is_none() || has_quorum && !self.has_cause(view) {
+            return Outcome::NoWinner;
+        }
+        let cannot_serve = |replica: NodeIx| match silent + 1 < view.quorum() {
+            true => view.nodes[replica].silence_ms(now) > STALLED_MS,
+            false => silent == 0 && view.looks_crashed(replica),
+        };
+        if self.suspects(view).all(cannot_serve) { Outcome::Unannounced } else { Outcome::Unknown }
+    }
+
+    fn has_replied(self, view: &View, node: &Node) -> bool {
+        self.asked.is_some_and(|(epoch, ping)| epoch == view.epochs().current() && node.reply.ping > ping)
+    }
+
+    /// Returns the replicas that have not denied being elected.
+    pub fn suspects(self, view: &View) -> impl Iterator<Item = NodeIx> {
+        let replicas = view.nodes.replicas_of(view.me());
+        replicas
+            .filter(move |(_, node)| !self.has_replied(view, node) || node.reply.terms.is_candidate)
+            .map(|(ix, _)| ix)
+    }
+
+    /// Returns the voters that may know of a winner. One that does sends UPDATE, on its own link.
+    fn silent_voters(self, view: &View) -> impl Iterator<Item = NodeIx> {
+        let is_silent = move |node: &Node| !self.has_replied(view, node) || node.inbound_link.is_none();
+        view.slots.owners().filter(move |ix| *ix != view.me() && is_silent(&view.nodes[*ix]))
+    }
+}
+
+/// Takes an epoch above that of an unannounced winner.
+pub fn outbid(view: &mut View) {
+    log::warn!("An unreachable replica may have won an election without announcing it: keeping the slots.");
+    view.take_next_epoch();
+    view.pending.config_changed();
+    view.pending.announce = true;
+}
+
+/// The doubt of a primary that has restarted, was suspended or was cut off.
+#[derive(Debug, Default)]
+pub struct Absence {
+    /// The current epoch at startup, or at the last tick without a doubt.
+    epoch: u64,
+    doubt: Option<Doubt>,
+}
+
+impl Absence {
+    pub fn new(view: &View) -> Absence {
+        Absence { epoch: view.epochs().current(), doubt: None }
+    }
+
+    pub fn tick(&mut self, view: &mut View, bus: &mut Bus, may_outbid: bool, now: Now) {
+        let is_back = view.state.may_bump_epoch(view.options(), now);
+        if !view.is_voter(view.me()) || is_back && self.doubt.is_none_or(|doubt| !doubt.has_cause(view)) {
+            *self = Absence::new(view);
+            return;
+        }
+        let doubt = self.doubt.get_or_insert(Doubt::since(self.epoch));
+        match doubt.outcome(view, now) {
+            Outcome::NoWinner if is_back => {}
+            Outcome::Unannounced if is_back && may_outbid => outbid(view),
+            _ if doubt.has_cause(view) => return doubt.ask(view, bus, now),
+            _ => return,
+        }
+        *self = Absence::new(view);
+    }
+}
