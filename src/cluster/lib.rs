@@ -40,8 +40,6 @@ pub mod wire;
 use coreslot_contract::publications::Publications;
 use coreslot_contract::topology::{DownReason, NodeFlags, NodeId, Topology};
 use coreslot_slot::Slot;
-#[doc(hidden)]
-pub use failover::{dataset::DataStatus, dataset::Loaded, position::Label, tenure::Files};
 use gossip::Bus;
 use lease::Lease;
 use migration::arrivals::defend_arrivals;
@@ -55,6 +53,8 @@ use stats::MessageKind;
 use std::sync::Arc;
 use view::View;
 use wire::{Dialect, GossipKind, Packet};
+#[doc(hidden)]
+pub use {nodes::position::Label, view::dataset::DataStatus, view::dataset::Loaded, view::tenure::Files};
 
 /// A side effect. The driver executes actions in order, before it replies to the command that caused them.
 #[derive(Clone, Debug)]

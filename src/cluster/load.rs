@@ -3,7 +3,6 @@
 use super::Cluster;
 use super::describe::Describer;
 use super::epochs::Epochs;
-use super::failover::tenure::Files;
 use super::migration::Migration;
 use super::nodes::{Node, NodeIx, NodeTable};
 use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, LAYOUT, NodeLine, NodesConf, Problem, SHARD, STRICT};
@@ -11,6 +10,7 @@ use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::{Phase, SlotMap, slots_in};
 use super::view::View;
+use super::view::tenure::Files;
 use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
 use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;

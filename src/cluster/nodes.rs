@@ -2,11 +2,11 @@
 //!
 //! A [`NodeIx`] must be discarded when its node is removed, because indices are reused. Iteration order is deterministic.
 
+pub mod position;
 mod status;
 
 use super::LinkId;
 use super::attributes::Attributes;
-use super::failover::position::Report;
 use super::now::Now;
 use super::options::{EndpointType, Options};
 use super::wire::{Dialect, Terms};
@@ -14,6 +14,7 @@ use coreslot_base::hash::RandomState;
 use coreslot_contract::topology::{NO_NODE, NodeFlags, NodeId};
 use coreslot_slot::layout::Layout;
 use coreslot_slot::owner::CorePorts;
+use position::Report;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
 use std::borrow::Cow;

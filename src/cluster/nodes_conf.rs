@@ -10,8 +10,8 @@
 //! optional variables. Files from Redis 7.0 are accepted, unless they contain duplicate nodes or slot owners.
 
 use super::describe::FLAG_NAMES;
-use super::failover::tenure::Tenure;
 use super::options::{BUS_PORT_OFFSET, MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
+use super::view::tenure::{TENURE, Tenure};
 use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
 use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;
@@ -33,9 +33,6 @@ pub const STRICT: &str = "strict";
 
 /// The variable that is set while the core ports differ from their default layout, which all peers then understand.
 pub(crate) const LAYOUT: &str = "layout";
-
-/// The variable for a primary's [`Tenure`].
-pub(crate) const TENURE: &str = "tenure";
 
 /// A parsed nodes.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -206,7 +203,7 @@ impl NodesConf {
                 DISCLAIMED => self.disclaimed = parse_ranges(value)?,
                 SHARD => self.shard = Some(node_id(value)?),
                 LAYOUT => self.layout = Some(value.to_string()),
-                TENURE => *tenure = Tenure::parse(value)?,
+                TENURE => *tenure = Tenure::parse(value).ok_or(Problem::OddVars)?,
                 STRICT => self.is_strict = value != &"0",
                 _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }

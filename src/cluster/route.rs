@@ -1,15 +1,15 @@
 //! Routes timers, connection events and the driver's requests to the bus, the lease, failover and migration. The methods are
 //! grouped by subsystem, in that order.
 
-use super::failover::dataset::{DataStatus, Loaded};
 use super::failover::manual::Mode;
-use super::failover::position::Label;
 use super::lease::{LeaseState, count_foreign_nodes};
 use super::migration::arrivals::query_sources;
 use super::migration::handover::{ASK_AFTER_MS, Event};
+use super::nodes::position::Label;
 use super::nodes::{LinkStats, NodeIx};
 use super::now::Now;
 use super::slots::Phase;
+use super::view::dataset::{DataStatus, Loaded};
 use super::wire::GossipKind;
 use super::{Action, Cluster, LinkEnd, LinkId, Replication};
 use coreslot_contract::publications::Publications;

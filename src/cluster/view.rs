@@ -1,9 +1,10 @@
 //! This node's view of the cluster: the state that all subsystems share, and the side effects of changing it.
 
+pub mod dataset;
+pub mod tenure;
+
 use super::attributes::Attributes;
 use super::epochs::Epochs;
-use super::failover::dataset::Dataset;
-use super::failover::tenure::Tenure;
 use super::nodes::{Confirmed, Node, NodeIx, NodeTable, ShardId};
 use super::now::Now;
 use super::options::Options;
@@ -15,7 +16,9 @@ use super::{Action, Replication};
 use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
 use coreslot_slot::Slot;
 use coreslot_slot::owner::CorePorts;
+use dataset::Dataset;
 use std::collections::BTreeSet;
+use tenure::Tenure;
 
 #[derive(Default)]
 pub struct View {

@@ -8,13 +8,13 @@
 //! A member that does not answer is awaited briefly if it is unlikely to matter, and otherwise for `cluster-startup-wait`. That time
 //! restarts while a member is ahead and no majority is reachable: without one, neither node could serve.
 
-use super::dataset::Loaded;
 use super::succession::{self, Member, Restarted};
-use super::tenure::Files;
 use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::view::View;
+use crate::view::dataset::Loaded;
+use crate::view::tenure::Files;
 use crate::wire::Body;
 use coreslot_contract::topology::{NodeFlags, NodeId};
 

@@ -21,9 +21,9 @@
 //! A replica counts as lost while the majority cannot reach it, and after a restart until it connects to its primary. If N
 //! replicas become unreachable together with the primary, the election waits two more node timeouts for them.
 
-use super::position::Position;
 use super::succession::outranks;
 use crate::Replication;
+use crate::nodes::position::Position;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::view::View;

@@ -10,10 +10,10 @@
 //! or continued alone, so the replica stops trusting its own position. A paused or partitioned replica may not notice that. Voters
 //! that see a restart therefore distrust each replica's position until that replica sends another packet.
 
-use super::position::Position;
 use super::succession::has_caught_up;
 use crate::LinkId;
 use crate::gossip::Bus;
+use crate::nodes::position::Position;
 use crate::nodes::{Node, NodeIx, SyncEvidence};
 use crate::now::Now;
 use crate::view::View;

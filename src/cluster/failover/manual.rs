@@ -172,7 +172,7 @@ impl ManualFailover {
 mod tests {
     use super::*;
     use crate::Replication;
-    use crate::failover::position::Report;
+    use crate::nodes::position::Report;
     use crate::testing::{at, view_of};
     use crate::wire::Body;
 

@@ -15,7 +15,6 @@
 //! - A vote counts once, in the epoch of the request, and only until the vote timeout.
 
 pub(super) mod comparison;
-pub(super) mod dataset;
 mod delay;
 mod doubt;
 mod election;
@@ -24,18 +23,18 @@ pub(super) mod in_sync;
 pub(super) mod manual;
 mod orphans;
 mod pause;
-pub(super) mod position;
 mod spread;
 pub mod step_down;
 mod succession;
-pub(super) mod tenure;
 mod vote;
 
 use super::gossip::Bus;
 use super::lease::Lease;
 use super::nodes::NodeIx;
+use super::nodes::position::Term;
 use super::now::Now;
 use super::view::View;
+use super::view::dataset::Loaded;
 use super::wire::{Body, GossipKind, Header};
 use coreslot_base::simulation::RarePath;
 use coreslot_contract::topology::NodeId;
@@ -54,7 +53,7 @@ pub(super) struct Failover {
     /// `cluster-startup-wait`, unless it is derived from the node timeout.
     pub startup_wait_ms: Option<u64>,
     /// The term that this node last announced as a primary.
-    announced: position::Term,
+    announced: Term,
     pub link: in_sync::LinkWatch,
     pub reports: in_sync::OffsetReports,
     pub orphans: orphans::Orphans,
@@ -259,7 +258,7 @@ impl Failover {
     }
 
     /// Starts comparing the data that was loaded at startup with the rest of the shard.
-    pub fn compare(&mut self, view: &mut View, bus: &mut Bus, loaded: dataset::Loaded<'_>, now: Now) {
+    pub fn compare(&mut self, view: &mut View, bus: &mut Bus, loaded: Loaded<'_>, now: Now) {
         self.comparison = comparison::Comparison::begin(view, loaded, now);
         match self.comparison {
             Some(_) => self.poll_comparison(view, bus, now),

@@ -3,10 +3,10 @@
 use super::Bus;
 use super::extensions::restrict_extensions;
 use super::ports::add_tls_ports;
-use crate::failover::dataset::carries_report;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::view::View;
+use crate::view::dataset::carries_report;
 use crate::wire::{Body, Extensions, Extras, GossipEntry, GossipKind, Header, Ip, MessageFlags, Packet, Terms};
 use crate::{Action, LinkId};
 use coreslot_base::limits::MAX_PFAIL_PER_PACKET;

@@ -7,7 +7,6 @@
 
 pub(super) mod state;
 
-use super::cluster::FOR_PROMOTION;
 use super::{Controller, Phase, Requester, Then, monotonic_seconds};
 use crate::aof::writer::Event;
 use crate::config::key;
@@ -15,6 +14,7 @@ use crate::controller::rdb::state::Purpose;
 use coreslot_contract::node_state::{Disk, DiskError};
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_plane::message::query::{Answer, BusCommand, Query};
+use state::FOR_PROMOTION;
 
 impl Controller {
     /// Enables or disables the annotations that record replication offsets in the AOF. A primary writes them if it or its

@@ -41,9 +41,6 @@ use std::sync::Arc;
 const NOT_SAVED: &str =
     "ERR the cluster configuration file can't be written: the change takes effect when it can; see the log";
 
-/// The ticket of the AOF fsync that a promotion waits for.
-pub(super) const FOR_PROMOTION: u64 = u64::MAX - 2;
-
 /// Pub/sub messages for other nodes, held until the cross-core rounds that published them complete.
 pub(super) type Broadcasts = MessageOrder<Publications>;
 

@@ -1,7 +1,7 @@
 //! Continuations: what the controller does when a barrier (a wait for the data cores, see `fan_out`) or a list of cluster actions
 //! completes.
 
-use super::cluster::FOR_PROMOTION;
+use super::aof::state::FOR_PROMOTION;
 use super::slot_migration::{ExportStep, ImportStep};
 use super::{ClusterCall, Controller, Holder, Requester, monotonic_seconds, now};
 use crate::controller::fan_out::{Answers, BarrierStatus};
@@ -109,11 +109,7 @@ impl Controller {
             }
             Then::StreamDrained(requester) => requester.answer(Answer::Done, outgoing),
             Then::Emptied => self.install_full_sync(outgoing),
-            Then::StateApplied => {
-                self.with_replication(outgoing, |replication| replication.stood());
-                self.advance_exports(outgoing);
-                self.run_cluster_actions(outgoing);
-            }
+            Then::StateApplied => self.on_state_applied(outgoing),
             Then::Wait(ticket, _) | Then::WaitForDisks(ticket, _) if !self.waits.contains(ticket) => {}
             Then::Wait(ticket, DiskWait { replicas, timeout, answered, .. }) => {
                 self.with_replication(outgoing, |replication| replication.wait(ticket, replicas, timeout, answered))
@@ -165,6 +161,12 @@ impl Controller {
             }
             Then::Nothing => {}
         }
+    }
+
+    fn on_state_applied(&mut self, outgoing: &mut Outgoing) {
+        self.with_replication(outgoing, |replication| replication.stood());
+        self.advance_exports(outgoing);
+        self.run_cluster_actions(outgoing);
     }
 
     pub(super) fn on_answer(&mut self, core: ThreadId, id: QueryId, answer: Answer, outgoing: &mut Outgoing) {

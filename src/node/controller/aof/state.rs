@@ -22,6 +22,8 @@ use std::time::Duration;
 /// The ticket (fsync request ID) that a replica uses to fsync the replicated writes it has applied. It cannot collide with the
 /// client IDs that WAITAOF uses as tickets.
 pub const OWN_STREAM: u64 = u64::MAX;
+/// The ticket of the fsync that a promotion waits for.
+pub const FOR_PROMOTION: u64 = u64::MAX - 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {

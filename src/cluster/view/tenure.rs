@@ -1,11 +1,13 @@
 //! What nodes.conf records about this node's time as a primary, so that it can judge its files after a restart.
 
-use super::position::Term;
+use crate::nodes::position::Term;
 use crate::nodes::{Node, NodeIx};
-use crate::nodes_conf::{Problem, TENURE};
 use crate::view::View;
 use crate::wire::Header;
 use coreslot_contract::topology::NodeId;
+
+/// The name of the variable.
+pub const TENURE: &str = "tenure";
 
 /// What a primary would have after a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,14 +41,14 @@ pub struct Tenure {
 
 impl Tenure {
     /// Parses `TERM,FILES[,PREDECESSOR...]`.
-    pub fn parse(text: &str) -> Result<Tenure, Problem> {
+    pub fn parse(text: &str) -> Option<Tenure> {
         let mut fields = text.split(',');
-        let term = fields.next().and_then(Term::parse).ok_or(Problem::Number)?;
+        let term = fields.next().and_then(Term::parse)?;
         let name = fields.next().unwrap_or_default();
         let files =
             [Files::Stale, Files::Log, Files::Saved].into_iter().find(|it| it.name().eq_ignore_ascii_case(name));
-        let predecessors = fields.map(|id| NodeId::parse(id.as_bytes()).ok_or(Problem::NodeId));
-        Ok(Tenure { term, files: files.ok_or(Problem::Flag)?, predecessors: predecessors.collect::<Result<_, _>>()? })
+        let predecessors = fields.map(|id| NodeId::parse(id.as_bytes()));
+        Some(Tenure { term, files: files?, predecessors: predecessors.collect::<Option<_>>()? })
     }
 
     /// Returns the last history that this node began.

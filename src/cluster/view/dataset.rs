@@ -3,9 +3,9 @@
 //! **Invariant:** a node reports an offset only for data of its current shard, and 0 otherwise. Redis, Valkey and earlier releases
 //! therefore rank it correctly too.
 
-use super::position::{Label, Position, Report, ShardHash, Term};
 use super::tenure::Files;
 use crate::nodes::NodeIx;
+use crate::nodes::position::{Label, Position, Report, ShardHash, Term};
 use crate::view::View;
 use crate::wire::{Body, GossipKind, Header};
 
