@@ -185,7 +185,7 @@ impl Ledger {
                 self.keep_only(node, &loaded, Fate::Discarded(kernel::now()));
                 loaded.into_iter().for_each(|write| self.copy(write, node, Origin::Replication));
             }
-            Event::Promoted => self.take_over(node, true),
+            Event::Promoted => _ = self.restarted.remove(&node),
             _ => {}
         }
     }
@@ -194,15 +194,19 @@ impl Ledger {
         for write in tokens(bytes) {
             let is_import = self.writes[write].node != node && !self.moves_keys;
             self.copy(write, node, if is_import { Origin::Import } else { Origin::Client });
-            if self.restarted.contains(&node) {
-                self.take_over(node, false);
-            }
+            self.serve(node);
         }
     }
 
-    fn take_over(&mut self, node: Node, is_election: bool) {
+    /// Records that a node executes a write or feeds a full sync.
+    pub fn serve(&mut self, node: Node) {
+        if self.restarted.remove(&node) {
+            self.take_over(node, false);
+        }
+    }
+
+    pub fn take_over(&mut self, node: Node, is_election: bool) {
         trace!("=== node{node} leads");
-        self.restarted.remove(&node);
         self.takeovers.push(Takeover { node, time: kernel::now(), is_election, role: claims::role(node) });
     }
 

@@ -66,7 +66,13 @@ fn on_io(host: HostId, io: Io<'_>) {
         writers::hurry();
         explorer::visit(&step);
     }
+    let was_replica = claims::role(node).is_replica;
     claims::observe(node, io);
+    if was_replica && !claims::role(node).is_replica {
+        ledger::lock().take_over(node, true);
+    } else if matches!(io, Io::Send(_, bytes) if bytes.trim_ascii_start().starts_with(b"+FULLRESYNC")) {
+        ledger::lock().serve(node);
+    }
     // On every other machine, an fsync of the AOF outlasts several round trips and a save of `nodes.conf`.
     if node % 2 == 1 && matches!(io, Io::Sync(inode) if steps::is_log(node, inode)) {
         kernel::sleep(setup::SLOW_FSYNC);

@@ -53,7 +53,7 @@ fn connect(node: Node) -> Result<Client, Lost> {
     Client::connect(machines::address(node)).map(Client::quiet)
 }
 
-fn shard(tag: Tag) -> Vec<Node> {
+pub fn shard(tag: Tag) -> Vec<Node> {
     deployment().nodes().filter(|node| claims::role(*node).is_in_shard_of(tag)).collect()
 }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const TEST: &str = "nodes::sweep::runner::every_fault_at_every_step";
 /// The fixed part runs each scenario in this many setups, and one in `FIXED_SAMPLE` of their cases.
 const FIXED_SETUPS: usize = 3;
-const FIXED_SAMPLE: u64 = 150;
+const FIXED_SAMPLE: u64 = 250;
 /// The default sample of each pass of a run with a time budget, for single faults and for the first faults of pairs.
 const TIMED_SAMPLES: [u64; 2] = [100, 500];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);

@@ -223,6 +223,10 @@ fn move_keys() {
     let is_done = machines::wait_until(8 * LONG, || {
         let case = verdict::case();
         let was_healed = recovery::is_healed();
+        // A shard whose last replica has moved away cannot confirm the transfers.
+        for tag in [Tag::Resident, Tag::Neighbor].into_iter().filter(|tag| recovery::shard(*tag).len() == 1) {
+            claims::owner(tag).into_iter().for_each(|node| _ = run(node, "CONFIG SET ack-policy memory"));
+        }
         error = attempt().err();
         linger("the operator has tried to move the slot");
         machines::wait_until(2 * LONG, recovery::is_healed);
