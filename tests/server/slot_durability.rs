@@ -230,3 +230,42 @@ fn handover_waits_for_the_aof_with_appendfsync_everysec() {
 fn handover_waits_for_the_aof_with_appendfsync_no() {
     last_change_is_in_the_aof("no");
 }
+
+#[test]
+fn migrate_awaits_no_fsync_that_would_not_come() {
+    let [source, target] = cluster([coreslot(), with_aof("no")]);
+    move_half(&source, &target);
+    target.connect().run_all("CONFIG SET appendonly no appendfsync everysec rdb-key-save-delay 10000000");
+    target.connect().run_all("CONFIG SET appendonly yes");
+    finish(&source, &target);
+    target.connect().run_all("CONFIG SET appendonly no");
+}
+
+#[test]
+fn keys_of_a_strict_source_need_a_replica_even_if_none_is_connected() {
+    let [source, target, replica] = cluster([with_aof("everysec"), coreslot(), coreslot()]);
+    source.connect().run_all("CLIENT ACK-POLICY disk; SET {b}0 value");
+    attach(&replica, &target, &source);
+    replica.connect().run_all("CONFIG SET masteruser nobody masterauth wrong");
+    target.connect().run_all("CLIENT KILL TYPE replica; CONFIG SET ack-timeout 200");
+    open(&source, &target);
+    assert!(migrate(&source, &target, 0..KEYS).contains("UNCONFIRMED"));
+}
+
+#[test]
+fn handover_meets_the_disk_policy_of_the_target() {
+    let [source, target, replica] = cluster([coreslot(), coreslot(), coreslot()]);
+    attach(&replica, &target, &source);
+    let settings = ["CONFIG", "SET", "ack-policy", "replicas-disk 1", "repl-timeout", "4"];
+    assert_eq!(target.connect().call(&settings), "+OK\r\n");
+    let command = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id());
+    source.connect().run_all(&command);
+    for node in [&source, &target] {
+        eventually("the migration fails", || node.connect().run("CLUSTER GETSLOTMIGRATIONS").contains("failed"));
+    }
+    assert!(source.connect().run("CLUSTER GETSLOTMIGRATIONS").contains("lack the AOF"));
+    target.connect().run_all("CONFIG SET repl-timeout 60");
+    replica.connect().run_all("CONFIG SET appendonly yes");
+    source.connect().run_all(&command);
+    eventually("the keys have moved", || count(&source) == 0);
+}

@@ -116,7 +116,7 @@ fn node(cluster: &mut Cluster, slot: Slot, id: &[u8], call: &Call<'_>) -> Result
     if !(was_mine && is_mine) {
         cluster.view.assign(slot, owner);
     }
-    if was_mine && !is_mine && !cluster.migration.inherited.imports_slots(&cluster.view) {
+    if was_mine && !cluster.migration.inherited.imports_slots(&cluster.view) {
         // A primary that is left without slots replicates the new owner.
         cluster.follow(cluster.view.options().allow_replica_migration.then_some(owner));
     }

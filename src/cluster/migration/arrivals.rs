@@ -61,7 +61,7 @@ pub fn slot_arrived(view: &mut View, slot: Slot, source: NodeIx) {
 /// slots become Owned.
 fn release(view: &mut View, bus: &mut Bus, source: NodeIx, is_released: impl Fn(Slot) -> bool, now: Now) {
     let primary = view.nodes[source].replicaof().filter(|primary| *primary != view.me()).unwrap_or(source);
-    let is_next = |ix: NodeIx| ix != view.me() && (primary == source || ix > source);
+    let is_next = |ix: NodeIx| primary == source || ix > source;
     let next = view.nodes.replicas_of(primary).find(|(ix, _)| is_next(*ix) && view.may_be_elected(*ix, now));
     let next = next.map(|(ix, _)| ix);
     let all = view.slots.arrivals().filter(|(slot, from)| *from == source && is_released(*slot));

@@ -145,3 +145,20 @@ fn unexplained_keys_are_kept_unless_all_imports_are_known() {
         assert!(!cluster.view.owns(slot(9)));
     }
 }
+
+#[test]
+fn a_shard_without_valkey_gets_no_commands() {
+    let cluster = &mut cluster_of(0);
+    cluster.view.slots.open(slot(1), Direction::Importing, NodeIx(1));
+    assert_eq!(sent(cluster, 0), "");
+}
+
+#[test]
+fn an_ending_move_keeps_its_peer() {
+    let cluster = &mut replica_of_valkey(&[("SETSLOT 0 NODE", 1), ("SETSLOT 2 IMPORTING", 1), ("SETSLOT 2 NODE", 0)]);
+    cluster.migration.streamed.redirect(id(2), id(4));
+    cluster.migration.follow_stream(&cluster.view);
+    assert_eq!(cluster.migration.inherited.exports(), [(slot(0), id(1))].into());
+    promote(cluster);
+    assert_eq!(cluster.view.slots.owner(slot(2)), Some(NodeIx(2)), "a third node has claimed it");
+}

@@ -412,7 +412,8 @@ impl Export {
             0 => config.number(key!("cluster-slot-migration-handoff-max-lag-bytes")),
             bytes => bytes,
         };
-        if max_lag == -1 || self.waiting() <= Threshold::ExportWindow.scale(SMALL_LAG).max(max_lag as usize) {
+        let max_lag = usize::try_from(max_lag).unwrap_or(usize::MAX);
+        if self.waiting() <= Threshold::ExportWindow.scale(SMALL_LAG).max(max_lag) {
             self.enter(Stage::Pausing);
             self.paused_ns = Some(clock::monotonic_ns());
             cores.broadcast(&Query::PauseSlots(Some(self.job.slots.clone())), outgoing);

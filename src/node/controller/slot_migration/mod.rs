@@ -172,8 +172,14 @@ impl SlotMigrations {
     }
 
     /// Moves the last slots of a replaced primary to its successor. It then becomes a replica, so the shard is redundant again.
-    fn export_leftovers(&mut self, cluster: &Cluster, replication: &mut Replication, now: u64) {
-        let Some((slots, successor)) = cluster.leftover_slots() else { return self.leftovers = (0, now) };
+    fn export_leftovers(
+        &mut self,
+        leftovers: Option<(SlotSet, NodeId)>,
+        cluster: &Cluster,
+        replication: &mut Replication,
+        now: u64,
+    ) {
+        let Some((slots, successor)) = leftovers else { return self.leftovers = (0, now) };
         let (attempts, since) = self.leftovers;
         let is_due = attempts < LEFTOVER_ATTEMPTS && now >= since + (HEARTBEAT_MS << attempts);
         if is_due && self.is_idle() && cluster.target_of(&slots, successor).is_ok() {

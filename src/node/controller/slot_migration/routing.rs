@@ -134,7 +134,12 @@ impl Controller {
         }
         let (now, timeout) = (now().mono_ms, self.config.number::<u64>(key!("repl-timeout")) * 1000);
         if let Some(driver) = &self.cluster {
-            self.migrations.export_leftovers(&driver.cluster, &mut self.replication, now);
+            self.migrations.export_leftovers(
+                driver.cluster.leftover_slots(),
+                &driver.cluster,
+                &mut self.replication,
+                now,
+            );
         }
         let max_pause_ms = self.config.number(key!("cluster-slot-migration-write-pause-timeout"));
         self.take_exported(outgoing);
@@ -311,7 +316,7 @@ impl Controller {
                 let all = imports.numbers(|_| true);
                 self.fail_imports(&all, "all keys of this node were deleted", outgoing);
             }
-            (Stage::Revealing, ImportStep::Revealed) => import.request_failover(outgoing),
+            (Stage::Revealing, ImportStep::Revealed) => import.request_failover(now().mono_ms, outgoing),
             // The import was aborted while this step was in progress.
             (Stage::CleaningUp, _) => {}
             (stage, step) => debug_assert!(false, "import barrier {step:?} completed in stage {stage:?}"),

@@ -1,15 +1,27 @@
 //! Tests of the export and import state machines, without a `Controller`.
 
+mod commands;
+mod exports;
+mod imports;
+
 use super::export::ExportEvent;
 use super::import::ImportEvent;
 use super::import::state::Stage;
 use super::lost::LostSlots;
 use super::*;
 use crate::controller::FanOut;
+use crate::controller::{Then, now};
+use coreslot_cluster::now::Now;
+use coreslot_cluster::options::Options;
 use coreslot_cores::bus::driver::Outgoing;
+use coreslot_cores::bus::replica_links::StreamCommand;
 use coreslot_plane::message::Message;
 use coreslot_plane::message::query::{Query, StoreQuery};
+use coreslot_plane::registry::Registry;
 use coreslot_replication::router::{Router, Target};
+use coreslot_slot::owner::OwnerMap;
+use rand_xoshiro::Xoshiro256PlusPlus;
+use rand_xoshiro::rand_core::SeedableRng;
 
 fn job(is_export: bool) -> Job {
     let node = NodeId::parse(&[b'a'; 40]).unwrap();
@@ -18,6 +30,62 @@ fn job(is_export: bool) -> Job {
 
 fn source() -> Option<(LinkId, Arc<Router>)> {
     Some((LinkId(1), Arc::new(Router::new(1, Box::new(|_| Target::Alone)))))
+}
+
+fn id(letter: u8) -> NodeId {
+    NodeId::parse(&[letter; 40]).unwrap()
+}
+
+fn slots(numbers: &[u16]) -> SlotSet {
+    numbers.iter().copied().filter_map(Slot::new).collect()
+}
+
+fn words(line: &str) -> Vec<&[u8]> {
+    line.split(' ').map(str::as_bytes).collect()
+}
+
+fn config(text: &str) -> Config {
+    let mut config = Config::default();
+    config.load_text(text.as_bytes()).unwrap();
+    config
+}
+
+fn registry() -> &'static Registry {
+    static REGISTRY: std::sync::LazyLock<Registry> = std::sync::LazyLock::new(Registry::new);
+    &REGISTRY
+}
+
+/// Returns node `me` just after its start. `a` owns slots 0 to 9999, `b` owns the others, and `c` replicates `b`.
+fn starting(me: u8) -> Cluster {
+    let line = |node: u8, role: &str, slots: &str| {
+        let myself = if node == me { "myself," } else { "" };
+        format!("{} 127.0.0.1:{node}@1{node} {myself}{role} 0 0 {node} connected{slots}\n", id(node))
+    };
+    let replica = line(b'c', &format!("slave {}", id(b'b')), "");
+    let text = line(b'a', "master -", " 0-9999") + &line(b'b', "master -", " 10000-16383") + &replica;
+    Cluster::load(Options::default(), Xoshiro256PlusPlus::seed_from_u64(1), &text, at(0)).unwrap()
+}
+
+fn running(me: u8) -> Cluster {
+    let mut cluster = starting(me);
+    (0..60).for_each(|tick| _ = cluster.tick(at(tick * 100)));
+    assert!(!cluster.is_joining());
+    cluster
+}
+
+fn at(mono_ms: u64) -> Now {
+    Now { unix_ms: mono_ms, mono_ms }
+}
+
+/// Takes what was sent to the peer.
+fn sent(outgoing: &mut Outgoing) -> String {
+    let text = |command| match command {
+        StreamCommand::Send(_, bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        StreamCommand::Pause(_, true) => "<pause>".into(),
+        StreamCommand::Close(_) => "<close>".into(),
+        _ => String::new(),
+    };
+    outgoing.streams.drain(..).map(text).collect()
 }
 
 #[test]

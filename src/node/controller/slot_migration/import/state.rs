@@ -3,7 +3,7 @@
 
 use super::ImportEvent;
 use crate::controller::slot_migration::{HEARTBEAT_MS, Job, Outcome, syncslots};
-use crate::controller::{FanOut, InFlightWindows, Then, now, seconds};
+use crate::controller::{FanOut, InFlightWindows, Then, seconds};
 use coreslot_base::silence::Silence;
 use coreslot_base::simulation::Threshold;
 use coreslot_cluster::migration::handover::LEASE_MS;
@@ -177,8 +177,7 @@ impl Import {
     /// Returns whether the import can proceed as soon as its slots are empty.
     pub fn awaits_deletion(&self, cluster: &Cluster) -> bool {
         // Do not start an import while this node is still joining the cluster: clients redirected to it would get CLUSTERDOWN.
-        self.stage == Stage::Preparing && !cluster.is_joining()
-            || self.stage == Stage::CleaningUp && self.deletion_started
+        self.stage == Stage::Preparing && !cluster.is_joining() || self.deletion_started
     }
 
     /// Returns the next *window* (a run of consecutive commands) that can execute. A *control message* (CLUSTER SYNCSLOTS) waits
@@ -239,8 +238,8 @@ impl Import {
         (self.stage == Stage::Syncing).then(|| self.enter(next)).map(|()| next)
     }
 
-    pub fn request_failover(&mut self, outgoing: &mut Outgoing) {
-        self.requested_at = now().mono_ms;
+    pub fn request_failover(&mut self, now: u64, outgoing: &mut Outgoing) {
+        self.requested_at = now;
         self.enter(Stage::Requested);
         self.send(syncslots(&[b"REQUEST-FAILOVER"]), outgoing);
     }
