@@ -133,3 +133,43 @@ fn source_failover_leaves_keys_on_one_node() {
     let keys = |node: &Node| node.connect().run("DBSIZE").int();
     eventually("exactly one node has the keys", || [[3000, 0], [0, 3000]].contains(&[keys(&replica), keys(&target)]));
 }
+
+#[test]
+fn a_demoted_target_ends_its_import() {
+    let [source, target, _third, replica] = cluster(1);
+    let _sender = begin_import(&source, &target);
+    let mut client = target.connect();
+    eventually("the key has arrived", || client.run("CLUSTER COUNTKEYSINSLOT 3300").int() == 1);
+    assert!(client.run("CLUSTER SETSLOT 3300 STABLE").contains("atomic slot migration"));
+    assert!(client.run("CLUSTER CANCELSLOTMIGRATIONS").contains("No slot migration"));
+    assert_eq!(client.run("CLUSTER MIGRATION CANCEL ID other").int(), 0);
+    replica.connect().run_all("CLUSTER FAILOVER TAKEOVER");
+    eventually("the import fails", || client.run("CLUSTER GETSLOTMIGRATIONS").contains("is a replica now"));
+}
+
+#[test]
+fn a_demoted_source_ends_its_export() {
+    let [source, target, _third, replica] = cluster(0);
+    let mut client = source.connect();
+    client.run_all("SET {b}key value");
+    target.connect().run_all("CLIENT PAUSE 600000 WRITE");
+    client.run_all(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", target.id()));
+    eventually("the snapshot is sent", || client.run("CLUSTER GETSLOTMIGRATIONS").contains("replicating"));
+    replica.connect().run_all("CLUSTER FAILOVER TAKEOVER");
+    eventually("the export fails", || client.run("CLUSTER GETSLOTMIGRATIONS").contains("is a replica now"));
+}
+
+#[test]
+fn a_stopping_target_starts_no_import() {
+    let [source, target, _third, replica] = cluster(1);
+    replica.signal("STOP");
+    let mut client = target.connect();
+    client.run_all("CONFIG SET shutdown-timeout 600; SET c value");
+    client.begin("SHUTDOWN");
+    eventually("the shutdown waits", || target.connect().run("INFO").contains("shutdown_in_milliseconds"));
+    let establish = format!("ESTABLISH SOURCE {} NAME {} SLOTSRANGE 3300 3300", source.id(), "7".repeat(40));
+    let reply = target.connect().run(&format!("CLUSTER SYNCSLOTS {establish}"));
+    target.connect().run_all("SHUTDOWN ABORT");
+    replica.signal("CONT");
+    assert!(reply.contains("not ready"));
+}
