@@ -9,6 +9,7 @@
 //! | NODE on the source | write(2) | reclaim a released slot |
 //! | NODE elsewhere, STABLE | nothing | be repaired by gossip or `redis-cli --cluster fix` |
 //!
+//! On a node with replicas, MIGRATING and IMPORTING wait for fsync.
 //! If writes wait for the disk, MIGRATING and NODE on the target always wait for fsync (`Cluster::fsync_slot_moves`).
 
 use super::{Call, Refusal, find_node, format_arg, parse_slot};

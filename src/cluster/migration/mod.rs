@@ -205,6 +205,9 @@ impl Migration {
         self.sync.complete(slot, direction);
         view.slots.open(slot, direction, other);
         view.pending.slots_moved();
+        // If a power loss undid the step, this node's next report would also close the slot on its replicas, and a successor would
+        // delete or hide the moved keys.
+        view.pending.save |= view.nodes.replicas_of(view.me()).next().is_some();
         // A restart finds an import by its keys, but nothing else shows that keys have left.
         view.pending.save |= self.fsyncs_moves && direction == Direction::Migrating;
         Ok(())
