@@ -4,8 +4,9 @@
 //! by a stop that the persistence setting does not cover, or passed over because its node was unreachable when another took
 //! over. Data from before the scenario may never be passed over.
 
+use super::claims;
 use super::ledger::{Custody, Fate, Incident, Ledger, Origin, Stop, Takeover, Trouble, Write};
-use super::setup::{NODE_TIMEOUT, Persistence, SLOW_FSYNC, deployment};
+use super::setup::{NODE_TIMEOUT, Persistence, SLOW_FSYNC, Tag, deployment};
 use crate::kernel::{MS, SECOND};
 use crate::nodes::fleet::Node;
 
@@ -21,7 +22,8 @@ const POWER_LOSS: Row = "Power loss without a replica, `appendfsync everysec`";
 const REPORT_IN_FLIGHT: Row = "Writes acknowledged while that report is being sent";
 const SILENT_STALL: Row = "Paused, or its link stalls silently";
 const LATE_REPORT: Row = "a slow fsync of `nodes.conf` delays them";
-const STARTUP_WAIT: Row = "Only a timeout or an operator overrides this";
+const STARTUP_WAIT: Row = "the nodes with newer data stay down for `cluster-startup-wait`";
+const REBOOT: Row = "Power loss with `appendfsync everysec`, and the primary restarts before it is replaced";
 const LOST_COPY: Row = "counts as a lost copy";
 
 /// The time for a write to cross a healthy network.
@@ -44,8 +46,11 @@ pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>,
         return Ok(vec![PARTITION]);
     }
     // A replica that moves away gives up its copy, and so does the source of a slot once the target has one.
-    if copies.iter().any(|(node, _)| shard.contains(node)) {
-        copies.retain(|(node, _)| shard.contains(node));
+    let is_of_shard = |(node, copy): &(Node, Custody)| {
+        shard.contains(node) && copy.is_with_neighbor == claims::role(*node).is_in_shard_of(Tag::Neighbor)
+    };
+    if copies.iter().any(is_of_shard) {
+        copies.retain(is_of_shard);
     }
     let excuse = |(node, copy): (Node, Custody)| {
         let holder = match copy.origin {
@@ -118,6 +123,9 @@ fn passed_over(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
     // The first leader without the write decides its loss.
     let takeover =
         ledger.takeovers.iter().find(|it| it.node != node && was_held(it.time) && lacks(ledger, it, write))?;
+    if has_rebooted(ledger, takeover, write, node) {
+        return Some(REBOOT);
+    }
     ledger.incidents.iter().filter(|it| it.node == node && covers(it, takeover)).find_map(|outage| {
         let has_timed_out = takeover.time.min(outage.end) + TICK >= outage.start + NODE_TIMEOUT;
         match outage.trouble {
@@ -147,10 +155,18 @@ fn lacks(ledger: &Ledger, takeover: &Takeover, write: &Write) -> bool {
 fn resumed_alone(ledger: &Ledger, takeover: &Takeover) -> Option<Row> {
     let is_restart = |it: &&Incident| it.node == takeover.node && matches!(it.trouble, Trouble::Down(_));
     let restart = ledger.incidents.iter().filter(is_restart).rfind(|it| it.end < takeover.time)?;
-    match (deployment().setup.persistence, restart.trouble) {
-        (Persistence::EverySecond, Trouble::Down(Stop::Power)) => Some(POWER_LOSS),
-        _ => (takeover.time >= restart.end + 2 * NODE_TIMEOUT).then_some(STARTUP_WAIT),
-    }
+    (takeover.time + TICK >= restart.end + 2 * NODE_TIMEOUT).then_some(STARTUP_WAIT)
+}
+
+/// Returns whether a primary has resumed without a write that it had not fsynced, and may ignore the copy on `holder`.
+fn has_rebooted(ledger: &Ledger, takeover: &Takeover, write: &Write, holder: Node) -> bool {
+    let Some(own @ Custody { fate: Fate::Erased(stop), .. }) = write.copies[takeover.node] else { return false };
+    let has_stopped = |it: &Incident| {
+        it.node == holder && matches!(it.trouble, Trouble::Down(_)) && (write.sent..takeover.time).contains(&it.start)
+    };
+    !takeover.is_election
+        && erased(ledger, own, &ledger.incidents[stop]) == Some(POWER_LOSS)
+        && (!deployment().setup.is_strict || ledger.incidents.iter().any(has_stopped))
 }
 
 /// Returns the row that allows an early failover to miss a write, because the primary had not reported it when it crashed.
@@ -171,7 +187,7 @@ fn unreported(ledger: &Ledger, copy: Custody, crash: &Incident) -> Option<Row> {
 fn each_allowance_quotes_the_manual() {
     let manual = include_str!("../../../../docs/guarantees.md").split_whitespace().collect::<Vec<_>>().join(" ");
     let failovers = [STAYS_DOWN, MACHINE_FAILS, PARTITION, REPORT_IN_FLIGHT, SILENT_STALL, LATE_REPORT, LOST_COPY];
-    for row in failovers.into_iter().chain([SNAPSHOTS_ONLY, CRASH, POWER_LOSS, STARTUP_WAIT]) {
+    for row in failovers.into_iter().chain([SNAPSHOTS_ONLY, CRASH, POWER_LOSS, STARTUP_WAIT, REBOOT]) {
         assert!(manual.contains(row), "guarantees.md no longer says \"{row}\": update or remove that allowance");
     }
 }

@@ -63,6 +63,8 @@ pub struct Custody {
     pub since: u64,
     pub origin: Origin,
     pub fate: Fate,
+    /// Whether the node was in the neighbor's shard when it last received the write.
+    pub is_with_neighbor: bool,
 }
 
 pub struct Write {
@@ -215,13 +217,20 @@ impl Ledger {
         let Write { node, sent, is_acknowledged, copies, .. } = &mut self.writes[write];
         *is_acknowledged = true;
         // A node without replicas and without an AOF has no log.
-        copies[*node].get_or_insert(Custody { since: *sent, origin: Origin::Client, fate: Fate::Held });
+        let is_with_neighbor = claims::role(*node).is_in_shard_of(Tag::Neighbor);
+        copies[*node].get_or_insert(Custody {
+            since: *sent,
+            origin: Origin::Client,
+            fate: Fate::Held,
+            is_with_neighbor,
+        });
     }
 
     fn copy(&mut self, write: usize, node: Node, origin: Origin) {
-        let copy = &mut self.writes[write].copies[node];
-        if copy.is_none_or(|it| it.fate != Fate::Held) {
-            *copy = Some(Custody { since: kernel::now(), origin, fate: Fate::Held });
+        let is_with_neighbor = claims::role(node).is_in_shard_of(Tag::Neighbor);
+        match &mut self.writes[write].copies[node] {
+            Some(copy) if copy.fate == Fate::Held => copy.is_with_neighbor = is_with_neighbor,
+            copy => *copy = Some(Custody { since: kernel::now(), origin, fate: Fate::Held, is_with_neighbor }),
         }
     }
 
