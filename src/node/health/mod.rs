@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use std::fmt;
 
 /// The names of all rules. Within a severity, findings are sorted in this order.
-pub const RULES: [&str; 23] = [
+pub const ALL_RULES: &[&str] = &[
     "cluster-down",
     "quorum",
     "coverage",
@@ -46,6 +46,19 @@ pub const RULES: [&str; 23] = [
     "core-load",
     "core-ports",
 ];
+
+/// The rules of release 0.3.
+#[deprecated = "lacks newer rules: use ALL_RULES"]
+pub const RULES: [&str; 22] = {
+    const ROLLBACK: usize = 12;
+    let mut rules = [""; 22];
+    let mut index = 0;
+    while index < rules.len() {
+        rules[index] = ALL_RULES[if index < ROLLBACK { index } else { index + 1 }];
+        index += 1;
+    }
+    rules
+};
 
 /// The maximum number of items listed in a message.
 const MAX_LISTED: usize = 4;
@@ -77,7 +90,7 @@ impl Severity {
 pub struct Finding {
     /// The urgency of the problem.
     pub severity: Severity,
-    /// One of [`RULES`].
+    /// One of [`ALL_RULES`].
     pub rule: &'static str,
     /// The addresses of the nodes that need attention.
     pub nodes: Vec<String>,
@@ -89,7 +102,7 @@ pub struct Finding {
 
 impl Finding {
     fn new(severity: Severity, rule: &'static str, nodes: &[&Node], problem: String, fix: String) -> Finding {
-        debug_assert!(RULES.contains(&rule), "{rule} is not listed");
+        debug_assert!(ALL_RULES.contains(&rule), "{rule} is not listed");
         Finding { severity, rule, nodes: nodes.iter().map(|node| node.address.clone()).collect(), problem, fix }
     }
 }
@@ -107,7 +120,7 @@ pub fn assess(nodes: &[Node]) -> Vec<Finding> {
     let mut findings = entry.map(|entry| topology::assess(&nodes, &entry)).unwrap_or_default();
     findings.extend(nodes.iter().flat_map(|node| local::assess(node)));
     findings.extend(drift::assess(&nodes));
-    findings.sort_by_key(|finding| (finding.severity, RULES.iter().position(|rule| *rule == finding.rule)));
+    findings.sort_by_key(|finding| (finding.severity, ALL_RULES.iter().position(|rule| *rule == finding.rule)));
     findings
 }
 

@@ -2,7 +2,7 @@
 //! replicas.
 
 use super::report::{Contact, Node, Report};
-use super::{RULES, assess};
+use super::{ALL_RULES, assess};
 
 const VIEW: &str = "\
 f h:5@1 slave e 0 0 3 connected
@@ -154,7 +154,7 @@ fn settings_and_users_are_compared_without_their_secrets() {
 
 #[test]
 fn the_manual_lists_every_rule() {
-    for rule in RULES {
+    for rule in ALL_RULES {
         assert!(include_str!("../../../docs/health.md").contains(&format!("| `{rule}` |")), "{rule}");
     }
 }
@@ -175,4 +175,10 @@ fn failover_to_an_empty_replica_is_not_advised() {
     (nodes[4].flags, nodes[4].contact) = (vec!["fail".into()], Contact::None);
     edit(&mut nodes[5]).add_info("master_link_status:down");
     assert!(assess(&nodes)[0].fix.starts_with("restart h:4, or give up its keys"));
+}
+
+#[test]
+#[allow(deprecated)]
+fn the_former_list_of_rules_is_unchanged() {
+    assert!(ALL_RULES.iter().filter(|rule| **rule != "rollback").eq(&super::RULES));
 }

@@ -25,7 +25,7 @@ pub fn command() -> Command {
             option("ignore", "RULE,...", "Do not apply these rules")
                 .action(ArgAction::Append)
                 .value_delimiter(',')
-                .value_parser(health::RULES),
+                .value_parser(health::ALL_RULES.to_vec()),
         )
 }
 
