@@ -269,3 +269,21 @@ fn handover_meets_the_disk_policy_of_the_target() {
     source.connect().run_all(&command);
     eventually("the keys have moved", || count(&source) == 0);
 }
+
+#[test]
+fn export_survives_a_full_sync_and_a_failover_from_valkey() {
+    let [source, target, replica] = cluster([valkey(), coreslot(), coreslot()]);
+    move_half(&source, &target);
+    attach(&replica, &source, &target);
+    fail_over(&replica, &source, &target);
+    finish(&replica, &target);
+}
+
+#[test]
+fn import_survives_a_full_sync_and_a_failover_to_valkey() {
+    let [source, target, replica] = cluster([coreslot(), coreslot(), valkey()]);
+    move_half(&source, &target);
+    attach(&replica, &target, &source);
+    fail_over(&replica, &target, &source);
+    finish(&source, &replica);
+}

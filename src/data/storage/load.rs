@@ -94,6 +94,9 @@ pub struct Facts {
     pub imports: Option<String>,
     /// Whether the snapshot was written by a replica that had missed writes from its primary.
     pub diverged: bool,
+    /// The migrating and importing slots of a Valkey primary.
+    #[doc(hidden)]
+    pub open_slots: String,
     /// The replication histories in which the data was written.
     #[doc(hidden)]
     pub lineage: Option<String>,
@@ -156,6 +159,7 @@ impl Facts {
             b"repl-offset" => self.replication_offset = value.parse().ok(),
             b"repl-diverged" => self.diverged = value == "1",
             b"repl-lineage" => self.lineage = Some(value.into()),
+            b"cluster-slot-states" => self.open_slots = value.into(),
             b"slot-imports" => self.imports = Some(value.into()),
             b"repl-stream-db" => self.replication_db = value.parse().ok(),
             _ => {}

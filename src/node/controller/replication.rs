@@ -283,6 +283,7 @@ impl Controller {
             self.on_cut(number, outgoing);
         }
         self.replication.resume_log();
+        self.repeat_open_slots(number);
     }
 
     /// Advances replication, slot imports and AOF loading, which may each be waiting for a data core to parse a frame and split

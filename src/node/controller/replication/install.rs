@@ -35,6 +35,7 @@ impl Controller {
             Some(Event::Loaded(loaded, saved)) => {
                 log::info!("MASTER <-> REPLICA sync: {} keys loaded", loaded.keys);
                 let origin = crate::load::origin(&loaded);
+                self.load_open_slots(&loaded.facts.open_slots, outgoing);
                 self.full_sync.end_load(Some((loaded, saved)));
                 self.replace_data_after_rollback(Some(origin), outgoing);
             }

@@ -10,6 +10,21 @@ impl Controller {
         self.with_cluster(outgoing, |cluster| cluster.apply_streamed(&borrowed(args), now()));
     }
 
+    /// Applies the open slots that the snapshot of a full sync lists.
+    pub(crate) fn load_open_slots(&mut self, states: &str, outgoing: &mut Outgoing) {
+        if self.replication.is_stream_from_valkey() {
+            self.with_cluster(outgoing, |cluster| cluster.load_streamed(states, now()));
+        }
+    }
+
+    /// Makes the open slots follow the cut of snapshot `number`, if that snapshot is for replicas.
+    pub(crate) fn repeat_open_slots(&mut self, number: u64) {
+        if self.replication.snapshot_number() == Some(number) {
+            self.cluster.iter_mut().for_each(|driver| driver.cluster.repeat_streamed());
+            self.stream_open_slots();
+        }
+    }
+
     /// Appends the changes of this primary's open slots to its stream.
     pub(super) fn stream_open_slots(&mut self) {
         let Some(driver) = &mut self.cluster else { return };
