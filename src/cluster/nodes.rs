@@ -78,9 +78,7 @@ pub struct Node {
     pub demoted_in: u64,
     /// The config epoch in the peer's last packet, if the peer is a primary and claimed none of the local node's slots in it.
     pub disjoint_in: Option<u64>,
-    /// The offset in its last packet. Compare it only as a `Position`.
     pub replication_offset: u64,
-    /// `None` for Redis, Valkey and releases before 0.4.
     pub report: Option<Report>,
     /// When the node was added; `None` if it was loaded from nodes.conf.
     pub created: Option<Now>,

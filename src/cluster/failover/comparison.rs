@@ -33,6 +33,8 @@ pub struct Comparison {
     may_be_stale: bool,
     /// The predecessors at startup, including those that have become replicas since.
     predecessors: Vec<NodeId>,
+    /// The members that did not take over in time.
+    passed_over: Vec<NodeId>,
     began: Now,
     /// When a member was first seen to be ahead while a majority was reachable.
     ahead_since: Option<Now>,
@@ -60,6 +62,7 @@ impl Comparison {
             own,
             may_be_stale,
             predecessors,
+            passed_over: Vec::new(),
             began: now,
             ahead_since: None,
             requested: None,
@@ -84,8 +87,12 @@ impl Comparison {
             }
         }
         let ahead = self.reports(view).filter(|(_, member)| self.own.must_yield_to(*member));
+        let ahead = ahead.filter(|(ix, _)| !self.passed_over.contains(&view.nodes[*ix].id));
         match succession::best(ahead.map(|(ix, member)| (ix, Some(member.position)))) {
-            Some(successor) => self.hand_over(view, bus, successor, limit_ms, now),
+            Some(successor) => {
+                self.hand_over(view, bus, successor, limit_ms, now);
+                true
+            }
             None if self.may_be_electing(view, now) => true,
             None => {
                 if let Some(silent) = self.awaited(view, now) {
@@ -105,21 +112,23 @@ impl Comparison {
         self.requested.is_some_and(|at| now.since(at) <= view.options().manual_failover_timeout_ms)
     }
 
-    fn hand_over(&mut self, view: &mut View, bus: &mut Bus, successor: NodeIx, limit_ms: u64, now: Now) -> bool {
+    fn hand_over(&mut self, view: &mut View, bus: &mut Bus, successor: NodeIx, limit_ms: u64, now: Now) {
         let node = &view.nodes[successor];
         let position = view.position_at(successor, node.replication_offset);
         let is_stuck = !reaches_majority(view) && !node.is_foreign();
         let since = *self.ahead_since.insert(self.ahead_since.filter(|_| !is_stuck).unwrap_or(now));
         if now.since(since) > limit_ms.max(2 * COLLECT_TIMEOUT_MS) {
-            let waits = self.may_be_electing(view, now);
-            if !waits {
-                log::warn!("No replica took over: serving the local dataset.");
+            if !self.may_be_electing(view, now) {
+                log::warn!("Replica {node} did not take over: continuing without its data.");
+                self.passed_over.push(node.id);
+                self.ahead_since = None;
+                self.requested = None;
             }
-            return waits;
+            return;
         }
         if node.is_foreign() {
             self.log(format_args!("Replica {node} is ahead ({position}). Run CLUSTER FAILOVER FORCE on it"), now);
-            return true;
+            return;
         }
         if is_stuck {
             self.log(format_args!("Replica {node} is ahead, and needs a majority of the primaries. Start them"), now);
@@ -131,7 +140,6 @@ impl Comparison {
             self.requested = Some(now);
             bus.send_to(view, successor, Body::TakeOver);
         }
-        true
     }
 
     fn log(&mut self, message: std::fmt::Arguments<'_>, now: Now) {

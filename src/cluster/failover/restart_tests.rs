@@ -141,3 +141,13 @@ fn comparison_times_out_if_take_over_is_ignored() {
     network.run_until(5500, |network| !network.members[0].cluster.compares_data());
     assert!(is_primary(&network, 0) && all_agree(&network, 0));
 }
+
+#[test]
+fn the_next_replica_is_asked_if_the_best_does_not_take_over() {
+    let mut network = Network::cluster(3, 2, Options { node_timeout_ms: 2000, ..Options::default() });
+    settle(&mut network);
+    network.members[3].cluster.view.replication.offset = 200;
+    network.members[3].cluster.drop_kind(Some(MessageKind::Module));
+    restart_at(&mut network, 0, 0);
+    network.run_until(11_000, |network| all_agree(network, 6));
+}
