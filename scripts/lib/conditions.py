@@ -8,6 +8,7 @@ import hashlib
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 NOT_CODE = re.compile(r"""//[^\n]*|\bb?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'""", re.S)
@@ -77,7 +78,7 @@ def spans(code: str) -> Iterator[tuple[int, int, str]]:
         seen.update(end for _, end in operands)
         # `&&` binds more tightly, so the expression is a list of alternatives.
         alternatives = [[operands[0]]]
-        for before, operand in zip(operands, operands[1:], strict=False):
+        for before, operand in pairwise(operands):
             if "||" in code[before[1] : operand[0]]:
                 alternatives.append([])
             alternatives[-1].append(operand)
