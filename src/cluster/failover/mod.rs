@@ -303,6 +303,8 @@ impl View {
 #[cfg(test)]
 mod restart_tests;
 #[cfg(test)]
+mod rule_tests;
+#[cfg(test)]
 pub(super) mod tests;
 #[cfg(test)]
 mod transition_tests;

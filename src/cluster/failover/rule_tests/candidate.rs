@@ -1,0 +1,219 @@
+//! A replica's eligibility, fence and election.
+
+use super::*;
+use crate::failover::delay::{Ranking, Request};
+use crate::failover::election::{Blocker, Election, Step};
+use crate::failover::eligibility::{Ineligible, primary_to_replace};
+use crate::failover::manual::Mode;
+
+fn failover_of(view: &mut View, facts: &Facts) -> Failover {
+    let mut failover = Failover::default();
+    if facts.has("@lifting") {
+        failover.fence.begin_unfencing(view.nodes[NodeIx(0)].id, 0, NOW);
+    }
+    if facts.has("@coordinated") {
+        failover.manual.start(view, Mode::Coordinated, NOW);
+    }
+    if facts.has("@invited") {
+        failover.manual.accept_invitation(view, 0, NOW);
+    }
+    failover
+}
+
+/// Returns an election that has just requested votes.
+fn requesting(view: &mut View) -> Election {
+    let mut election = Election::default();
+    election.schedule(view, NodeIx(0), 0, 0, ago(5000));
+    assert_eq!(election.poll(view, NodeIx(0), NOW), Ok(Step::RequestVotes(1)));
+    election
+}
+
+#[test]
+fn the_delay_orders_the_candidates() {
+    let rows = [
+        (500, "slow_failover @retries=1, slow_failover @request=0, slow_failover 0:crashed, -3:heard 3:suspected"),
+        (500, "3:offset=6 3:no_failover, me=3 4:heard 4:offset=5, 4:follows=1 0:failed"),
+        (500, "4:follows=1 0:failed=500 @request=0"),
+        (15, "@retries=1, 0:lapses, 0:crashed 0:promised=900"),
+        (550, "4:follows=1 0:failed=500, 4:follows=1 0:failed=500 @request=0 @age=30000"),
+        (600, "3:offset=5"),
+        (900, "0:promised=900"),
+        (1000, "-3:heard, @request=0"),
+        (1115, "3:offset=5 @retries=1"),
+        (1500, "3:offset=6, 3:offset=6 slow_failover @retries=1"),
+    ];
+    check("me=4 offset=5 3:heard", &rows, |view, _, facts| {
+        let request = Request { primary: view.nodes[facts.node("@request")].id, at: ago(facts.get("@age")) };
+        let ranking = Ranking { view, last_request: facts.has("@request").then_some(request) };
+        ranking.election_time(view.shard_of(view.me()), NOW, 0, facts.get("@retries") as u32, NOW) - NOW.mono_ms
+    });
+}
+
+#[test]
+fn votes_are_requested_once_nothing_blocks_the_election() {
+    let rows = [
+        (Ok(Step::RequestVotes(1)), "strict 4:failed"),
+        (Ok(Step::Schedule), "@primary=1"),
+        (Err(Blocker::Delay), "@after=999"),
+        (Err(Blocker::Sibling), "strict"),
+        (Err(Blocker::Ineligible(Ineligible::NoData)), "no_data"),
+    ];
+    check("me=3 @after=1000", &rows, |view, _, facts| {
+        let mut election = Election::default();
+        election.schedule(view, NodeIx(0), 0, 0, NOW);
+        election.poll(view, facts.node("@primary"), facts.now())
+    });
+}
+
+#[test]
+fn only_a_delayed_election_sets_a_timer() {
+    let rows = [(Some(after(1000)), ""), (Some(NOW), "forced"), (None, "@behind")];
+    check("me=3", &rows, |view, _, facts| {
+        let mut election = Election::default();
+        election.schedule(view, NodeIx(0), 0, 0, NOW);
+        if facts.has("@behind") {
+            election.await_sync();
+        }
+        election.wake_at().map(at)
+    });
+}
+
+#[test]
+fn a_request_expires_and_is_retried() {
+    let rows = [
+        (Err(Blocker::Votes), "slow_failover @after=251"),
+        (Err(Blocker::Expired), "slow_failover @after=30001"),
+        (Ok(Step::Schedule), "@after=251, slow_failover @after=60001"),
+    ];
+    check("me=3", &rows, |view, _, facts| requesting(view).poll(view, NodeIx(0), facts.now()));
+}
+
+#[test]
+fn a_retry_keeps_votes_that_cannot_be_requested_again() {
+    let rows = [(false, "forced @primary=1"), (true, "forced, 1:foreign")];
+    check("me=3", &rows, |view, _, facts| {
+        requesting(view).schedule(view, facts.node("@primary"), 0, 0, NOW);
+        view.own.is_candidate
+    });
+}
+
+#[test]
+fn an_election_pings_the_siblings_and_repeats_a_recent_failure() {
+    let rows = [
+        (["4", "0124"], ""),
+        (["4", ""], "0:failed=15001, slow_failover"),
+        (["", ""], "-0:failed forced, 0:replied=1"),
+    ];
+    check("me=3 0:failed 0:replied", &rows, |view, bus, _| {
+        let mut failover = Failover::default();
+        failover.elect(view, bus, NOW);
+        failover.elect(view, bus, after(1100));
+        [MessageKind::Ping, MessageKind::Fail].map(|kind| sent(view, kind))
+    });
+}
+
+#[test]
+fn an_epoch_is_fsynced_unless_the_election_follows_another_shard() {
+    let rows = [(false, ""), (true, "slow_failover, @delayed, @age=30000")];
+    check("me=3 current=1 0:failed 0:replied 4:follows=1 @from=4", &rows, |view, bus, facts| {
+        let mut failover = Failover::default();
+        failover.auth_requested(view, bus, &Lease::default(), NodeIx(4), &facts.header(view), ago(facts.get("@age")));
+        failover.elect(view, bus, NOW);
+        failover.elect(view, bus, after(1100));
+        view.pending.save
+    });
+}
+
+#[test]
+fn votes_for_a_manual_failover_count_only_until_its_deadline() {
+    let rows = [((true, 1), ""), ((false, 0), "@after=5001")];
+    check("me=3 0:failed 0:replied", &rows, |view, bus, facts| {
+        let mut failover = Failover::default();
+        failover.manual.start(view, Mode::Forced, NOW);
+        failover.elect(view, bus, NOW);
+        (1..3).for_each(|voter| failover.election.record_vote(view, NodeIx(voter), 1));
+        (failover.elect(view, bus, facts.now()), view.myself().config_epoch())
+    });
+}
+
+#[test]
+fn a_replica_replaces_a_failed_primary_with_slots() {
+    let rows = [
+        (Some(NodeIx(0)), "-0:failed forced"),
+        (None, "-0:failed, no_failover, stopping, 0:empty, me=1 1:listed_under=0"),
+    ];
+    check("me=3 0:failed", &rows, |view, _, _| primary_to_replace(view));
+}
+
+#[test]
+fn a_peer_may_be_elected_unless_there_is_evidence_against_it() {
+    let rows = [(true, "3:failed, 3:silent=200000"), (false, "3:crashed, 3:no_address, 3:failed 3:silent=200000")];
+    check("", &rows, |view, _, _| view.may_be_elected(NodeIx(3), NOW));
+}
+
+#[test]
+fn the_freshest_replica_has_fenced_siblings_that_are_not_ahead() {
+    let rows =
+        [(true, "4:offset=1 4:failed, 4:offset=1 4:foreign"), (false, "-4:answered, -4:fenced, 4:offset=1, stopping")];
+    check("me=3 electing 4:answered 4:fenced 4:eligible", &rows, |view, _, _| view.is_freshest());
+}
+
+#[test]
+fn a_sibling_that_was_lost_with_the_primary_is_awaited() {
+    let rows = [(false, ""), (true, "0:heard, 4:failed=30000, 4:crashed")];
+    check("me=3 electing ack_replicas 4:failed", &rows, |view, _, _| view.is_freshest());
+}
+
+#[test]
+fn acknowledgements_count_only_without_a_fence() {
+    let rows = [
+        (true, "@lifting 4:answered, @lifting @after=30001, @lifting 34:follows=1"),
+        (false, "me=0, 0:failed, no_failover, forced, @lifting, @lifting 4:answered 4:fenced"),
+    ];
+    check("me=3", &rows, |view, bus, facts| {
+        let mut failover = failover_of(view, facts);
+        failover.advance(view, bus, facts.now());
+        failover.acknowledgements_count(view)
+    });
+}
+
+#[test]
+fn siblings_are_polled_only_while_their_replies_are_needed() {
+    let rows = [
+        (["4", "4"], ""),
+        (["4", ""], "4:fenced, 0:failed=15001, -0:failed @lifting"),
+        (["", ""], "-electing, -strict, -0:failed"),
+    ];
+    check("me=3 electing strict 0:failed", &rows, |view, bus, facts| {
+        failover_of(view, facts).poll_siblings(view, bus, NOW);
+        [MessageKind::Ping, MessageKind::Fail].map(|kind| sent(view, kind))
+    });
+}
+
+#[test]
+fn the_primary_is_asked_to_pause_until_it_has_paused() {
+    let rows = [("0", ""), ("", "-@coordinated, @from=0")];
+    check("me=3 @coordinated @from=1", &rows, |view, bus, facts| {
+        let mut failover = failover_of(view, facts);
+        let mut header = facts.header(view);
+        header.message_flags.paused = true;
+        failover.header_received(view, facts.node("@from"), &header);
+        (0..3).for_each(|node| failover.request_pause(view, bus, NodeIx(node)));
+        sent(view, MessageKind::ManualFailoverStart)
+    });
+}
+
+#[test]
+fn an_invitation_does_not_restart_a_failover_that_can_succeed() {
+    let rows = [("0", "@coordinated"), ("", "forced, @invited")];
+    check("me=3", &rows, |view, bus, facts| {
+        failover_of(view, facts).take_over(view, bus, NodeIx(0), NOW);
+        sent(view, MessageKind::Ping)
+    });
+}
+
+#[test]
+fn only_a_connected_and_idle_replica_accepts_a_step_down() {
+    let rows = [(true, ""), (false, "-link_up, stopping, 0:crashed, manual")];
+    check("me=3 link_up", &rows, |view, _, _| view.accept_step_down(NodeIx(0)));
+}

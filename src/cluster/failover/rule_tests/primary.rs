@@ -1,0 +1,193 @@
+//! A primary that restarts, pauses, steps down or may have been replaced.
+
+use super::*;
+use crate::Cluster;
+use crate::failover::comparison::Comparison;
+use crate::failover::doubt::{Absence, Doubt, Outcome};
+use crate::failover::step_down::StepDown;
+use crate::view::dataset::Loaded;
+
+fn loaded(facts: &Facts) -> Loaded<'static> {
+    match facts.text("@files") {
+        Some("complete") => Loaded::Log(None),
+        Some("log") => Loaded::Log(Some(5)),
+        Some("snapshot") => Loaded::Snapshot("", 5),
+        _ => Loaded::Nothing,
+    }
+}
+
+/// Returns the number of 500 ms ticks that a startup takes, or `None` if it takes too long.
+fn startup_ticks(view: &mut View, bus: &mut Bus, facts: &Facts) -> Option<u64> {
+    let mut failover = Failover { startup_wait_ms: Some(facts.get("@limit")), ..Failover::default() };
+    failover.compare(view, bus, loaded(facts), NOW);
+    (0..40).find(|tick| {
+        failover.advance(view, bus, after(500 * tick));
+        facts.advance(view);
+        !view.report().is_loading
+    })
+}
+
+#[test]
+fn only_an_own_log_makes_a_comparison_unnecessary() {
+    let rows = [
+        (Some(Files::Stale), "saved, @files=snapshot, @files=log stale"),
+        (Some(Files::Saved), "@files=snapshot saved"),
+        (Some(Files::Log), "@files=log strict, @files=log ack_replicas"),
+        (None, "@files=log, @files=complete strict"),
+    ];
+    check("", &rows, |view, _, facts| Comparison::begin(view, loaded(facts), NOW).map(|_| view.tenure.files()));
+}
+
+#[test]
+fn a_silent_member_is_awaited_as_long_as_it_may_matter() {
+    let rows = [
+        (Some(10), "-3:unlinked 3:loading, -3:unlinked 3:suspected, 4:term, 4:stream strict, 3:stream"),
+        (Some(10), "-3:unlinked 1:predecessor, 1:predecessor 4:stream 4:term=0, @files=log strict"),
+        (Some(5), "4:stream, 4:eligible, 4:foreign, 4:stream strict 3:failed, @files=snapshot saved"),
+        (Some(2), "4:stream 3:crashed"),
+        (Some(0), "-3:unlinked, 3:no_failover, 0:empty"),
+    ];
+    check("@limit=5000 3:unlinked", &rows, startup_ticks);
+}
+
+#[test]
+fn a_snapshot_of_the_last_term_waits_for_replicas_but_not_for_predecessors() {
+    let rows = [(false, ""), (true, "3:unlinked")];
+    check("1:predecessor", &rows, |view, bus, _| {
+        let id = format!("{:014}{}", 0, view.label().unwrap());
+        Comparison::begin(view, Loaded::Snapshot(&id, 5), NOW).unwrap().poll(view, bus, None, after(3000))
+    });
+}
+
+#[test]
+fn a_member_that_is_ahead_has_a_limited_time_to_take_over() {
+    let rows = [
+        (Some(21), "1:unlinked"),
+        (Some(12), "3:foreign, 3:foreign 12:unlinked"),
+        (Some(11), ">3:offset=0"),
+        (Some(0), "@limit=0, 3:foreign @files=snapshot saved"),
+        (None, "12:unlinked"),
+    ];
+    check("@limit=5000 3:stream 3:offset=9", &rows, startup_ticks);
+}
+
+#[test]
+fn voters_are_asked_only_about_a_slow_replica() {
+    let rows = [("12", ""), ("", "34:answered, >current=1")];
+    check("", &rows, |view, bus, facts| {
+        let mut doubt = Doubt::since(0);
+        doubt.ask(view, bus, NOW);
+        facts.advance(view);
+        doubt.ask(view, bus, NOW);
+        sent(view, MessageKind::Ping)
+    });
+}
+
+#[test]
+fn a_winner_is_unannounced_only_if_it_cannot_be_serving() {
+    let rows = [
+        (Outcome::Unannounced, "3:answered 3:candidate, 12:empty 3:crashed"),
+        (Outcome::NoWinner, "3:answered, -current"),
+        (Outcome::Unknown, "3:silent=1000, -12:inbound 3:crashed, -12:inbound -current, >current=2, 12:empty"),
+        (Outcome::Unknown, "-124:answered 4:answered"),
+    ];
+    check("current=1 124:answered 12:inbound 3:silent=1001", &rows, |view, bus, facts| {
+        let mut doubt = Doubt::since(0);
+        doubt.ask(view, bus, NOW);
+        facts.advance(view);
+        doubt.outcome(view, NOW)
+    });
+}
+
+#[test]
+fn a_primary_outbids_an_unannounced_winner_once_it_is_back() {
+    let rows = [(2, ""), (0, "@after=4999, -rejoining, 0:empty, @blocked, 3:answered, 3:answered >3:candidate")];
+    check("rejoining 124:answered 12:inbound 3:silent=1001 @after=5000", &rows, |view, bus, facts| {
+        let mut absence = Absence::new(view);
+        view.raise_current_epoch(1);
+        absence.tick(view, bus, true, NOW);
+        absence.tick(view, bus, !facts.has("@blocked"), facts.now());
+        facts.advance(view);
+        absence.tick(view, bus, !facts.has("@blocked"), facts.now());
+        view.myself().config_epoch()
+    });
+}
+
+#[test]
+fn a_reported_pause_ends_only_when_no_replica_can_have_won() {
+    let rows = [(true, ""), (false, "->paused, 3:offset=1, 3:answered, 3:failed, @after=35001")];
+    check(">paused 124:answered 12:inbound @after=5001", &rows, |view, bus, facts| {
+        let mut failover = Failover::default();
+        failover.manual.accept(view, NodeIx(3), NOW);
+        facts.advance(view);
+        failover.tick(view, bus, NOW);
+        view.raise_current_epoch(1);
+        (0..2).for_each(|_| failover.tick(view, bus, facts.now()));
+        failover.manual.is_overdue(facts.now())
+    });
+}
+
+#[test]
+fn a_primary_announces_a_new_term_once() {
+    let rows = [("3", ""), ("", "0:empty")];
+    check("3:term", &rows, |view, bus, _| {
+        let mut failover = Failover::default();
+        view.begin_term();
+        (0..2).for_each(|_| failover.tick(view, bus, NOW));
+        sent(view, MessageKind::Pong)
+    });
+}
+
+#[test]
+fn a_step_down_asks_one_replica_at_a_time() {
+    let rows = [
+        ([Some(vec![3]), Some(vec![4])], ""),
+        ([Some(vec![4]), Some(vec![3])], "4:offset=1, 3:no_failover"),
+        ([Some(vec![3]), Some(vec![])], "@after=999, @accepted, >0:empty @after=199"),
+        ([Some(vec![3]), None], "@after=5000, 4:unlinked, >34:unlinked @after=1, >0:empty @after=200"),
+        ([None, None], "0:empty"),
+    ];
+    check("@after=1000", &rows, |view, bus, facts| {
+        let cluster = &mut Cluster::assemble(std::mem::take(view), bus.random.clone()).unwrap();
+        let mut step_down = StepDown::default();
+        let first = step_down.advance(cluster, NOW);
+        facts.advance(&mut cluster.view);
+        if facts.has("@accepted") {
+            cluster.failover.manual.accept(&mut cluster.view, NodeIx(3), NOW);
+        }
+        step_down.advance(cluster, NOW);
+        let asked = |action: &Action| match action {
+            Action::Send(link, packet) if packet.body == Body::StepDown => Some(link.0),
+            _ => None,
+        };
+        [first, step_down.advance(cluster, facts.now())]
+            .map(|actions| Some(Vec::from_iter(actions?.iter().filter_map(asked))))
+    });
+}
+
+#[test]
+fn a_primary_with_replicas_saves_a_change_of_its_files() {
+    let rows = [(true, "me=1 2:predecessor"), (false, "stale, me=1, 0:follows=1")];
+    check("", &rows, |view, _, _| {
+        view.record_files(Files::Stale);
+        view.pending.save
+    });
+}
+
+#[test]
+fn predecessors_are_the_replaced_primaries_of_the_shard() {
+    let rows = [(1, "1:empty, 1:shard=0"), (2, "4:primary")];
+    check("me=3 34:shard=0", &rows, |view, _, _| {
+        view.succeed(NodeIx(0));
+        view.tenure.predecessors().len()
+    });
+}
+
+#[test]
+fn a_predecessor_is_forgotten_once_it_has_another_role() {
+    let rows = [(1, ""), (0, "@follows=0, -1:empty, @slots=")];
+    check("1:predecessor 1:empty @from=1", &rows, |view, _, facts| {
+        view.release_predecessor(NodeIx(1), &facts.header(view));
+        view.tenure.predecessors().len()
+    });
+}

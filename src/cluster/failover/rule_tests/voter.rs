@@ -1,0 +1,108 @@
+//! Votes and lease grants.
+
+use super::*;
+use crate::failover::vote::{Denial, Voter};
+
+/// Returns a voter that has voted for node 3 to replace node 0 in epoch 1.
+fn voter_with_ballot() -> Voter {
+    let facts = Facts::parse("me=1 current=1 @from=3 @forced", "");
+    let mut voter = Voter::default();
+    assert_eq!(vote(&mut voter, &mut facts.view(), &facts), Ok(()));
+    voter
+}
+
+fn vote(voter: &mut Voter, view: &mut View, facts: &Facts) -> Result<(), Denial> {
+    let mut header = facts.header(view);
+    if facts.has("@automatic") {
+        header.flags = header.flags.with(NodeFlags::PRIMARY_FAILED);
+    }
+    let result = voter.vote(view, &Lease::default(), facts.node("@from"), &header, facts.now());
+    voter.check_invariants();
+    result
+}
+
+#[test]
+fn each_denial_has_its_cause() {
+    let rows = [
+        (Ok(()), "-0:failed @forced, 0:promised=5 0:crashed, 0:replied=1 @forced, 0:replied=1 @after=15001"),
+        (Err(Denial::NoVoter), "1:empty"),
+        (Err(Denial::RoleUnconfirmed), "rejoining"),
+        (Err(Denial::AlreadyVoted(0)), "-current"),
+        (Err(Denial::CandidateIsPrimary), "3:primary"),
+        (Err(Denial::PrimaryIsUp), "-0:failed"),
+        (Err(Denial::Leased(5)), "0:promised=5, 0:promised=5 0:crashed slow_detection"),
+        (Err(Denial::NotFreshest), "0:crashed 0:strict, 0:crashed 3:strict"),
+        (Err(Denial::NotInSync), "0:replied=1, 0:replied=1 @forced @automatic, 3:missed_restart"),
+        (Err(Denial::NoLink), "3:unlinked"),
+    ];
+    check("me=1 current=1 0:failed 0:replied @from=3", &rows, |view, _, facts| {
+        vote(&mut Voter::default(), view, facts)
+    });
+}
+
+#[test]
+fn a_fenced_sibling_that_is_ahead_refutes_a_candidate() {
+    let rows = [(false, ""), (true, "-4:eligible, -4:fenced, -4:offset")];
+    check("me=1 3:strict 3:freshest 3:eligible 4:eligible 4:fenced 4:offset=1", &rows, |view, _, _| {
+        crate::failover::eligibility::may_be_freshest(view, NodeIx(3), NodeIx(0))
+    });
+}
+
+#[test]
+fn a_recent_vote_excludes_other_replicas_of_that_primary() {
+    let rows = [(Err(Denial::VotedForAnother(30_000)), ""), (Ok(()), "@from=3, @after=30000, 0:epoch=2, 4:follows=2")];
+    check("me=1 current=3 @from=4 @forced @epoch=2", &rows, |view, _, facts| {
+        vote(&mut voter_with_ballot(), view, facts)
+    });
+}
+
+#[test]
+fn a_vote_is_released_when_its_candidate_withdraws() {
+    let rows = [(7, ""), (0, "3:candidate, @from=4, @follows=2, @delayed")];
+    check("me=1 current=1 @from=3 @stamp=7", &rows, |view, _, facts| {
+        let mut voter = voter_with_ballot();
+        let header = facts.header(view);
+        voter.release_ballots(&header);
+        voter.grant_lease(view, NodeIx(0), &header, NOW)
+    });
+}
+
+#[test]
+fn a_lease_is_granted_and_promised_only_to_an_unchallenged_primary() {
+    let rows = [
+        ((7, true), "@down, @slots=02 0:epoch=1, @from=0 0:epoch=1, @from=0 @after=30000, me=3 2:lapses"),
+        ((7, false), "me=3"),
+        ((0, false), "@from=0, 2:empty, 2:failed, @down @slots=02 0:epoch=1"),
+    ];
+    check("me=1 @from=2 @stamp=7", &rows, |view, _, facts| {
+        let primary = facts.node("@from");
+        let stamp = voter_with_ballot().grant_lease(view, primary, &facts.header(view), facts.now());
+        (stamp, view.nodes[primary].lease.promised_until > 0)
+    });
+}
+
+#[test]
+fn a_deferred_request_is_taken_only_while_it_is_valid() {
+    let rows = [
+        (true, "3:foreign, 4:offset=1 4:failed, @forced @automatic -0:failed 0:unlinked"),
+        (false, "@wait=15000, >current=2, -3:candidate, 4:offset=1, >0:recovered 0:unlinked"),
+        (false, "@forced @automatic -0:failed"),
+    ];
+    check("me=1 current=1 0:failed 0:silent @from=3 3:candidate @wait=15001", &rows, |view, _, facts| {
+        let mut voter = Voter::default();
+        assert_eq!(vote(&mut voter, view, facts), Err(Denial::NotInSync));
+        facts.advance(view);
+        voter.take_deferred(view, after(facts.get("@wait"))).is_some()
+    });
+}
+
+#[test]
+fn a_deferred_vote_is_sent_after_the_node_timeout() {
+    let rows = [("", ""), ("3", "@after=15001")];
+    check("me=1 current=1 0:failed @from=3 3:candidate", &rows, |view, bus, facts| {
+        let mut failover = Failover::default();
+        failover.auth_requested(view, bus, &Lease::default(), NodeIx(3), &facts.header(view), NOW);
+        failover.vote_deferred(view, bus, &Lease::default(), facts.now());
+        sent(view, MessageKind::FailoverAuthAck)
+    });
+}
