@@ -10,7 +10,7 @@ use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::{Phase, SlotMap, slots_in};
 use super::view::View;
-use super::view::tenure::Files;
+use super::view::tenure::{Files, Tenure};
 use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
 use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;
@@ -38,7 +38,7 @@ impl Cluster {
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
         let mut view = View::restore(options, nodes, me, slots, epochs);
         view.own.is_strict = conf.is_strict;
-        view.tenure = tenure;
+        view.tenure = tenure.unwrap_or_else(|| Tenure::unrecorded(view.myself().config_epoch()));
         if view.myself().is_replica() {
             view.record_files(Files::Stale);
         }

@@ -165,8 +165,8 @@ impl NodesConf {
         NodesConf::parse_with_tenure(text).map(|(conf, _)| conf)
     }
 
-    pub(crate) fn parse_with_tenure(text: &str) -> Result<(NodesConf, Tenure), Corrupt> {
-        let mut tenure = Tenure::default();
+    pub(crate) fn parse_with_tenure(text: &str) -> Result<(NodesConf, Option<Tenure>), Corrupt> {
+        let mut tenure = None;
         let mut conf = NodesConf::default();
         for (index, line) in text.lines().enumerate() {
             conf.parse_line(line, &mut tenure).map_err(|problem| Corrupt { line: Some(index + 1), problem })?;
@@ -174,7 +174,7 @@ impl NodesConf {
         Ok((conf, tenure))
     }
 
-    fn parse_line(&mut self, line: &str, tenure: &mut Tenure) -> Result<(), Problem> {
+    fn parse_line(&mut self, line: &str, tenure: &mut Option<Tenure>) -> Result<(), Problem> {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let Some(first) = fields.first() else { return Ok(()) };
         if first.eq_ignore_ascii_case("vars") {
@@ -189,7 +189,7 @@ impl NodesConf {
         Ok(())
     }
 
-    fn parse_vars(&mut self, fields: &[&str], tenure: &mut Tenure) -> Result<(), Problem> {
+    fn parse_vars(&mut self, fields: &[&str], tenure: &mut Option<Tenure>) -> Result<(), Problem> {
         let (pairs, rest) = fields.as_chunks::<2>();
         if !rest.is_empty() {
             return Err(Problem::OddVars);
@@ -203,7 +203,7 @@ impl NodesConf {
                 DISCLAIMED => self.disclaimed = parse_ranges(value)?,
                 SHARD => self.shard = Some(node_id(value)?),
                 LAYOUT => self.layout = Some(value.to_string()),
-                TENURE => *tenure = Tenure::parse(value).ok_or(Problem::OddVars)?,
+                TENURE => *tenure = Some(Tenure::parse(value).ok_or(Problem::OddVars)?),
                 STRICT => self.is_strict = value != &"0",
                 _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }

@@ -119,6 +119,7 @@ impl View {
     /// Changes this node's ID and resets its epochs. Both happen together, because the epochs of one ID must never decrease.
     pub fn reset_identity(&mut self, id: NodeId) {
         self.epochs = Epochs::default();
+        self.tenure = Tenure::default();
         self.myself_mut().reset_epoch();
         self.nodes.rename(self.me, id);
         self.set_shard(id);

@@ -225,3 +225,30 @@ fn a_restarted_primary_outbids_only_a_winner_that_cannot_be_serving() {
         assert!(all_agree(network, owner), "{is_announced} {is_voter_silent}");
     }
 }
+
+#[test]
+fn an_upgraded_successor_does_not_yield_to_its_former_primary() {
+    let network = &mut three_shards(Options { ack_replicas: 1, ..Options::default() });
+    network.set(0, Machine::Dead);
+    network.run_until(5000, |network| all_agree(network, 3));
+    network.set(3, Machine::Dead);
+    for (member, offset) in [(0, 100), (3, 200)] {
+        let saved = &mut network.members[member].saved;
+        saved.truncate(saved.find(" tenure").unwrap());
+        restart(network, member, Loaded::Log(Some(offset)));
+        network.run(300);
+    }
+    let [old, new] = [0, 3].map(|member| cluster(network, member).view.tenure.term());
+    assert!(old < new, "{old} {new}");
+    restart(network, 3, Loaded::Log(Some(200)));
+    assert!(!waits_after(network, 3, 3000) && all_agree(network, 3));
+}
+
+#[test]
+fn a_hard_reset_restarts_the_terms_with_the_epochs() {
+    let network = &mut three_shards(Options::default());
+    network.reply_to(3, "CLUSTER FAILOVER TAKEOVER");
+    assert_eq!(cluster(network, 3).view.tenure.predecessors().len(), 1);
+    assert_eq!(network.reply_to(3, "CLUSTER RESET HARD"), "+OK|");
+    assert_eq!(cluster(network, 3).view.tenure, Default::default());
+}

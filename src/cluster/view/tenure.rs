@@ -40,6 +40,11 @@ pub struct Tenure {
 }
 
 impl Tenure {
+    /// Returns the tenure for a nodes.conf that has none. Its config epoch still orders the primaries of a shard.
+    pub fn unrecorded(config_epoch: u64) -> Tenure {
+        Tenure { term: Term::elected(config_epoch), ..Tenure::default() }
+    }
+
     /// Parses `TERM,FILES[,PREDECESSOR...]`.
     pub fn parse(text: &str) -> Option<Tenure> {
         let mut fields = text.split(',');
