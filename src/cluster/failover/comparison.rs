@@ -5,8 +5,8 @@
 //! primaries that it replaced, and their replicas. If one is ahead (`succession.rs`), the primary sends it TAKE_OVER, which starts a
 //! manual failover.
 //!
-//! A member that does not answer is awaited briefly if it is unlikely to matter, and otherwise for `cluster-startup-wait`. That time
-//! restarts while a member is ahead and no majority is reachable: without one, neither node could serve.
+//! A member that does not answer is awaited briefly if it is unlikely to matter, and otherwise for `cluster-startup-wait`. In a strict
+//! shard, that time restarts while a member is ahead and no majority is reachable, because confirmed writes are at stake.
 
 use super::succession::{self, Member, Restarted};
 use crate::gossip::Bus;
@@ -36,8 +36,8 @@ pub struct Comparison {
     /// The members that did not take over in time.
     passed_over: Vec<NodeId>,
     began: Now,
-    /// When a member was first seen to be ahead while a majority was reachable.
-    ahead_since: Option<Now>,
+    /// The member that should take over, and since when.
+    chosen: Option<(NodeId, Now)>,
     requested: Option<Now>,
     next_log_ms: u64,
 }
@@ -64,7 +64,7 @@ impl Comparison {
             predecessors,
             passed_over: Vec::new(),
             began: now,
-            ahead_since: None,
+            chosen: None,
             requested: None,
             next_log_ms,
         })
@@ -116,12 +116,14 @@ impl Comparison {
         let node = &view.nodes[successor];
         let position = view.position_at(successor, node.replication_offset);
         let is_stuck = !reaches_majority(view) && !node.is_foreign();
-        let since = *self.ahead_since.insert(self.ahead_since.filter(|_| !is_stuck).unwrap_or(now));
+        let keeps_waiting = is_stuck && view.is_in_strict_shard();
+        self.chosen.take_if(|(id, _)| *id != node.id || keeps_waiting);
+        let (_, since) = *self.chosen.get_or_insert((node.id, now));
         if now.since(since) > limit_ms.max(2 * COLLECT_TIMEOUT_MS) {
             if !self.may_be_electing(view, now) {
                 log::warn!("Replica {node} did not take over: continuing without its data.");
                 self.passed_over.push(node.id);
-                self.ahead_since = None;
+
                 self.requested = None;
             }
             return;

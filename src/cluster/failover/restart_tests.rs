@@ -151,3 +151,13 @@ fn the_next_replica_is_asked_if_the_best_does_not_take_over() {
     restart_at(&mut network, 0, 0);
     network.run_until(11_000, |network| all_agree(network, 6));
 }
+
+#[test]
+fn by_default_the_wait_for_a_majority_is_bounded() {
+    let mut network = three_shards(Options { node_timeout_ms: 2000, ..Options::default() });
+    (1..3).for_each(|member| network.set(member, Machine::Dead));
+    restart_at(&mut network, 0, 99);
+    network.run(4000);
+    assert!(network.members[0].cluster.compares_data());
+    network.run_until(5500, |network| !network.members[0].cluster.compares_data());
+}
