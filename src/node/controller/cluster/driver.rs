@@ -160,7 +160,9 @@ impl ClusterDriver {
         });
         self.unsaved = self.unsaved.max(wanted.max());
         let is_saved = self.unsaved.is_none() && self.saving.is_none();
-        let has_gain = !is_saved && Claim::of(&self.cluster).exceeds(&self.written_claim);
+        // A packet can precede the change that the same call made.
+        let exceeds = |claim: &Claim| claim.exceeds(&self.written_claim);
+        let has_gain = !is_saved && (exceeds(&self.queued_claim) || exceeds(&Claim::of(&self.cluster)));
         self.lists.push_back(ActionList {
             number: self.last,
             queued_at: now().mono_ms,
