@@ -229,7 +229,8 @@ impl Failover {
     /// Returns whether this replica's acknowledgements can confirm writes under `ack-policy`.
     pub fn acknowledgements_count(&self, view: &View) -> bool {
         let is_fenced = view.is_fenced() || self.fence.is_lifting();
-        view.myself().replicaof().is_some() && Evidence::own(view).is_enabled && !is_fenced && !view.own.force_ack
+        let may_stand = Evidence::own(view).is_enabled && !view.dataset.is_stopping();
+        view.myself().replicaof().is_some() && may_stand && !is_fenced && !view.own.force_ack
     }
 
     /// Pings the primary's other replicas for their offsets, and to learn whether they are fenced (have marked the primary FAIL).

@@ -73,6 +73,7 @@ fn a_stopping_replica_starts_no_election() {
     let network = &mut three_shards(Options::default());
     cluster(network, 3).data_status(DataStatus { is_stopping: true, ..DataStatus::default() });
     assert!(network.reply_to(3, "CLUSTER FAILOVER TAKEOVER").contains("shutting down"));
+    assert!(!cluster(network, 3).acks_as_eligible());
     let view = &cluster(network, 3).view;
     assert!(!view.is_eligible() && !view.accept_step_down(view.shard_of(view.me())));
     network.set(0, Machine::Dead);
