@@ -289,7 +289,7 @@ impl SpoolFile {
             None => load_file(&self.file, plan, settings, &mut progress)?.0,
         };
         let path = self.wanted.upgrade().and_then(|wanted| lock(&wanted).base_path.take());
-        let base = path.map(|path| ReceivedBase::link(&self.spool.unfinished, path)).transpose().map_err(unwritable)?;
+        let base = path.map(|path| ReceivedBase::copy(&self.spool.unfinished, path)).transpose().map_err(unwritable)?;
         progress(size)?;
         if let Some(wanted) = self.wanted.upgrade() {
             lock(&wanted).base = base;

@@ -18,11 +18,13 @@ impl ReceivedBase {
         ReceivedBase { path, signature: [0; 9] }
     }
 
-    /// Gives a complete snapshot a second name, or copies it if the file system has no hard links.
-    pub fn link(snapshot: &Path, path: PathBuf) -> io::Result<ReceivedBase> {
+    /// Copies a complete snapshot. A hard link is the last resort for a full disk, because overwriting the RDB file in place would
+    /// then change the AOF.
+    pub fn copy(snapshot: &Path, path: PathBuf) -> io::Result<ReceivedBase> {
         let base = ReceivedBase::at(path);
-        if fs::hard_link(snapshot, &base.path).is_err() {
-            fs::copy(snapshot, &base.path)?;
+        if let Err(error) = copy_file(snapshot, &base.path) {
+            _ = fs::remove_file(&base.path);
+            fs::hard_link(snapshot, &base.path).map_err(|_| error)?;
         }
         base.finish()
     }
@@ -57,4 +59,10 @@ impl Drop for ReceivedBase {
             _ = unpinned::spawn_light("freeing", move || _ = fs::remove_file(path));
         }
     }
+}
+
+/// Copies with plain reads and writes, which the simulator supports.
+fn copy_file(from: &Path, to: &Path) -> io::Result<u64> {
+    let source: &mut dyn Read = &mut File::open(from)?;
+    io::copy(&mut io::BufReader::with_capacity(1 << 20, source), &mut File::create(to)?)
 }

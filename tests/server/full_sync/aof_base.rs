@@ -23,6 +23,7 @@ fn a_promoted_replica_restarts_with_the_synchronized_data() {
         replica.follow(&primary);
         ok(&replica, "REPLICAOF NO ONE");
         ok(&replica, "SET later 1");
+        std::fs::write(replica.folder().join("dump.rdb"), "overwritten in place").unwrap();
         crash_and_restart(&mut replica);
         assert_eq!(replica.connect().run("DBSIZE").int(), 1001, "{mode} {preamble}");
     }
