@@ -223,7 +223,7 @@ pub(super) const OWN_FIELDS: &[Field] = &[
         .named("coreslot_rollbacks_total"),
     counter("rollbacks_unsaved", "Rollbacks that left no file.").named("coreslot_rollbacks_unsaved_total"),
     gauge("rollback_files", "Rollback files on disk.").named("coreslot_rollback_files"),
-    gauge("rollback_bytes", "Size of the rollback files.").named("coreslot_rollback_bytes"),
+    gauge("rollback_bytes", "Size of the rollback files, in bytes.").named("coreslot_rollback_bytes"),
     counter("replica_apply_errors", "Writes from the primary that this replica failed to apply.")
         .named("coreslot_replica_apply_errors_total"),
     gauge("proxy_links", "Open connections from the proxy to nodes.").named("coreslot_proxy_links"),
