@@ -35,7 +35,9 @@ fn run_child(seed: u64, is_tracing: bool) -> String {
     let mut output = Vec::new();
     child.stdout.take().unwrap().read_to_end(&mut output).unwrap();
     let (status, output) = (child.wait().unwrap(), String::from_utf8_lossy(&output));
-    if status.code().is_some() { output.into_owned() } else { format!("{output}{FAILED} {status}\n") }
+    // On a busy machine, the test harness adds this line from a real thread.
+    let output = output.replace(&format!("test {TEST} has been running for over 60 seconds\n"), "");
+    if status.code().is_some() { output } else { format!("{output}{FAILED} {status}\n") }
 }
 
 /// Parses a child's output. If the seed passed, returns the fingerprint (a hash of all scheduling decisions), the simulated time

@@ -66,7 +66,8 @@ fn a_member_that_is_ahead_has_a_limited_time_to_take_over() {
         (Some(12), "3:foreign, 3:foreign 12:unlinked"),
         (Some(11), ">3:offset=0"),
         (Some(0), "@limit=0, 3:foreign @files=snapshot saved"),
-        (None, "12:unlinked"),
+        (Some(21), "12:unlinked"),
+        (None, "12:unlinked strict"),
     ];
     check("@limit=5000 3:stream 3:offset=9", &rows, startup_ticks);
 }

@@ -71,7 +71,8 @@ impl Controller {
     /// Installs the snapshot received from the primary. Postpones this while DEBUG RELOAD or DEBUG LOADAOF is loading, because
     /// that load would overwrite the snapshot with the old data.
     pub(crate) fn install_full_sync(&mut self, outgoing: &mut Outgoing) {
-        if !(self.loading.is_reloading() && self.loading.is_loading())
+        let is_reloading = self.loading.is_reloading() && self.loading.is_loading();
+        if !is_reloading
             && !self.rollbacks.is_saving()
             && self.full_sync.install(&mut self.rdb, &mut self.cores, outgoing)
         {
