@@ -114,9 +114,11 @@ impl Absence {
             return;
         }
         let doubt = self.doubt.get_or_insert(Doubt::since(self.epoch));
+        // A lease ends the rejoin delay early. No newer claim is outstanding once every voter has answered.
+        let is_confirmed = view.state.is_role_confirmed(view.options(), now) && doubt.silent_voters(view).count() == 0;
         match doubt.outcome(view, now) {
             Outcome::NoWinner if is_back => {}
-            Outcome::Unannounced if is_back && may_outbid => outbid(view),
+            Outcome::Unannounced if (is_back || is_confirmed) && may_outbid => outbid(view),
             _ if doubt.has_cause(view) => return doubt.ask(view, bus, now),
             _ => return,
         }

@@ -253,3 +253,17 @@ fn a_hard_reset_restarts_the_terms_with_the_epochs() {
     assert_eq!(network.reply_to(3, "CLUSTER RESET HARD"), "+OK|");
     assert_eq!(cluster(network, 3).view.tenure, Default::default());
 }
+
+#[test]
+fn a_primary_that_rejoins_with_a_lease_outbids_at_once() {
+    let network = &mut three_shards(Options { node_timeout_ms: 3000, ..Options::default() });
+    network.set(0, Machine::Isolated);
+    network.run_until(8000, |network| network.members[1].cluster.view.epochs().last_vote() > 0);
+    network.set(3, Machine::Isolated);
+    network.run(7000);
+    network.set(0, Machine::Up);
+    network.run_until(8000, |network| !network.members[0].cluster.is_down());
+    let won = cluster(network, 3).own_claim().0;
+    assert!(is_primary(network, 3));
+    network.run_until(1500, |network| network.members[0].cluster.own_claim().0 > won);
+}
