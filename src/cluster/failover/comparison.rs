@@ -6,7 +6,7 @@
 //! manual failover.
 //!
 //! A member that does not answer is awaited briefly if it is unlikely to matter, and otherwise for `cluster-startup-wait`. In a strict
-//! shard, that time restarts while a member is ahead and no majority is reachable, because confirmed writes are at stake.
+//! shard, a member that is known to be ahead is awaited without limit, because confirmed writes are at stake.
 
 use super::succession::{self, Member, Restarted};
 use crate::gossip::Bus;
@@ -115,8 +115,7 @@ impl Comparison {
     fn hand_over(&mut self, view: &mut View, bus: &mut Bus, successor: NodeIx, limit_ms: u64, now: Now) {
         let node = &view.nodes[successor];
         let position = view.position_at(successor, node.replication_offset);
-        let is_stuck = !reaches_majority(view) && !node.is_foreign();
-        let keeps_waiting = is_stuck && view.is_in_strict_shard();
+        let keeps_waiting = view.is_in_strict_shard() && !node.is_foreign();
         self.chosen.take_if(|(id, _)| *id != node.id || keeps_waiting);
         let (_, since) = *self.chosen.get_or_insert((node.id, now));
         if now.since(since) > limit_ms.max(2 * COLLECT_TIMEOUT_MS) {
@@ -132,9 +131,11 @@ impl Comparison {
             self.log(format_args!("Replica {node} is ahead ({position}). Run CLUSTER FAILOVER FORCE on it"), now);
             return;
         }
-        if is_stuck {
-            self.log(format_args!("Replica {node} is ahead, and needs a majority of the primaries. Start them"), now);
-        }
+        let advice = match reaches_majority(view) {
+            true => "has not taken over. Check its log",
+            false => "needs a majority of the primaries. Start them",
+        };
+        self.log(format_args!("Replica {node} is ahead, but {advice}"), now);
         if self.requested.is_none() {
             log::warn!("Replica {node} is ahead ({position}): requesting a failover.");
         }

@@ -63,11 +63,11 @@ fn a_snapshot_of_the_last_term_waits_for_replicas_but_not_for_predecessors() {
 fn a_member_that_is_ahead_has_a_limited_time_to_take_over() {
     let rows = [
         (Some(21), "1:unlinked"),
-        (Some(12), "3:foreign, 3:foreign 12:unlinked"),
+        (Some(12), "3:foreign, 3:foreign strict 4:failed"),
         (Some(11), ">3:offset=0"),
         (Some(0), "@limit=0, 3:foreign @files=snapshot saved"),
         (Some(21), "12:unlinked"),
-        (None, "12:unlinked strict"),
+        (None, "strict, 12:unlinked strict"),
     ];
     check("@limit=5000 3:stream 3:offset=9", &rows, startup_ticks);
 }
