@@ -129,6 +129,10 @@ fn passed_over(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
     ledger.incidents.iter().filter(|it| it.node == node && covers(it, takeover)).find_map(|outage| {
         let has_timed_out = takeover.time.min(outage.end) + TICK >= outage.start + NODE_TIMEOUT;
         match outage.trouble {
+            // A bad disk that silences a primary for the node timeout takes it down, but only excuses earlier writes.
+            Trouble::Disk(_) if takeover.is_election && has_timed_out && !outage.was_replica => {
+                (since < outage.start).then_some(STAYS_DOWN)
+            }
             Trouble::BusStalled | Trouble::StreamStalled | Trouble::Disk(_) => None,
             Trouble::Down(_) | Trouble::Paused if since > outage.start => None,
             _ if !takeover.is_election => resumed_alone(ledger, takeover).filter(|_| has_timed_out),
