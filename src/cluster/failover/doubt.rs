@@ -61,7 +61,8 @@ impl Doubt {
             return Outcome::NoWinner;
         }
         let cannot_serve = |replica: NodeIx| match silent + 1 < view.quorum() {
-            true => view.nodes[replica].silence_ms(now) > STALLED_MS,
+            // Only a reply shows that it runs: other packets may have waited out a partition.
+            true => view.nodes[replica].waiting_since().is_some_and(|since| now.since(since) > STALLED_MS),
             false => silent == 0 && view.looks_crashed(replica),
         };
         if self.suspects(view).all(cannot_serve) { Outcome::Unannounced } else { Outcome::Unknown }
