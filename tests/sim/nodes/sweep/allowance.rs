@@ -133,6 +133,8 @@ fn passed_over(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
             Trouble::Disk(_) if takeover.is_election && has_timed_out && !outage.was_replica => {
                 (since < outage.start).then_some(STAYS_DOWN)
             }
+            // A replica cannot take over while its disk fails.
+            Trouble::Disk(_) if !takeover.is_election && takeover.time < outage.end => resumed_alone(ledger, takeover),
             Trouble::BusStalled | Trouble::StreamStalled | Trouble::Disk(_) => None,
             Trouble::Down(_) | Trouble::Paused if since > outage.start => None,
             _ if !takeover.is_election => resumed_alone(ledger, takeover).filter(|_| has_timed_out),
