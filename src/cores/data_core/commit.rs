@@ -2,8 +2,12 @@
 //!
 //! A reply may reveal any write that its core has made or heard of. Positions are committed in order, so one number covers them all.
 //! It accompanies each mesh message as its tag. Delaying the messages instead could deadlock the commit log.
+//!
+//! **Invariant:** a primary that knows of its replacement acknowledges no write that a hung disk has delayed. The fault sweep checks it.
 
 use super::DataCore;
+use crate::clock;
+use coreslot_base::limits;
 use coreslot_plane::message::{Message, Notice};
 use coreslot_replication::commit::{ConfirmRequest, Effort};
 
@@ -44,6 +48,24 @@ impl DataCore {
             self.unabsorbed_turns = if is_absorbed { 0 } else { self.unabsorbed_turns + 1 };
             if self.unabsorbed_turns > MAX_UNABSORBED_TURNS {
                 self.group_commit.update(|_| ());
+            }
+        }
+    }
+
+    /// Returns whether this thread's own commit took so long that a failover may be waiting in its inbox.
+    #[inline]
+    pub(super) fn was_commit_stuck(&self) -> bool {
+        self.plane.settings.cluster_enabled
+            && clock::monotonic_ns().saturating_sub(self.plane.now.mono_ns) > limits::STOP_NS
+    }
+
+    /// Closes the clients whose replies were stuck in a commit while this primary was replaced.
+    #[cold]
+    pub(super) fn drop_stuck_replies(&mut self) {
+        for client in self.reply_gate.stuck_since(self.plane.now.mono_ns.saturating_sub(limits::STOP_NS)) {
+            self.plane.output.truncated.insert(client);
+            if self.plane.clients.get(client).is_some() {
+                self.plane.close(client.index);
             }
         }
     }

@@ -15,12 +15,19 @@ impl DataCore {
     /// Sends all releasable replies, then waits according to `wait`. Completions are queued for the next turn.
     pub(super) fn flush(&mut self, mut wait: Wait) -> io::Result<()> {
         let awaited = self.awaited();
+        if self.plane.role.take_replacement() {
+            self.drop_stuck_replies();
+        }
+        let is_late = awaited > 0 && self.was_commit_stuck();
+        if is_late {
+            wait = Wait::Poll;
+        }
         // A reply must not overtake its command's mesh messages, or the client could next read stale state on another core.
-        let mesh_is_full = !self.backlog.is_empty();
-        if (mesh_is_full || self.reply_gate.must_wait(awaited)) && !self.plane.output.replies.segments.is_empty() {
+        let must_hold = !self.backlog.is_empty() || is_late;
+        if (must_hold || self.reply_gate.must_wait(awaited)) && !self.plane.output.replies.segments.is_empty() {
             self.withhold(awaited);
         }
-        while !mesh_is_full
+        while !must_hold
             && let Some(since) = self.reply_gate.oldest_ns()
             && let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns)
         {

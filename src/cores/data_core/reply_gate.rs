@@ -74,6 +74,12 @@ impl ReplyGate {
         self.replies.iter().any(|(_, out)| out.segments.iter().any(|segment| segment.client == client))
     }
 
+    /// Returns the clients whose replies have waited for a commit since before `time_ns`.
+    pub(crate) fn stuck_since(&self, time_ns: u64) -> impl Iterator<Item = ClientRef> {
+        let stuck = self.replies.iter().filter(move |(target, _)| target.position > 0 && target.since_ns < time_ns);
+        stuck.flat_map(|(_, out)| &out.segments).map(|segment| segment.client)
+    }
+
     /// Returns the number of clients whose replies cannot be released yet.
     pub(crate) fn waiting_clients(&self) -> usize {
         self.replies.iter().filter(|(target, _)| self.waits(*target, true)).map(|(_, out)| out.segments.len()).sum()

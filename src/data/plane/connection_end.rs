@@ -121,6 +121,17 @@ impl Plane {
         over && client.queue.is_empty() && (silent || client.output_bytes() == 0 && !is_guarded)
     }
 
+    /// Closes the clients whose commands were stuck on another core while this primary was cut off and replaced. Their writes are about
+    /// to be discarded, so they must not be acknowledged.
+    pub(crate) fn abandon_replies(&mut self) {
+        self.role.mark_replaced();
+        for client in self.clients.references() {
+            if self.clients.get(client).is_some_and(|it| it.has_hops() && it.waiting.is_none()) {
+                self.close(client.index);
+            }
+        }
+    }
+
     /// Closes the clients that match. Returns their IDs.
     pub(crate) fn kill_clients(&mut self, filter: &ClientFilter) -> Vec<u64> {
         let victims = self.clients.iter().filter(|client| client.matches(filter, self.now.unix_ms));

@@ -167,6 +167,7 @@ impl Plane {
             self.evict_soon();
         }
         let was_replica = self.topology.myself().is_replica();
+        let was_cut_off = self.topology.down.is_some() && self.topology.owners.contains(&self.topology.me);
         if let Some(topology) = topology {
             self.with_relay(|relay| relay.reroute(&topology));
             if adds_ports_silently(&self.topology, &topology) {
@@ -178,6 +179,9 @@ impl Plane {
         self.routes.refresh(&self.settings, &self.topology);
         if !was_replica && self.topology.myself().is_replica() {
             self.unblock_all();
+            if was_cut_off {
+                self.abandon_replies();
+            }
         }
         self.stats.retain_slots(|slot| has_slot(&self.settings, &self.topology, slot));
         self.redirect_waiting();

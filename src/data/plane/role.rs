@@ -47,6 +47,7 @@ pub struct Role {
     settings: Arc<Settings>,
     /// The latest monotonic time (ms) as of which this replica is known to have caught up.
     caught_up_at_ms: u64,
+    was_replaced: bool,
 }
 
 impl Role {
@@ -69,6 +70,17 @@ impl Role {
     /// Records that this replica had caught up at a monotonic time.
     pub fn caught_up(&mut self, at_ms: u64) {
         self.caught_up_at_ms = at_ms;
+    }
+
+    pub(crate) fn mark_replaced(&mut self) {
+        self.was_replaced = true;
+    }
+
+    /// Returns true once after this primary was cut off and replaced. The driver must drop the replies that are stuck in a commit.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_replacement(&mut self) -> bool {
+        std::mem::take(&mut self.was_replaced)
     }
 
     /// Returns whether [`admit`](Self::admit) may reject a command.
