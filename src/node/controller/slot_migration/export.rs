@@ -16,6 +16,7 @@ use coreslot_base::silence::Silence;
 use coreslot_base::simulation::Threshold;
 use coreslot_cluster::Cluster;
 use coreslot_cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
+use coreslot_cluster::now::Now;
 use coreslot_contract::audit::{self, Event};
 use coreslot_contract::log::select;
 use coreslot_contract::replica_info::snapshot_kind;
@@ -292,15 +293,21 @@ impl Export {
                 }
                 return Ok(Some(ExportEvent::Cut(self.number)));
             }
-            Stage::WaitingToPause => match (self.offered_at, cluster.check_offer(now())) {
-                // Fail the export: this node's replicas should have confirmed the planned handover by now.
-                (Some(at), Err(error)) if now().mono_ms > at + CONFIRMED_WITHIN_MS => return Err(error.to_string()),
-                (Some(_), Ok(())) if may_pause => self.try_pause(config, cores, outgoing),
-                _ => {}
-            },
+            Stage::WaitingToPause if self.is_offer_confirmed(cluster, now())? && may_pause => {
+                self.try_pause(config, cores, outgoing)
+            }
             _ => {}
         }
         Ok(None)
+    }
+
+    /// Returns whether nodes.conf and this node's replicas have the planned handover. Fails if the replicas take too long.
+    pub(super) fn is_offer_confirmed(&self, cluster: &Cluster, now: Now) -> Result<bool, String> {
+        let Some(at) = self.offered_at else { return Ok(false) };
+        match cluster.check_offer(now) {
+            Err(error) if now.mono_ms > at + CONFIRMED_WITHIN_MS => Err(error.to_string()),
+            result => Ok(result.is_ok()),
+        }
     }
 
     /// Continues after `step` of export `number` has completed, unless that export has ended since. For `Measured`, `sum` is the

@@ -1,6 +1,7 @@
-//! Tests of the export and import state machines, without a `Controller`.
+//! Tests of the export and import state machines. Only those in `controller` use a `Controller`.
 
 mod commands;
+mod controller;
 mod exports;
 mod imports;
 
@@ -57,13 +58,17 @@ fn registry() -> &'static Registry {
 
 /// Returns node `me` just after its start. `a` owns slots 0 to 9999, `b` owns the others, and `c` replicates `b`.
 fn starting(me: u8) -> Cluster {
+    starting_with(me, Options::default())
+}
+
+fn starting_with(me: u8, options: Options) -> Cluster {
     let line = |node: u8, role: &str, slots: &str| {
         let myself = if node == me { "myself," } else { "" };
         format!("{} 127.0.0.1:{node}@1{node} {myself}{role} 0 0 {node} connected{slots}\n", id(node))
     };
     let replica = line(b'c', &format!("slave {}", id(b'b')), "");
     let text = line(b'a', "master -", " 0-9999") + &line(b'b', "master -", " 10000-16383") + &replica;
-    Cluster::load(Options::default(), Xoshiro256PlusPlus::seed_from_u64(1), &text, at(0)).unwrap()
+    Cluster::load(options, Xoshiro256PlusPlus::seed_from_u64(1), &text, at(0)).unwrap()
 }
 
 fn running(me: u8) -> Cluster {

@@ -5,6 +5,7 @@ use super::super::export::{ExportResult, Stage};
 use super::*;
 use coreslot_base::ids::{CoreId, Db};
 use coreslot_base::limits::EXPORT_WINDOW;
+use coreslot_cluster::migration::replica_sync::CONFIRMED_WITHIN_MS;
 use coreslot_plane::message::replication::SnapshotPart;
 use coreslot_storage::store::Progress;
 
@@ -79,6 +80,12 @@ impl Source {
     }
 }
 
+/// Returns an export from `a` to `b` in `stage`, and the control plane of `a`.
+pub(super) fn export_at(stage: Stage) -> (Export, Cluster) {
+    let Source { export, cluster, .. } = Source::at(stage);
+    (export, cluster)
+}
+
 #[test]
 fn replies_of_the_target() {
     let it = &mut Source::at(Stage::Establishing(2));
@@ -119,6 +126,17 @@ fn a_spooled_snapshot_counts_as_sent_when_the_target_has_it() {
     assert_eq!(it.chunk(0, 1, Progress::Complete), Ok(None));
     it.receive(&syncslots(&[b"REQUEST-PAUSE"])).unwrap();
     assert_eq!(it.change(1), Ok(Some(ExportEvent::SnapshotSent)));
+}
+
+#[test]
+fn an_unconfirmed_offer_pauses_nothing_and_expires() {
+    let began = now();
+    let it = &mut Source { cluster: starting(b'b'), ..Source::at(Stage::WaitingToPause) };
+    it.cluster.offer(&slots(&[10000]), id(b'a'), now()).unwrap();
+    assert_eq!(it.export.is_offer_confirmed(&it.cluster, began), Ok(false));
+    assert!(it.export.is_offer_confirmed(&it.cluster, at(now().mono_ms + CONFIRMED_WITHIN_MS + 1)).is_err());
+    _ = it.advance();
+    assert_eq!(it.export.stage(), Stage::WaitingToPause);
 }
 
 #[test]
