@@ -1,6 +1,7 @@
 //! Loading snapshots from newer versions of Redis and Valkey. The samples were recorded by `scripts/check/record-samples`.
 
 mod compact_hashes;
+mod lineage;
 mod slot_imports;
 mod stream_state;
 
