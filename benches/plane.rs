@@ -9,29 +9,36 @@
 //! mode on one thread, each with the same load: see [`run_scaling`].
 
 use bumpalo::Bump;
-use coreslot::base::ids::{ClientRef, ClientSlot, CoreId};
-use coreslot::cluster::Cluster;
-use coreslot::cluster::options::Options;
-use coreslot::contract::settings::Settings;
-use coreslot::data::key::KeyHasher;
-use coreslot::data::plane::client::NO_SEGMENT;
-use coreslot::data::plane::memory_limit::usage::SharedState;
-use coreslot::data::plane::message::{Ends, Message, ThreadId};
-use coreslot::data::plane::registry::Registry;
-use coreslot::data::plane::{NodeFacts, Now, Plane, PlaneOptions};
-use coreslot::data::store::{Store, StoreOptions};
-use coreslot::mesh::{Endpoint, Mesh};
-use coreslot::slot::Slot;
-use coreslot::slot::owner::OwnerMap;
+use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_cluster::Cluster;
+use coreslot_cluster::options::Options;
+use coreslot_contract::settings::Settings;
+use coreslot_mesh::{Endpoint, Mesh};
+use coreslot_plane::client::NO_SEGMENT;
+use coreslot_plane::memory_limit::usage::SharedState;
+use coreslot_plane::message::{Ends, Message, ThreadId};
+use coreslot_plane::registry::Registry;
+use coreslot_plane::{NodeFacts, Now, Plane, PlaneOptions};
+use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::store::{Store, StoreOptions};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 const COMMANDS: usize = 1_000_000;
 
 /// The approximate number of keys on the remote core.
 const HOP_KEYS: u64 = 200_000;
+
+/// Set for a single scenario, whose instructions are counted. Those hardly depend on the number of keys, and callgrind is slow.
+static IS_COUNTING: OnceLock<()> = OnceLock::new();
+
+fn key_count(full: u64) -> u64 {
+    if IS_COUNTING.get().is_some() { full.min(4000) } else { full }
+}
 
 /// Returns the elapsed time, slowed about 1000-fold so that a script does not exhaust its time slice under callgrind.
 fn clock() -> u64 {
@@ -153,6 +160,7 @@ const SCENARIOS: &[(&str, &str, &str, u64)] = &[
     ("get_half_busy_hop", "SET K V", "GET K", HOP_KEYS),
     ("get_half_hop", "SET K V", "GET K", HOP_KEYS),
     ("set_half_hop", "SET K V", "SET K V", HOP_KEYS),
+    ("mget10_half_hop", "SET K V", "MGET R R R R R R R R R R", HOP_KEYS),
 ];
 
 /// The commands of the `xreadgroup` scenario. They first rewind the consumer group, so that every read can return the same
@@ -173,7 +181,7 @@ fn command(template: &str, key: u64, random: &mut Xoshiro256PlusPlus) -> Vec<u8>
     let args = template.split(' ').map(|arg| match arg {
         "K" => name_of(key),
         "{K}" => format!("{{{}}}", name_of(key)),
-        "R" => name_of(random.next_u64() % 100_000),
+        "R" => name_of(random.next_u64() % key_count(100_000)),
         "V" => "x".repeat(64),
         "N" => number.to_string(),
         arg => arg
@@ -225,7 +233,7 @@ fn run_hops(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let (name, fill, template, _) = *scenario;
     let owners = OwnerMap::even(2);
     let owner = |key: u64| owners.of(Slot::of_key(name_of(key).as_bytes())).index();
-    let keys: Vec<u64> = (0..2 * HOP_KEYS).filter(|key| name.contains("half") || owner(*key) == 1).collect();
+    let keys: Vec<u64> = (0..2 * key_count(HOP_KEYS)).filter(|key| name.contains("half") || owner(*key) == 1).collect();
     let mut cores: Vec<Core> = planes(2, false)
         .into_iter()
         .zip(Mesh::new(1024, clock).begin(3).into_iter().skip(1))
@@ -335,6 +343,7 @@ fn run(scenario: &(&str, &str, &str, u64), depth: usize, commands: usize) {
     let mut bump = Bump::new();
     let client = ClientRef { index: ClientSlot(0), generation: 1 };
     plane.connected(client, Ends { local: true, ..Ends::default() }, 1);
+    let keys = key_count(keys);
     let filled = if keys == 1 { 100 } else { keys };
     for key in 0..filled {
         let bytes = command(fill, key % keys, &mut random);
@@ -367,7 +376,8 @@ fn main() {
     }
     if let [name, depth] = args.as_slice() {
         let scenario = SCENARIOS.iter().find(|each| each.0 == name).expect("a scenario of this file");
-        return run(scenario, depth.parse().expect("a pipeline depth"), 20_000);
+        IS_COUNTING.get_or_init(|| ());
+        return run(scenario, depth.parse().expect("a pipeline depth"), 8000);
     }
     for scenario in SCENARIOS {
         for depth in [1, 16, 100] {
