@@ -97,7 +97,7 @@ pub enum LogPart {
     Step(Joint),
 }
 
-/// Identifies a split write within its stamp. Its steps have consecutive places, and enter the log as one atomic unit.
+/// Numbers a step within its split write. All steps have the write's place, so nothing can be sorted between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Joint {
     /// Each step is one key of a command.

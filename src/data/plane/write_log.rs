@@ -94,8 +94,8 @@ pub struct Log {
     joint: Option<Joint>,
     /// The lower bound on the positions of later commands.
     last: Place,
-    /// The last position recorded in `text`.
-    recorded: Option<Place>,
+    /// The last position and step recorded in `text`.
+    recorded: Option<(Place, Option<Joint>)>,
     /// The number of bytes that were preallocated for `text`.
     reserved: usize,
 }
@@ -210,7 +210,7 @@ impl Log {
         self.assigned = place;
     }
 
-    /// Sets the split write that subsequent commands are steps of. Each step needs its own place.
+    /// Makes subsequent commands this step of the split write at the current place.
     #[inline]
     pub(crate) fn set_joint(&mut self, joint: Option<Joint>) {
         self.joint = joint;
@@ -230,12 +230,11 @@ impl Log {
         if self.fresh.as_ref().is_some_and(is_tangled) || !self.open.is_empty() {
             self.record_tangles();
         }
-        if self.recorded.replace(self.last) != Some(self.last) {
+        // A late step tangles its round, which then becomes one transaction.
+        let step = self.joint.filter(|_| !is_late);
+        if self.recorded.replace((self.last, step)) != Some((self.last, step)) {
             self.text.parts.push(LogPart::At(self.last));
-            // A late step tangles its round, which then becomes one transaction.
-            if let Some(joint) = self.joint.filter(|_| !is_late) {
-                self.text.parts.push(LogPart::Step(joint));
-            }
+            self.text.parts.extend(step.map(LogPart::Step));
         }
     }
 

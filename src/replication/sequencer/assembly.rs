@@ -1,4 +1,7 @@
 //! Interleaves the commands that the sequencer has released. This is the per-command work of a commit, and needs no lock.
+//!
+//! **Invariant:** an atomic unit has one place, and leaves as one command or transaction. A command that inherits that place follows
+//! all steps of the unit. `scripts/check/order` and the simulator check the bytes of the log.
 
 use super::Piece;
 use super::batch::Prepared;
@@ -50,6 +53,10 @@ struct Located<'a> {
 }
 
 impl Located<'_> {
+    fn sort_key(&self) -> (u64, u64) {
+        (self.order, self.joint.map_or(u64::MAX, |(Joint::Command(step) | Joint::Transaction(step))| *step))
+    }
+
     fn text(&self) -> &[u8] {
         if let LogPart::Commands { end, .. } = self.part { &self.content.bytes[self.start..*end] } else { &[] }
     }
@@ -106,7 +113,7 @@ impl Assembly {
         for group in self.released.chunk_by(|one, next| one.stamp == next.stamp) {
             let start = parts.len();
             group.iter().for_each(|released| released.source.locate(&mut parts));
-            parts[start..].sort_by_key(|part| part.order);
+            parts[start..].sort_by_key(Located::sort_key);
             groups.push((start..parts.len(), group[0].in_transaction));
         }
         let copied = parts.iter().map(Located::copied_bytes).sum();
@@ -117,7 +124,7 @@ impl Assembly {
                 out.end_transaction();
             }
             let is_joined = |one: &Located<'_>, next: &Located<'_>| {
-                one.joint.is_some() && one.joint == next.joint && !in_transaction
+                one.joint.is_some() && next.joint.is_some() && one.order == next.order && !in_transaction
             };
             for steps in parts[range].chunk_by(is_joined) {
                 match steps {

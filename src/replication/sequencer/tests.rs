@@ -3,7 +3,7 @@
 use super::*;
 use crate::commit::CommitLog;
 use crate::commit::tests::log_with_sinks;
-use coreslot_contract::log::{LogBatch, LogEntry, LogPart, Place, Share};
+use coreslot_contract::log::{Joint, LogBatch, LogEntry, LogPart, Place, Share};
 
 const BEHIND: u64 = u64::MAX;
 
@@ -43,6 +43,20 @@ fn half_a_split_write_outlasts_the_timeout_and_the_exit() {
     assert_eq!(log.output(), "");
     log.submit(LogEntry::Whole(shares.next().unwrap(), 7, Some(batch(&[("a", 7, 1)]))));
     assert_eq!(log.output(), "a b");
+}
+
+#[test]
+fn a_write_that_inherits_the_place_of_a_unit_follows_all_its_steps() {
+    let mut log = log_with_sinks().0;
+    for (share, (name, step)) in Share::of_new_round(2).zip([("first", 0), ("second", 1)]) {
+        let mut part = batch(&[(name, 7, 2)]);
+        part.parts.insert(1, LogPart::Step(Joint::Transaction(step)));
+        log.submit(LogEntry::Begin(share.clone(), 7));
+        log.submit(LogEntry::Batch(part));
+        log.submit(LogEntry::Batch(batch(&[("other", 7, 2)])));
+        log.submit(LogEntry::End(share));
+    }
+    assert_eq!(log.output(), "MULTI first second EXEC other other");
 }
 
 #[test]

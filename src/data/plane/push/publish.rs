@@ -46,6 +46,14 @@ impl Publisher {
         self.in_round = position;
     }
 
+    /// Sets the running command's number within its round, if it has one.
+    #[inline(always)]
+    pub(crate) fn set_order(&mut self, order: u32) {
+        if let Some(position) = &mut self.in_round {
+            position.order = order;
+        }
+    }
+
     /// Records that these threads must be notified when the running command's round ends.
     pub(crate) fn add_listeners(&mut self, more: Listeners) {
         let Some(RoundPosition { round, .. }) = self.in_round else { return };

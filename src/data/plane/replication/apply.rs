@@ -34,9 +34,8 @@ const PREFETCH_COMMANDS: usize = 16;
 /// The initial size of the bump allocator that holds the requests of one group of `PREFETCH_COMMANDS` commands.
 const ARENA_BYTES: usize = 16 * 1024;
 
-fn joint_of(batch: &ApplyBatch, step: &AppliedStep) -> Joint {
-    let unit = batch.window << 32 | step.unit as u64;
-    if step.in_transaction { Joint::Transaction(unit) } else { Joint::Command(unit) }
+fn joint_of(step: &AppliedStep, offset: usize) -> Joint {
+    if step.in_transaction { Joint::Transaction(offset as u64) } else { Joint::Command(offset as u64) }
 }
 
 /// Shows a command to monitors. A split command is shown whole, at its first step.
@@ -125,9 +124,10 @@ impl Plane {
                     // The commit log orders commands by stamp, but windows that arrive together have the same stamp. Break the
                     // tie with the command's position in the stream.
                     first += request.args.len();
-                    let order = batch.window << 32 | batch.spans[first - 1].start as u64;
+                    let offset = batch.spans[first - 1].start;
+                    let order = batch.window << 32 | step.map_or(offset, |step| step.unit) as u64;
                     self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
-                    self.replication.log.set_joint(step.map(|step| joint_of(batch, step)));
+                    self.replication.log.set_joint(step.map(|step| joint_of(step, offset)));
                 }
                 number += 1;
                 let unit_continues = batch.commands.get(number).is_some_and(|(.., follows)| *follows);

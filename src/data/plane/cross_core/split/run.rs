@@ -10,7 +10,7 @@ use crate::request::{Outcome, Request, Run};
 use crate::shard::check_other_database;
 use crate::write_log::Unit;
 use bumpalo::Bump;
-use coreslot_base::notify::Class;
+
 use coreslot_command::spec::flag;
 use coreslot_contract::log::{Joint, Place};
 use coreslot_resp::{Error, Reply};
@@ -85,10 +85,8 @@ impl PartRun<'_> {
         if is_whole {
             Reply::new(self.replies, self.entry.proto).array(part.steps.len());
             self.plane.replication.log.resume(Unit::default());
-        } else if self.has_share {
-            let joint = if part.is_transaction || part.verdict.is_none() { Joint::Transaction } else { Joint::Command };
-            self.plane.replication.log.set_joint(Some(joint(self.entry.order.into())));
         }
+        self.move_to(1);
         let is_plain = !part.is_transaction
             && !self.entry.tracks
             && !self.entry.slot_access.no_touch
@@ -98,7 +96,7 @@ impl PartRun<'_> {
         } else {
             for (at, (step, args)) in part.range().zip(part.calls(&steps.list, args)) {
                 self.prefetch(&steps.list, at);
-                self.move_to(1 + step.index);
+                self.begin_step(part, step);
                 steps.replied.push(self.execute(step, args, now, part));
             }
         }
@@ -125,8 +123,7 @@ impl PartRun<'_> {
         let (entry, command) = (self.entry, self.plane.registry.by_id(self.entry.command));
         let Run::Keyed(handler) = command.run else { unreachable!("a plan has only keyed commands") };
         let deletes_expired = self.plane.deletes_expired(command);
-        let is_ordered = self.plane.settings.notify != Class::default()
-            || part.verdict.is_some() && self.plane.replication.log.is_on();
+
         for (at, (step, args)) in part.range().zip(part.calls(&steps.list, args)) {
             self.prefetch(&steps.list, at);
             let (start, key) = (self.replies.len(), Key { bytes: args[1], slot: step.slot, hash: step.hash });
@@ -138,9 +135,7 @@ impl PartRun<'_> {
             };
             _ = self.plane.run_handler(handler, args, call, self.replies);
             debug_assert!(self.plane.effects.attachment.is_none(), "a separable command writes its whole reply");
-            if is_ordered || self.plane.stores.has_pending_events() {
-                self.move_to(1 + step.index);
-            }
+            self.begin_step(part, step);
             self.plane.propagate_effects(entry.db, args, Some(self.origin));
             steps.replied.push(self.replies.len() - start);
         }
@@ -194,6 +189,18 @@ impl PartRun<'_> {
             Place::behind(position.stamp)
         };
         self.plane.set_position(Some(place), Some(RoundPosition { order, ..position }));
+    }
+
+    /// Numbers the writes and messages of a step. The log has one place for all steps.
+    #[inline(always)]
+    fn begin_step(&mut self, part: &Part, step: &Step) {
+        if self.has_share && !part.is_whole() {
+            let is_command = !part.is_transaction && part.verdict.is_some();
+            let joint =
+                if is_command { Joint::Command(step.index.into()) } else { Joint::Transaction(step.index.into()) };
+            self.plane.replication.log.set_joint(Some(joint));
+        }
+        self.plane.push.publisher.set_order(self.entry.order + 1 + step.index);
     }
 
     /// Returns the length of the step's reply.
