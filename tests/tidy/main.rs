@@ -131,6 +131,15 @@ fn check_restricted_identifiers(source: &Source, violations: &mut Vec<String>) {
         return;
     }
     let code = without_tests(&source.code);
+    // Calling a keyed handler needs an `Exec`, which cannot be built without naming `assert_declared`.
+    let (banned, fix) = match &source.path {
+        path if path.starts_with("src/data/plane/executor/") => ("Plane", "let `Executor` borrow what it needs"),
+        path if path.starts_with("src/data/plane/") => ("assert_declared", "run the command through `Executor`"),
+        _ => ("", ""),
+    };
+    for (line, word) in identifiers(code).filter(|(_, word)| *word == banned) {
+        violations.push(format!("{}:{line}: names `{word}`. Fix: {fix}.", source.path));
+    }
     for restriction in RESTRICTIONS.iter().filter(|restriction| !restriction.owners.contains(&module)) {
         let is_exempt = restriction.owners == ["mesh"] && ATOMICS_ALLOWED.iter().any(|(path, _)| *path == source.path);
         for (line, word) in identifiers(code).filter(|(_, word)| restriction.identifiers.contains(word) && !is_exempt) {

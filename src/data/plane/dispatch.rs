@@ -5,19 +5,16 @@ use super::client::session::ReplyMode;
 use super::push::pubsub::admit_subscriber;
 use crate::client::Client;
 use crate::cross_core::split::Plan;
-use crate::execute::{Call, HandlerContext};
 use crate::holds::Reason;
 use crate::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, StallReason};
 use crate::wakeups;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientRef, ClientSlot, Db};
-use coreslot_command::exec::Handler;
 use coreslot_command::route::{Route, SlotService};
 use coreslot_command::spec::flag;
 use coreslot_resp::{Error, parse};
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
-use coreslot_storage::origin::Origin;
 use std::cell::Cell;
 
 impl Plane {
@@ -76,23 +73,23 @@ impl Plane {
     pub(super) fn dispatch(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         if self.holds.is_empty()
             && !self.cross_core.lock.is_contended()
-            && let Some((command, handler)) = self.admit_plain(at, request)
+            && let Some(command) = self.admit_plain(at, request)
         {
-            return self.keyed(at, request, command, handler);
+            return self.keyed(at, request, command);
         }
         self.dispatch_other(at, request)
     }
 
-    /// Returns the handler of a keyed command that qualifies for the fast path.
+    /// Returns a keyed command that qualifies for the fast path.
     #[inline(always)]
-    fn admit_plain(&mut self, at: ClientSlot, request: &Request<'_>) -> Option<(&'static Command, Handler)> {
+    fn admit_plain(&mut self, at: ClientSlot, request: &Request<'_>) -> Option<&'static Command> {
         if self.clients[at].fast_path
             && let Some(command) = request.command
-            && let Run::Keyed(handler) = &command.run
+            && matches!(command.run, Run::Keyed(_))
             && command.spec.arity_fits(request.args.len())
         {
             self.clients[at].session.activity.last = Some(command.spec);
-            return Some((command, *handler));
+            return Some(command);
         }
         None
     }
@@ -143,9 +140,7 @@ impl Plane {
             self.output.unwanted.clear();
         }
         let caching = client.session.advance_caching(request.command);
-        let no_touch = client.session.library().no_touch;
-        let flow = self.with_no_touch(no_touch, request, |plane| plane.dispatch_in_order(at, request));
-        self.track_read(at, request);
+        let flow = self.dispatch_in_order(at, request);
         if matches!(flow, Flow::Retry(_)) {
             if let Some((current, before)) = self.clients[at].session.caching().zip(caching) {
                 *current = before;
@@ -262,7 +257,7 @@ impl Plane {
                 self.span(at, request, self.all_cores())
             }
             Run::Keyed(_) if self.is_import_source(at) => self.span(at, request, self.all_cores()),
-            Run::Keyed(handler) => self.keyed(at, request, command, *handler),
+            Run::Keyed(_) => self.keyed(at, request, command),
             Run::Script => {
                 self.note_store();
                 let flow = self.script(at, request, command);
@@ -387,14 +382,14 @@ impl Plane {
 
     /// Executes a keyed command locally, forwards it to the owning cores, or locks the shards it needs.
     #[inline(always)]
-    fn keyed(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command, handler: Handler) -> Flow {
+    fn keyed(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let here = self.core();
         if command.single_key > 0
             && let Some(key) = &request.key
             && let Some(core) = self.routes.core(key.slot)
         {
             if core == here && !self.clients[at].has_hops() {
-                return self.execute_within_limits(at, request, command, handler);
+                return self.execute_within_limits(at, request, command);
             }
             if self.clients[at].fast_path {
                 return self.hop(at, request, self.clients[at].session.plain_slot_access(command.spec), core);
@@ -412,10 +407,10 @@ impl Plane {
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
             Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, slot_access, here),
-            Route::Local(SlotService::Full) => self.execute_within_limits(at, request, command, handler),
+            Route::Local(SlotService::Full) => self.execute_within_limits(at, request, command),
             Route::Local(service) => {
                 match self.check_command(service, self.clients[at].session.db, command, request.args) {
-                    Ok(()) => self.execute_within_limits(at, request, command, handler),
+                    Ok(()) => self.execute_within_limits(at, request, command),
                     Err(error) => self.refuse(at, request, error),
                 }
             }
@@ -426,80 +421,25 @@ impl Plane {
     }
 
     /// Executes a keyed command once its shards are locked, repeating the admission checks.
-    pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler) -> Flow {
-        let no_touch = self.clients[at].session.library().no_touch;
-        let run = |plane: &mut Plane| {
-            plane.with_no_touch(no_touch, request, |plane| plane.execute_now(at, request, handler, plane.now.unix_ms))
-        };
+    pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         match self.admit_again(at, request) {
+            Ok(()) => self.execute_for(at, request, self.now.unix_ms),
             Err(error) => self.refuse(at, request, error),
-            _ if self.is_import_source(at) => self.ignoring_expiry(run),
-            _ => run(self),
         }
-    }
-
-    /// Executes a keyed command on the stores held by this core.
-    #[inline(always)]
-    fn execute_now(&mut self, at: ClientSlot, request: &Request<'_>, handler: Handler, now: u64) -> Flow {
-        request.outcome.set(Outcome::Done);
-        let deletes_expired = request.command.is_some_and(|command| self.deletes_expired(command));
-        let client = &mut self.clients[at];
-        let (db, proto) = (client.session.db, client.session.proto);
-        let may_block = client.session.multi.is_none();
-        let out = self.output.replies.buffer_for(client, &mut self.output.unwanted);
-        let (key, bump) = (request.key.as_ref(), request.bump);
-        let (stores, effects, hasher) = (&mut self.stores, &mut self.effects, self.options.hasher);
-        let context = HandlerContext { stores, effects, settings: &self.settings, hasher };
-        let call =
-            Call { command: request.command, db, now, proto, key, bump, may_block, woken: None, deletes_expired };
-        let start = out.len();
-        if let Err(error) = context.run(handler, request.args, call, out) {
-            request.outcome.set(Outcome::Failed);
-            self.stats.count_error(&error);
-        }
-        let mut replied = out.len() - start;
-        if self.effects.attachment.is_some() {
-            replied += self.attach_string(at);
-        }
-        if self.stats.is_notable(replied) {
-            self.stats.note_reply(self.clients.at(at), request, replied, self.now);
-        }
-        let origin = Origin { core: self.options.core, client: self.clients[at].reference };
-        self.propagate_effects(db, request.args, Some(origin));
-        if let Some(block) = self.effects.block.take() {
-            request.outcome.set(Outcome::Blocked);
-            return self.block_locally(at, request, block);
-        }
-        self.serve_ready(request.bump);
-        Flow::Done
-    }
-
-    /// Appends the command's attachment (a long string that is shared instead of copied), if any, to its reply. Returns the
-    /// number of bytes added.
-    #[cold]
-    fn attach_string(&mut self, at: ClientSlot) -> usize {
-        let Some(string) = self.effects.attachment.take() else { return 0 };
-        let (client, bytes) = (&mut self.clients[at], string.len() + 2);
-        if !client.session.reply_mode.is_silent() {
-            self.output.replies.attach(client, string);
-        }
-        bytes
     }
 
     /// Executes a keyed command unless `maxmemory` rejects it.
     #[inline(always)]
-    fn execute_within_limits(
-        &mut self,
-        at: ClientSlot,
-        request: &Request<'_>,
-        command: &'static Command,
-        handler: Handler,
-    ) -> Flow {
+    fn execute_within_limits(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         if self.is_oom(command.spec.flags(), &[self.core()]) {
             return self.refuse(at, request, Error::OutOfMemory);
         }
         let now = self.key_time();
-        self.execute_now(at, request, handler, now)
+        if self.clients[at].fast_path {
+            self.execute_plain(at, request, command, now)
+        } else {
+            self.execute_for(at, request, now)
+        }
     }
 
     /// Returns whether a pause applies to this command.

@@ -2,6 +2,7 @@
 
 use crate::Plane;
 use crate::commands::core_port::adds_ports_silently;
+use crate::executor::track_local_ttl;
 use crate::holds::Reason;
 use crate::message::script::LateLock;
 use crate::message::{Message, Notice, ThreadId};
@@ -112,7 +113,7 @@ impl Plane {
                 let failed = self.replication.confirmations.settle(&mut self.clients, ticket, verdict);
                 (0..failed).for_each(|_| self.stats.errors.replied(b"UNCONFIRMED "));
             }
-            Notice::LocalTtl(db, key) => self.replication.track_local_ttl(db, key),
+            Notice::LocalTtl(db, key) => track_local_ttl(&mut self.replication.local_ttls, db, key),
             Notice::CaughtUpAt(time) => self.role.caught_up(time),
             Notice::Relocated(former) => self.end_relocation(former),
             Notice::CloseRelocated(id) => self.clients.find(id).into_iter().for_each(|client| self.close(client.index)),

@@ -1,167 +1,178 @@
-//! Builds the execution context for the handlers of commands that access keys.
+//! Connects the [`Executor`] to this core's clients: supplies the reply buffer, and delivers what a command has to tell others.
 
 use super::Plane;
-use super::request::Command;
-use crate::request::{Outcome, Request};
-use bumpalo::Bump;
-use coreslot_base::ids::{ClientSlot, CoreId, Db};
-use coreslot_command::exec::{Effects, Exec, Handler};
-use coreslot_command::spec::flag;
-use coreslot_contract::settings::Settings;
-use coreslot_resp::{Error, Proto, Reply};
-use coreslot_storage::key::{Key, KeyHasher};
-use coreslot_storage::store::Stores;
-
-/// Per-call handler context.
-pub(crate) struct Call<'c> {
-    /// The command whose handler runs.
-    #[cfg_attr(not(debug_assertions), expect(dead_code, reason = "only assertions read it"))]
-    pub command: Option<&'c Command>,
-    /// The selected database.
-    pub db: Db,
-    /// The command's Unix time in milliseconds.
-    pub now: u64,
-    /// The reply protocol.
-    pub proto: Proto,
-    /// The command's first key if routing has hashed it already.
-    pub key: Option<&'c Key<'c>>,
-    /// The bump allocator for the turn's temporary data.
-    pub bump: &'c Bump,
-    /// Whether the command may block.
-    pub may_block: bool,
-    /// The ready key that woke a blocked command.
-    pub woken: Option<&'c [u8]>,
-    /// Whether to delete expired keys even in a store that retains them. See [`Plane::deletes_expired`].
-    pub deletes_expired: bool,
-}
-
-impl<'c> Call<'c> {
-    /// Returns a RESP2 call that cannot block.
-    #[inline(always)]
-    pub fn new(command: Option<&'c Command>, db: Db, now: u64, bump: &'c Bump) -> Call<'c> {
-        let proto = Proto::Resp2;
-        Call { command, db, now, proto, key: None, bump, may_block: false, woken: None, deletes_expired: false }
-    }
-}
-
-/// Per-core handler context, borrowed from the [`Plane`].
-pub(crate) struct HandlerContext<'p> {
-    /// The stores held by this core.
-    pub stores: &'p mut Stores,
-    /// Collects the command's side effects.
-    pub effects: &'p mut Effects,
-    /// The settings of this turn.
-    pub settings: &'p Settings,
-    /// The process-wide key hasher.
-    pub hasher: KeyHasher,
-}
-
-impl HandlerContext<'_> {
-    /// Runs a handler and appends its reply to `out`. An error replaces any partial reply.
-    #[inline(always)]
-    pub fn run(self, handler: Handler, args: &[&[u8]], call: Call<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
-        let start = out.len();
-        let mut exec = Exec {
-            stores: self.stores,
-            db: call.db,
-            now: call.now,
-            reply: Reply::new(out, call.proto),
-            settings: self.settings,
-            hasher: self.hasher,
-            effects: self.effects,
-            scratch: call.bump,
-            may_block: call.may_block,
-            woken: call.woken,
-            routed: call.key,
-            #[cfg(debug_assertions)]
-            assert_declared: &coreslot_command::declared_keys::assertion(
-                call.command.expect("a handler has a command").spec,
-                args,
-            ),
-        };
-        let result = if call.deletes_expired && exec.stores.keeps_expired() {
-            run_deleting_expired(handler, &mut exec, args)
-        } else {
-            handler(&mut exec, args)
-        };
-        if let Err(error) = &result {
-            exec.reply.truncate(start);
-            exec.reply.error(error);
-        }
-        result
-    }
-}
-
-/// Runs a handler with `keep_expired` temporarily disabled in all held stores.
-#[inline(never)]
-fn run_deleting_expired(handler: Handler, exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let stores = exec.stores.iter_mut();
-    let keeping: Vec<CoreId> =
-        stores.filter_map(|(core, store)| std::mem::take(&mut store.policy.keep_expired).then_some(core)).collect();
-    let result = handler(exec, args);
-    for core in keeping {
-        exec.stores.at(core).into_iter().for_each(|store| store.policy.keep_expired = true);
-    }
-    result
-}
+use crate::client::table::Clients;
+use crate::executor::{Call, Cost, Executed, Executor, Modes, Path};
+use crate::output::Output;
+use crate::push::invalidation::Invalidations;
+use crate::replication::Replication;
+use crate::request::{Command, Flow, Outcome, Request};
+use coreslot_base::ids::ClientSlot;
+use coreslot_storage::origin::Origin;
 
 impl Plane {
-    /// Returns whether this is a write on a primary that may reach a store which retains expired keys.
-    ///
-    /// While writes are paused (for example, by CLIENT PAUSE), a store treats expired keys as absent but does not delete them.
-    /// Cores enter and leave a pause at different times, so a write can still reach such a store. The write must then delete the
-    /// expired keys that it finds. Otherwise replicas would apply the write to keys that the primary treats as absent.
     #[inline(always)]
-    pub(crate) fn deletes_expired(&self, command: &Command) -> bool {
-        (!self.holds.is_empty() || self.stores.has_lent())
-            && command.spec.flags() & (flag::WRITE | flag::MAY_REPLICATE) != 0
-            && !self.role.state().replica
+    fn executor_and_clients(&mut self) -> (Executor<'_>, &mut Clients, &mut Output) {
+        let Plane { stores, effects, replication, outbox, stats, now, settings, options, role, holds, .. } = self;
+        let Replication { log, local_ttls, applying, .. } = replication;
+        let invalidations = &mut self.push.invalidations;
+        let wakeups = &mut self.cross_core.wakeups;
+        let executor = Executor {
+            stores,
+            effects,
+            log,
+            local_ttls,
+            applying,
+            invalidations,
+            wakeups,
+            outbox,
+            stats,
+            now,
+            settings,
+            options,
+            role,
+            holds,
+        };
+        (executor, &mut self.clients, &mut self.output)
     }
 
-    /// Calls [`HandlerContext::run`] with the stores held by this core.
     #[inline(always)]
-    pub(crate) fn run_handler(
+    pub(crate) fn executor(&mut self) -> Executor<'_> {
+        self.executor_and_clients().0
+    }
+
+    /// Executes a command whose reply does not go directly to a client.
+    #[inline(always)]
+    pub(crate) fn execute_into(&mut self, call: &Call<'_>, out: &mut Vec<u8>) -> Executed {
+        let executed = self.executor().run(call, out);
+        if executed.has_notices {
+            self.deliver_notices(call.origin);
+        }
+        executed
+    }
+
+    /// Like `execute_plain`, for a client in any state.
+    #[inline(never)]
+    pub(crate) fn execute_for(&mut self, at: ClientSlot, request: &Request<'_>, now: u64) -> Flow {
+        let session = &self.clients[at].session;
+        let modes = Modes {
+            tracks: session.tracks_reads(),
+            no_touch: session.library().no_touch,
+            sees_expired: self.is_import_source(at),
+        };
+        self.execute_local(at, request, request.admitted(), now, modes, session.multi.is_none())
+    }
+
+    /// Executes the command of a local client that is on the fast path.
+    #[inline(always)]
+    pub(crate) fn execute_plain(&mut self, at: ClientSlot, request: &Request<'_>, command: &Command, now: u64) -> Flow {
+        self.execute_local(at, request, command, now, Modes::default(), true)
+    }
+
+    #[inline(always)]
+    fn execute_local(
         &mut self,
-        handler: Handler,
-        args: &[&[u8]],
-        call: Call<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Error> {
-        let Plane { stores, effects, settings, options, .. } = self;
-        HandlerContext { stores, effects, settings, hasher: options.hasher }.run(handler, args, call, out)
+        at: ClientSlot,
+        request: &Request<'_>,
+        command: &Command,
+        now: u64,
+        modes: Modes,
+        may_block: bool,
+    ) -> Flow {
+        let (executor, clients, output) = self.executor_and_clients();
+        let client = &mut clients[at];
+        let call = Call {
+            command,
+            args: request.args,
+            key: request.key.as_ref(),
+            db: client.session.db,
+            now,
+            proto: client.session.proto,
+            origin: Some(Origin { core: executor.options.core, client: client.reference }),
+            path: Path::Local { may_block },
+            modes,
+            bump: request.bump,
+        };
+        let executed = executor.run(&call, output.replies.buffer_for(client, &mut output.unwanted));
+        if let Some(cost) = executed.cost {
+            self.finish_timed(at, request, cost);
+        }
+        if executed.has_notices {
+            self.deliver_notices(call.origin);
+        }
+        if executed.outcome == Outcome::Blocked
+            && let Some(block) = self.effects.block.take()
+        {
+            request.outcome.set(Outcome::Blocked);
+            return self.block_locally(at, request, block);
+        }
+        self.serve_ready(request.bump);
+        Flow::Done
     }
 
-    /// Records the call counts and durations of `requests`, which client `at` has just run. A command can enter the slow log only
-    /// if it was timed alone.
+    /// Completes a reply that shares a long string, and writes the command logs.
+    #[inline(never)]
+    fn finish_timed(&mut self, at: ClientSlot, request: &Request<'_>, cost: Cost) {
+        request.outcome.set(Outcome::Later);
+        let client = &mut self.clients[at];
+        if let Some(string) = self.effects.attachment.take().filter(|_| !client.session.reply_mode.is_silent()) {
+            self.output.replies.attach(client, string);
+        }
+        let line = (request.admitted(), request.args);
+        if self.stats.is_slow(cost.microseconds) {
+            self.stats.log_if_slow(Some(client), line, cost.microseconds, self.now);
+        }
+        self.stats.log_if_large(Some(client), line, cost.reply_bytes, self.now);
+    }
+
+    /// Delivers a command's invalidations and keyspace events. This must follow its reply.
+    #[inline(never)]
+    pub(crate) fn deliver_notices(&mut self, origin: Option<Origin>) {
+        if self.push.invalidations.has_pending() {
+            self.with_tracking(Invalidations::notify_local_readers);
+        }
+        let events = std::mem::take(&mut self.effects.events);
+        self.announce(events, origin);
+    }
+
+    /// Ends a group of client `at`'s requests that share one clock reading. A command that is alone in its group can enter the slow log.
     #[inline]
     pub(crate) fn record_time(&mut self, at: ClientSlot, requests: &[Request<'_>]) {
         if requests.is_empty() {
             return;
         }
-        let elapsed = self.count(Some(at), requests);
-        if let [request] = requests
+        if let Some(microseconds) = self.count(Some(at), requests).map(|elapsed| elapsed / 1000)
+            && let [request] = requests
+            && self.stats.is_slow(microseconds)
             && let Some(command) = request.command
-            && matches!(request.outcome.get(), Outcome::Done | Outcome::Failed)
-            && self.stats.is_slow(elapsed / 1000)
         {
-            self.stats.log_if_slow(self.clients.at(at), (command, request.args), elapsed / 1000, self.now);
+            self.stats.log_if_slow(self.clients.at(at), (command, request.args), microseconds, self.now);
         }
     }
 
-    /// Records the commands executed since the clock was last read, in the statistics and in the load sampler. Returns the
-    /// elapsed nanoseconds.
-    pub(crate) fn count(&mut self, client: Option<ClientSlot>, requests: &[Request<'_>]) -> u64 {
-        let elapsed =
-            self.stats.count_all(requests, |it| (it.command.map(Command::id), it.outcome.get()), &mut self.now);
-        if self.options.cores > 1 {
-            self.stats.sampler.note(|| Some(self.clients.at(client?)?.reference), requests);
-            if let [request] = requests
-                && !request.is_quick()
-                && request.outcome.get() == Outcome::Done
+    /// Ends a group of requests, and counts those that the executor has not run. Returns the elapsed nanoseconds if they all belong to
+    /// one command.
+    #[inline]
+    pub(crate) fn count(&mut self, client: Option<ClientSlot>, requests: &[Request<'_>]) -> Option<u64> {
+        for request in requests {
+            if let outcome @ (Outcome::Done | Outcome::Failed) = request.outcome.get()
+                && let Some(command) = request.command
             {
-                self.stats.sampler.spend(elapsed, || Some(request.key?.slot));
+                self.stats.defer(command.id(), outcome);
             }
         }
-        elapsed
+        if self.options.cores > 1 {
+            self.stats.sampler.note(|| Some(self.clients.at(client?)?.reference), requests);
+        }
+        let last = requests.last()?;
+        if last.outcome.get() == Outcome::Later {
+            self.stats.count_deferred(&mut self.now);
+            return None;
+        }
+        let elapsed = self.stats.end_group(&mut self.now, requests.len())?;
+        if self.options.cores > 1 && !last.is_quick() {
+            self.stats.sampler.spend(elapsed, || Some(last.key?.slot));
+        }
+        Some(elapsed)
     }
 }

@@ -25,6 +25,8 @@ use std::ops::ControlFlow::{Break, Continue};
 
 /// The maximum number of commands parsed ahead of execution.
 const BATCH: usize = 32;
+/// Parsing up to this many arguments counts as part of their execution.
+const UNTIMED_ARGUMENTS: usize = 1024;
 
 /// Parsed commands awaiting execution.
 #[derive(Default)]
@@ -244,6 +246,10 @@ impl Plane {
         let result = loop {
             batch.parse(&self.clients[at].session, &self.settings, input, &mut used, state);
             let requests = self.resolve_batch(input, &batch, bump);
+            if !(1..=UNTIMED_ARGUMENTS).contains(&batch.spans.len()) {
+                // Do not charge the parsing of a large or incomplete command to another one.
+                self.stats.end_group(&mut self.now, 0);
+            }
             let flow = self.dispatch_batch(at, requests, &batch, input, &mut used);
             if used >= self.settings.large_requests.from {
                 let executed = batch.ends[..batch.count].partition_point(|(end, _)| *end <= used);
@@ -317,6 +323,7 @@ impl Plane {
     /// Dispatches a command outside a batch, stalling the client if needed.
     fn dispatch_alone(&mut self, at: ClientSlot, args: &[&[u8]], bump: &Bump) -> Flow {
         let request = [self.resolve(args, bump)];
+        self.stats.end_group(&mut self.now, 0);
         let flow = self.dispatch(at, &request[0]);
         match flow {
             Flow::Gone => return flow,
@@ -368,8 +375,7 @@ impl Plane {
         local
     }
 
-    /// Executes a batch until the client stalls or closes. Consecutive quick commands are timed together, and other commands
-    /// individually. `Break` carries the value for `run` to return.
+    /// Executes a batch until the client stalls or closes. `Break` carries the value for `run` to return.
     #[inline(always)]
     fn dispatch_batch(
         &mut self,
@@ -397,7 +403,7 @@ impl Plane {
                 }
                 local += 1;
             }
-            let alone = self.stats.times_each_command() || !request.is_quick();
+            let alone = !request.is_keyed() && (self.stats.times_each_command() || !request.is_quick());
             if alone {
                 self.record_time(at, &requests[timed..index]);
                 timed = index;

@@ -5,7 +5,7 @@
 //! blocks on I/O. A *turn* is one iteration of the driver's event loop.
 //!
 //! Start with the shared types in [`message`], [`request`] and [`client`], then the command path in [`input`] and
-//! [`dispatch`]. The subsystems are [`cross_core`], [`scripts`], [`replication`], [`push`], [`memory_limit`],
+//! [`dispatch`], which ends in `executor`. The subsystems are [`cross_core`], [`scripts`], [`replication`], [`push`], [`memory_limit`],
 //! [`reassign`], [`proxy`] and [`commands`].
 //!
 //! Invariants:
@@ -26,7 +26,8 @@ pub mod cron;
 pub mod cross_core;
 pub mod dispatch;
 mod events;
-pub(crate) mod execute;
+mod execute;
+mod executor;
 pub mod holds;
 pub mod input;
 pub mod links;

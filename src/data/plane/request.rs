@@ -4,10 +4,14 @@ use crate::Plane;
 use bumpalo::Bump;
 use coreslot_base::ids::ClientSlot;
 use coreslot_command::exec::Handler;
-use coreslot_command::spec::{Spec, keys};
+use coreslot_command::spec::{Spec, flag, keys};
 use coreslot_resp::Error;
 use coreslot_storage::key::Key;
 use std::cell::Cell;
+
+/// A command with more arguments, or with more bytes in its arguments or reply, is timed alone.
+const QUICK_ARGUMENTS: usize = 32;
+pub(crate) const QUICK_BYTES: usize = 16 * 1024;
 
 /// A command this node can run.
 pub struct Command {
@@ -42,6 +46,23 @@ impl Command {
             return (args.len() > self.single_key as usize).then_some(self.single_key as usize);
         }
         keys::first_key(self.spec, args)
+    }
+
+    /// Returns whether a call is too quick to be timed alone. XADD with options may trim any number of entries.
+    #[inline(always)]
+    pub(crate) fn is_quick_with(&self, args: &[&[u8]]) -> bool {
+        self.quick
+            && match args {
+                [] | [_] | [_, _] => true,
+                [_, _, value] => value.len() <= QUICK_BYTES,
+                [_, _, one, other] => one.len() + other.len() <= QUICK_BYTES,
+                [_, _, rest @ ..] => {
+                    rest.len() <= QUICK_ARGUMENTS
+                        && (!self.spec.is(flag::WRITE)
+                            || rest.iter().map(|arg| arg.len()).sum::<usize>() <= QUICK_BYTES
+                                && (rest[0] == b"*" || self.spec.full_name() != "xadd"))
+                }
+            }
     }
 
     /// Returns whether the command runs immediately inside MULTI, instead of being queued.
@@ -86,6 +107,12 @@ impl Request<'_> {
         self.command.is_none_or(|command| command.quick)
     }
 
+    /// Returns whether the executor runs and times the command.
+    #[inline(always)]
+    pub(crate) fn is_keyed(&self) -> bool {
+        self.command.is_some_and(|command| matches!(command.run, Run::Keyed(_)))
+    }
+
     /// Returns the command of a request that has passed the checks before execution, which reject unknown commands.
     #[inline(always)]
     pub(crate) fn admitted(&self) -> &'static Command {
@@ -118,7 +145,7 @@ impl Flow {
 /// Whether and how a command was executed on this core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Rejected, queued or forwarded.
+    /// Rejected, queued, forwarded, or already counted.
     Not,
     /// Succeeded.
     Done,
@@ -126,7 +153,7 @@ pub enum Outcome {
     Failed,
     /// Blocked on a key.
     Blocked,
-    /// Still running asynchronously. Its duration is recorded when it completes.
+    /// Timed separately, for example because it is still running asynchronously.
     Later,
 }
 

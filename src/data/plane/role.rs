@@ -310,7 +310,7 @@ mod tests {
 
     /// Returns the error codes for GET and SET.
     fn codes(state: NodeState, settings: Settings) -> [String; 2] {
-        let role = Role { state: state.into(), settings: settings.into(), caught_up_at_ms: 0 };
+        let role = Role { state: state.into(), settings: settings.into(), caught_up_at_ms: 0, was_replaced: false };
         let (registry, session) = (Registry::new(), Session::new(ClientId(1), 0, User::superuser()));
         [b"get", b"set"].map(|name| {
             let result = role.admit(&session, registry.find(&[name]).unwrap(), false, Now::default());

@@ -11,7 +11,7 @@ use crate::holds::Reason;
 use crate::holds::board::Source;
 use crate::message::stats::{Census, CoreShare, Counters, StoreReport};
 use crate::recorder::{Cause, Probe};
-use crate::request::{Command, CommandLine, Outcome, Request, StallReason, borrowed};
+use crate::request::{Command, CommandLine, Outcome, QUICK_BYTES, Request, StallReason, borrowed};
 use crate::sampler::Sampler;
 use coreslot_base::limits::SLOTS;
 use coreslot_command::hotkeys::{self, Order, Tracker};
@@ -51,16 +51,26 @@ pub struct Stats {
     cpu_clock: fn() -> u64,
     wall_clock: fn() -> u64,
     times_each_command: bool,
-    /// Forwarded commands that have run, and are not counted yet.
-    deferred: Vec<(u16, Outcome)>,
+    /// The quick commands that have run since the clock was read: the last streak, and those before it.
+    streak: Streak,
+    deferred: Vec<Streak>,
     mean_deferred_ns: u64,
     is_profiling: bool,
     notable_reply: usize,
+    long_reply: usize,
     slot_costs: Vec<[u64; 3]>,
     hotkeys: Option<Box<Tracker>>,
     census: Census,
     /// Whether CONFIG RESETSTAT has yet to be applied to the store, which may be on another core when the reset arrives.
     store_reset_pending: bool,
+}
+
+/// Consecutive calls of one command with one outcome.
+#[derive(Clone, Copy)]
+struct Streak {
+    command: u16,
+    outcome: Outcome,
+    calls: u32,
 }
 
 /// Returns the RESP-encoded size of a command.
@@ -86,10 +96,12 @@ impl Stats {
             cpu_clock,
             wall_clock: || 0,
             times_each_command: false,
+            streak: Streak { command: 0, outcome: Outcome::Not, calls: 0 },
             deferred: Vec::new(),
             mean_deferred_ns: 0,
             is_profiling: false,
             notable_reply: 0,
+            long_reply: 0,
             slot_costs: Vec::new(),
             hotkeys: None,
             census: Census::default(),
@@ -114,6 +126,7 @@ impl Stats {
         self.hotkeys.iter_mut().for_each(|tracker| tracker.pass(now.unix_ms, self.cpu_clock));
         self.is_profiling = self.settings.slot_stats.contains(&true) || self.hotkeys_plan().is_some();
         self.notable_reply = if self.is_profiling { 0 } else { self.settings.large_replies.from };
+        self.long_reply = self.notable_reply.min(QUICK_BYTES);
         self.times_each_command = self.is_profiling || (0..1000).contains(&self.settings.slowlog_log_slower_than);
     }
 
@@ -144,6 +157,12 @@ impl Stats {
     #[inline(always)]
     pub fn is_notable(&self, reply_bytes: usize) -> bool {
         reply_bytes >= self.notable_reply
+    }
+
+    /// Returns whether a command with a reply of this size has to be timed alone.
+    #[inline(always)]
+    pub(crate) fn is_long(&self, reply_bytes: usize) -> bool {
+        reply_bytes >= self.long_reply
     }
 
     /// Reads the clocks into `now`. Returns the nanoseconds since the previous reading.
@@ -182,16 +201,35 @@ impl Stats {
         elapsed
     }
 
-    /// Records a forwarded command later, so that consecutive batches share one clock reading.
+    /// Records a command with the time since the last clock reading, and returns that time in nanoseconds.
+    #[inline(never)]
+    pub(crate) fn count_alone(&mut self, command: u16, outcome: Outcome, now: &mut Now) -> u64 {
+        let elapsed = self.lap(now);
+        self.count(command, 1, elapsed, outcome == Outcome::Failed);
+        elapsed
+    }
+
+    /// Records a quick command later, so that several share one clock reading. With `Outcome::Not`, it only takes its share of the time.
     #[inline(always)]
     pub(crate) fn defer(&mut self, command: u16, outcome: Outcome) {
-        self.deferred.push((command, outcome));
+        if self.streak.command != command || self.streak.outcome != outcome {
+            self.begin_streak(command, outcome);
+        }
+        self.streak.calls += 1;
+    }
+
+    #[inline(never)]
+    fn begin_streak(&mut self, command: u16, outcome: Outcome) {
+        let ended = std::mem::replace(&mut self.streak, Streak { command, outcome, calls: 0 });
+        if ended.calls > 0 {
+            self.deferred.push(ended);
+        }
     }
 
     #[inline(always)]
     pub(crate) fn count_deferred_if_many(&mut self, now: &mut Now) {
         const MAX_DEFERRED: usize = 32;
-        if self.deferred.len() >= MAX_DEFERRED {
+        if self.deferred.len() + self.streak.calls as usize >= MAX_DEFERRED {
             self.count_deferred(now);
         }
     }
@@ -200,18 +238,34 @@ impl Stats {
     #[inline(always)]
     #[doc(hidden)]
     pub fn count_deferred(&mut self, now: &mut Now) {
-        if !self.deferred.is_empty() {
-            self.drain_deferred(now);
+        if self.streak.calls > 0 {
+            self.end_group(now, 0);
         }
     }
 
+    /// Reads the clock, and divides the elapsed time among the deferred commands, or among `requests` if those are more. Returns that time
+    /// in nanoseconds if it all belongs to one command.
     #[inline(never)]
-    fn drain_deferred(&mut self, now: &mut Now) {
-        let mut deferred = std::mem::take(&mut self.deferred);
-        let elapsed = self.count_all(&deferred, |(command, outcome)| (Some(*command), *outcome), now);
-        self.mean_deferred_ns = elapsed / deferred.len().max(1) as u64;
-        deferred.clear();
-        self.deferred = deferred;
+    pub(crate) fn end_group(&mut self, now: &mut Now, requests: usize) -> Option<u64> {
+        let elapsed = self.lap(now);
+        let mut streak = self.streak;
+        if std::mem::take(&mut self.streak.calls) == 0 {
+            return None;
+        }
+        let shares = self.deferred.iter().fold(streak.calls, |sum, it| sum + it.calls).max(requests as u32);
+        self.mean_deferred_ns = elapsed / u64::from(shares);
+        loop {
+            if streak.outcome != Outcome::Not {
+                self.count(
+                    streak.command,
+                    streak.calls as usize,
+                    self.mean_deferred_ns,
+                    streak.outcome == Outcome::Failed,
+                );
+            }
+            let Some(earlier) = self.deferred.pop() else { return (shares == 1).then_some(elapsed) };
+            streak = earlier;
+        }
     }
 
     /// Returns the mean duration of the deferred commands that were recorded last.
@@ -334,9 +388,22 @@ impl Stats {
     /// Adds a command to one of the logs, with sensitive arguments redacted.
     #[cold]
     pub fn log(&mut self, kind: Kind, client: Option<&Client>, call: CommandLine<'_>, amount: u64, now: Now) {
-        let (spec, args) = (call.0.spec, call.1);
+        let peer = client.map(|it| (it.session.ends.addr.as_str(), it.session.name.as_slice()));
+        self.log_from(kind, peer.unwrap_or_default(), call, amount, now);
+    }
+
+    /// Like `log_if_slow`, for a command from the primary at `address`.
+    #[cold]
+    pub(crate) fn log_replicated(&mut self, address: &str, call: CommandLine<'_>, microseconds: u64, now: Now) {
+        self.log_if_slow(None, call, microseconds, now);
+        if SlowLog::is_slow(microseconds, &self.settings) {
+            self.log_from(Kind::Slow, (address, b""), call, microseconds, now);
+        }
+    }
+
+    fn log_from(&mut self, kind: Kind, peer: (&str, &[u8]), (command, args): CommandLine<'_>, amount: u64, now: Now) {
+        let spec = command.spec;
         if !spec.is(flag::SKIP_SLOWLOG) {
-            let peer = client.map(|it| (it.session.ends.addr.as_str(), it.session.name.as_slice())).unwrap_or_default();
             let (shown, max_len, limits) =
                 (redacted(spec, args), kind.max_len(&self.settings), self.settings.server.log_entry);
             self.logs[kind as usize].record(

@@ -3,7 +3,7 @@
 use super::connection::is_valid_name;
 use crate::Plane;
 use crate::commands::connection::either;
-use crate::request::{Done, Request, Run, SessionHandler};
+use crate::request::{Done, Request, SessionHandler};
 use coreslot_base::ids::ClientSlot;
 use coreslot_base::number::parse_i64;
 use coreslot_contract::ack_policy::AckPolicy;
@@ -93,33 +93,4 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     client.refresh_fast_path();
     plane.with_relay(|relay| relay.renew(at));
     plane.ok(at)
-}
-
-impl Plane {
-    /// Runs `work`. With `no_touch`, pauses the stores' LRU and LFU updates meanwhile, if `request` is a command on keys other
-    /// than TOUCH. A script or transaction must call this for each command, not once for all of them: it can be suspended between
-    /// commands, and its stores are then inaccessible, so the updates could not be resumed.
-    #[inline(always)]
-    pub(crate) fn with_no_touch<R>(
-        &mut self,
-        no_touch: bool,
-        request: &Request<'_>,
-        work: impl FnOnce(&mut Plane) -> R,
-    ) -> R {
-        let pauses = no_touch
-            && request.command.is_some_and(|it| matches!(it.run, Run::Keyed(_)) && it.spec.full_name() != "touch");
-        if pauses {
-            self.pause_access_clocks(true);
-        }
-        let result = work(self);
-        if pauses {
-            self.pause_access_clocks(false);
-        }
-        result
-    }
-
-    /// Pauses or resumes LRU and LFU updates in all stores that this core holds.
-    pub(crate) fn pause_access_clocks(&mut self, paused: bool) {
-        self.stores.iter_mut().for_each(|(_, store)| store.clock.pause(paused));
-    }
 }

@@ -31,15 +31,4 @@ impl Plane {
         self.role.is_in_import_mode()
             && self.clients.at(at).is_some_and(|client| client.session.library().import_source)
     }
-
-    /// Runs `work` with expiry times ignored in all stores that this core holds.
-    #[cold]
-    pub(crate) fn ignoring_expiry<R>(&mut self, work: impl FnOnce(&mut Plane) -> R) -> R {
-        for (_, store) in self.stores.iter_mut() {
-            (store.policy.ignore_expiry, store.clock.at_zero) = (true, self.now.unix_ms);
-        }
-        let result = work(self);
-        self.stores.iter_mut().for_each(|(_, store)| store.policy.ignore_expiry = false);
-        result
-    }
 }

@@ -28,12 +28,12 @@
 pub mod clients;
 
 use crate::Plane;
-use crate::execute::Call;
+use crate::executor::{Call, Modes, Path};
 use crate::holds::Reason;
 use crate::message::hop::{HopCommand, SlowCommand, Waiting};
 use crate::message::push::Listeners;
 use crate::message::{Message, Notice, ThreadId};
-use crate::request::{CommandLine, Flow, Request, Run, borrowed};
+use crate::request::{CommandLine, Flow, Request, borrowed};
 use crate::wakeups;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
@@ -115,7 +115,7 @@ impl Plane {
             && let Some((db, bytes)) = wakeups::take_ready(&mut self.stores, held)
         {
             let (key, now, mut position) =
-                (self.options.hasher.key(&bytes), self.now.unix_ms, wakeups::Position::default());
+                (self.options.hasher.key(&bytes), self.waiter_time(), wakeups::Position::default());
             while let Some(waiter) =
                 self.cross_core.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, now)
             {
@@ -127,6 +127,11 @@ impl Plane {
                 }
             }
         }
+    }
+
+    /// Returns the time at which a woken command checks expiry.
+    fn waiter_time(&mut self) -> u64 {
+        if self.cross_core.lock.is_locked() || self.stores.has_lent() { self.now.unix_ms } else { self.key_time() }
     }
 
     /// Tries to serve the waiter from the parked keys that precede `woken` in its arguments, because a new command would check
@@ -146,7 +151,6 @@ impl Plane {
         debug_assert!(self.holds_stores(&waiter.cores), "a waiter is woken with all its shards");
         debug_assert!(self.stores.of(key.slot).has_waiter(&waiter.id), "a waiter is served once");
         let command = self.registry.by_id(waiter.command);
-        let Run::Keyed(handler) = &command.run else { return };
         // After a demotion, the new primary's writes can arrive before this waiter is cancelled. Do not serve it, because a pop
         // would make this replica diverge.
         if self.role.state().replica
@@ -161,16 +165,22 @@ impl Plane {
             return self.notify_home(&waiter.id, Notice::Revoked(waiter.clone(), denied));
         }
         let mut out = Vec::new();
-        let (proto, deletes_expired) = (waiter.proto, self.deletes_expired(command));
-        let call = Call::new(Some(command), waiter.db, self.now.unix_ms, bump);
-        let call = Call { proto, key: Some(key), may_block: true, woken: Some(key.bytes), deletes_expired, ..call };
-        let result = self.run_handler(*handler, args, call, &mut out);
-        if let Err(error) = &result {
-            self.stats.count_error(error);
-        }
-        let block = self.effects.block.take();
-        self.propagate_effects(waiter.db, args, Some(Origin { core: waiter.id.home, client: waiter.id.client }));
-        if let Some(block) = block {
+        let proto = waiter.proto;
+        let now = self.waiter_time();
+        let call = Call {
+            command,
+            args,
+            key: Some(key),
+            db: waiter.db,
+            now,
+            proto,
+            origin: Some(Origin { core: waiter.id.home, client: waiter.id.client }),
+            path: Path::Woken,
+            modes: Modes::default(),
+            bump,
+        };
+        let cost = self.execute_into(&call, &mut out).cost;
+        if let Some(block) = self.effects.block.take() {
             position.skip(block.cohort);
             if let Some(time) = block.retry_at {
                 self.stores.of(key.slot).set_timer(waiter.db, key, time);
@@ -178,10 +188,9 @@ impl Plane {
             return;
         }
         wakeups::dequeue(&mut self.stores, waiter);
-        self.stats.note_cost(self.registry.by_id(waiter.command), args, self.now.mono_ns, out.len());
-        let elapsed = self.stats.lap(&mut self.now);
-        self.stats.count(waiter.command, 1, elapsed, result.is_err());
-        let slow = self.stats.is_slow(elapsed / 1000).then(|| (elapsed / 1000, waiter.args.clone()));
+        let logged =
+            cost.filter(|cost| self.stats.is_slow(cost.microseconds) || self.stats.is_notable(cost.reply_bytes));
+        let slow = logged.map(|cost| (cost.microseconds, waiter.args.clone()));
         RarePath::RemoteWaiterServed.reached_if(waiter.id.home != self.core());
         let WaiterId { client, number, .. } = waiter.id;
         let (mut answer, source) = (Notice::Answered { client, number, reply: out, slow }, self.source(None, false));
@@ -263,6 +272,7 @@ impl Plane {
             let args = borrowed(&args);
             if let Some(command) = self.registry.find(&args) {
                 self.stats.log_if_slow(self.clients.at(to.index), (command, &args), took, self.now);
+                self.stats.log_if_large(self.clients.at(to.index), (command, &args), reply.len(), self.now);
             }
         }
         let client = &self.clients[to.index];

@@ -7,12 +7,11 @@ use super::recheck;
 use super::split::{self, PartRun};
 use crate::Plane;
 use crate::client::PendingReply;
-use crate::execute::Call;
+use crate::executor::{Call, Executed, Modes, Path};
 use crate::message::hop::{HopBatch, HopCommand};
 use crate::message::push::RoundPosition;
 use crate::message::{Message, ThreadId};
-use crate::push::tracking::reads;
-use crate::request::{Command, Flow, Outcome, Request, Run, StallReason};
+use crate::request::{Command, Flow, Request, Run, StallReason};
 use crate::scripts::job::LockedShards;
 use crate::scripts::late_lock::slots_of;
 use crate::shard_lock::Holder;
@@ -68,7 +67,7 @@ impl Plane {
             tracks,
             slot_access,
         };
-        // A command gets its own batch if the receiver must handle it specially: a script, a NO-TOUCH command, or a write that
+        // A command gets its own batch if the receiver must handle it specially: a script, or a write that
         // may wake a command blocked on keys of several cores. That batch is flagged as a possible write, because a script may
         // write.
         let is_script = matches!(command.run, Run::Script);
@@ -76,7 +75,7 @@ impl Plane {
             let keys = (!is_script).then(|| command.spec.keys_in(request.args));
             self.push.invalidations.forwarded(client, keys.as_deref());
         }
-        let is_alone = is_script || slot_access.no_touch || may_wake;
+        let is_alone = is_script || may_wake;
         let (run_as, grant) = (
             is_script.then(|| self.clients[at].run_as(self.now.unix_ms)).flatten(),
             self.acl_grant_if_blocking(&entry),
@@ -259,11 +258,6 @@ impl Plane {
         if let Some(stamp) = batch.stamp.filter(|_| batch.shares_time) {
             self.splits.clock.enter(stamp);
         }
-        if matches!(&batch.commands[..], [entry] if entry.slot_access.no_touch && !entry.is_part()) {
-            self.pause_access_clocks(true);
-            self.run_batch(from, batch, &[], bump);
-            return self.pause_access_clocks(false);
-        }
         self.run_batch(from, batch, &[], bump);
     }
 
@@ -278,7 +272,7 @@ impl Plane {
         self.send_back(from, batch);
     }
 
-    /// Executes commands until the batch is done or its replies are large. `PLAIN` means that none is timed alone or can block.
+    /// Executes commands until the batch is done or its replies are large. `PLAIN` means that all took the fast path.
     #[inline(always)]
     fn run_commands<const PLAIN: bool>(&mut self, from: ThreadId, batch: &mut HopBatch, held: &[CoreId], bump: &Bump) {
         debug_assert!(batch.ends.is_empty(), "the sender removes the commands that were answered");
@@ -297,8 +291,6 @@ impl Plane {
                 None => bump.alloc_slice_fill_iter(own.iter().map(|span| span.of(&batch.bytes))),
             };
             let command = self.registry.by_id(entry.command);
-            let alone = !PLAIN && !entry.is_part() && (self.stats.times_each_command() || !command.quick);
-            let began = if alone { (self.options.clock)() } else { 0 };
             if self.replication.log.is_on() {
                 self.replication.log.set_place(batch.place_of(entry));
             }
@@ -316,26 +308,17 @@ impl Plane {
                     args,
                 );
                 parts += 1;
-            } else {
-                let outcome = self.execute_hop(from, entry, command, args, &mut batch.replies, bump);
-                self.stats.defer(entry.command, outcome);
-            }
-            if alone && self.effects.block.is_none() {
-                let took = (self.options.clock)().saturating_sub(began) / 1000;
-                self.now.unix_ms = self.stats.unix_time_at(began + took * 1000, self.now);
-                self.stats.sampler.spend(took * 1000, || Some(entry.slot));
-                batch.slow.extend(self.stats.is_slow(took).then_some((batch.ends.len(), took)));
-                let attached = self.effects.attachment.as_ref().map_or(0, |string| string.len() + 2);
-                self.stats.note_cost(
-                    command,
-                    args,
-                    began,
-                    batch.replies.len() - batch.ends.last().unwrap_or(&0) + attached,
-                );
-            }
-            if let Some(string) = self.effects.attachment.take() {
-                (room, batch.is_special) = (room.saturating_sub(string.len()), true);
-                batch.attachments.push((batch.ends.len(), string));
+            } else if let Some(Executed { cost: Some(cost), .. }) =
+                self.execute_hop::<PLAIN>(from, entry, command, args, &mut batch.replies, bump)
+            {
+                batch.is_special = true;
+                batch
+                    .slow
+                    .extend(self.stats.is_slow(cost.microseconds).then_some((batch.ends.len(), cost.microseconds)));
+                if let Some(string) = self.effects.attachment.take() {
+                    room = room.saturating_sub(string.len());
+                    batch.attachments.push((batch.ends.len(), string));
+                }
             }
             batch.ends.push(batch.replies.len());
             if !PLAIN && let Some(block) = self.effects.block.take() {
@@ -404,7 +387,7 @@ impl Plane {
     }
 
     #[inline(always)]
-    fn execute_hop(
+    fn execute_hop<const PLAIN: bool>(
         &mut self,
         from: ThreadId,
         entry: &HopCommand,
@@ -412,31 +395,28 @@ impl Plane {
         args: &[&[u8]],
         replies: &mut Vec<u8>,
         bump: &Bump,
-    ) -> Outcome {
+    ) -> Option<Executed> {
         if let Err(error) = self.admit_hop(entry, command, args) {
             replies.extend(self.stats.rejection(entry.command, &error));
-            return Outcome::Not;
+            return None;
         }
         debug_assert!(
             command.single_key == 0 || self.routes.owners().of(entry.slot) == self.core(),
             "no slot changes cores while a hop is in flight"
         );
-        let Run::Keyed(handler) = command.run else { unreachable!("scripts are sent alone") };
-        let mut outcome = Outcome::Done;
-        let key = HopBatch::key(entry, args);
-        let (proto, deletes_expired) = (entry.proto, self.deletes_expired(command));
-        let call = Call::new(Some(command), entry.db, self.key_time(), bump);
-        let call = Call { proto, key: Some(&key), may_block: true, deletes_expired, ..call };
-        if let Err(error) = self.run_handler(handler, args, call, replies) {
-            self.stats.count_error(&error);
-            outcome = Outcome::Failed;
-        }
-        let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
-        self.propagate_effects(entry.db, args, Some(origin));
-        if entry.tracks && reads(command) {
-            self.remember_reader(origin, command.spec.keys_in(args).into_iter());
-        }
-        if self.effects.block.is_some() { Outcome::Not } else { outcome }
+        let call = Call {
+            command,
+            args,
+            key: Some(&HopBatch::key(entry, args)),
+            db: entry.db,
+            now: self.key_time(),
+            proto: entry.proto,
+            origin: Some(Origin { core: CoreId(from.0 as u8), client: entry.client }),
+            path: Path::Forwarded { may_block: true },
+            modes: if PLAIN { Modes::default() } else { Modes::of_hop(entry) },
+            bump,
+        };
+        Some(self.execute_into(&call, replies))
     }
 
     /// Handles [`Message::HopDone`].

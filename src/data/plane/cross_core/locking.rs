@@ -240,7 +240,7 @@ impl Plane {
         let flow = match &request.admitted().run {
             _ if self.is_oom(request.admitted().spec.flags(), &shards.cores) => Err(Error::OutOfMemory),
             // Check the slot: in a cluster, only commands from a CLIENT IMPORT-SOURCE client get here, and they skipped routing.
-            Run::Keyed(handler) => self.admit_slot(at, &request).map(|()| self.execute(at, &request, *handler)),
+            Run::Keyed(_) => self.admit_slot(at, &request).map(|()| self.execute(at, &request)),
             // Permissions and slots may have changed while waiting for the locks.
             _ => {
                 let admitted = self.admit_again(at, &request).and_then(|()| self.admit_slot(at, &request));
@@ -249,7 +249,6 @@ impl Plane {
         };
         let flow = flow.unwrap_or_else(|error| self.refuse(at, &request, error));
         if flow != Flow::Wait {
-            self.track_read(at, &request);
             self.record_time(at, &[request]);
         }
         flow

@@ -139,6 +139,7 @@ impl Plane {
             }
         }
         self.effects.changed += keys.len() as u64;
-        self.propagate_effects(db, &[vec![&b"DEL"[..]], borrowed(keys)].concat(), None);
+        self.executor().propagate(db, &[vec![&b"DEL"[..]], borrowed(keys)].concat(), None);
+        self.deliver_notices(None);
     }
 }

@@ -351,7 +351,7 @@ impl Plane {
     fn execute_transaction(&mut self, at: ClientSlot, began_ms: u64, bump: &Bump) -> Flow {
         let mut untimed = ArrayVec::<Request<'_>, MAX_TIMED_TOGETHER>::new();
         while let Some((command, args)) = self.clients[at].session.multi.as_mut().and_then(|it| it.commands.pop(bump)) {
-            let is_alone = self.stats.times_each_command() || !command.quick;
+            let is_alone = !matches!(command.run, Run::Keyed(_)) && (self.stats.times_each_command() || !command.quick);
             if is_alone || untimed.is_full() {
                 self.record_time(at, &untimed);
                 untimed.clear();
@@ -379,11 +379,7 @@ impl Plane {
                 self.push.monitors.keep();
             }
             let flow = match &command.run {
-                Run::Keyed(handler) => {
-                    let flow = self.execute(at, &request, *handler);
-                    self.track_read(at, &request);
-                    flow
-                }
+                Run::Keyed(_) => self.execute(at, &request),
                 Run::Script => self.execute_script(at, &request, LockedShards::default()),
                 Run::Session(handler) | Run::Node(handler) => self.session(at, &request, *handler),
             };

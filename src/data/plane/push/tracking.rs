@@ -6,12 +6,10 @@ use crate::Plane;
 use crate::client::session::Session;
 use crate::client::tracking::{Caching, Mode, Redirect, TrackedCommands, Tracking};
 use crate::message::Notice;
-use crate::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler};
+use crate::request::{Command, Done, Flow, Request, SessionHandler};
 use coreslot_base::ids::{ClientId, ClientSlot};
 use coreslot_base::{limits, number};
-use coreslot_command::spec::flag;
 use coreslot_resp::Error;
-use coreslot_slot::Slot;
 use coreslot_storage::origin::Origin;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
@@ -318,28 +316,6 @@ impl Plane {
         }
     }
 
-    /// Records `reader` in the tracking table for each key whose store this core holds.
-    pub(crate) fn remember_reader<'k>(&mut self, reader: Origin, keys: impl Iterator<Item = &'k [u8]>) {
-        for key in keys {
-            if let Some(store) = self.stores.at(self.routes.owners().of(Slot::of_key(key))) {
-                store.remember_reader(key, reader);
-            }
-        }
-        self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
-    }
-
-    /// Tracks the keys of a locally executed read, if the client's tracking mode applies to this command.
-    pub(crate) fn track_read(&mut self, at: ClientSlot, request: &Request<'_>) {
-        let Some(command) = request.command else { return };
-        if request.outcome.get() != Outcome::Not
-            && reads(command)
-            && self.clients.at(at).is_some_and(|it| it.session.tracks_reads())
-        {
-            let reader = Origin { core: self.core(), client: self.clients[at].reference };
-            self.remember_reader(reader, command.spec.keys_in(request.args).into_iter());
-        }
-    }
-
     /// Enables tracking, or disables it if `wanted` is `None`. When BCAST mode is enabled, the reply waits until every core has
     /// the new prefixes.
     fn track(&mut self, at: ClientSlot, wanted: Option<TrackingArgs>, redirect: Option<Redirect>) -> Done {
@@ -363,11 +339,6 @@ impl Plane {
             plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes.clone())
         })
     }
-}
-
-/// Returns whether tracking treats a command as a read.
-pub(crate) fn reads(command: &Command) -> bool {
-    command.spec.is(flag::READONLY) && matches!(command.run, Run::Keyed(_))
 }
 
 #[cfg(test)]

@@ -4,7 +4,9 @@
 //! it. Relative TTLs, which Redis sent until 6.2, count from the real time. A transaction remains one atomic unit in this
 //! node's log.
 
+use crate::Plane;
 use crate::commands::{function, slots};
+use crate::executor::{self, Modes, Path};
 use crate::holds::Reason;
 use crate::message::push::Source;
 use crate::message::replication::ApplyBatch;
@@ -13,11 +15,9 @@ use crate::request::{Command, Outcome, Request, Run, owned};
 use crate::scripts::job::{Call, Caller, Ended};
 use crate::scripts::runtime::Attempt;
 use crate::write_log::Unit;
-use crate::{Plane, execute};
 use bumpalo::Bump;
 use coreslot_base::ids::Db;
 use coreslot_base::user_data;
-use coreslot_command::exec::Handler;
 use coreslot_command::foreign::{self, Foreign};
 use coreslot_command::keyspace;
 use coreslot_command::spec::flag;
@@ -42,12 +42,24 @@ fn joint_of(step: &AppliedStep, offset: usize) -> Joint {
 #[cold]
 fn monitor(plane: &mut Plane, batch: &ApplyBatch, db: Db, request: &Request<'_>, step: Option<&AppliedStep>) {
     let Some(step) = step else { return plane.monitor_replicated(db, request) };
-    if let Some(text) = step.command.map(|start| &batch.stream[start..]) {
-        let mut spans = Args::new();
-        _ = parse::parse(text, &mut ParseState::default(), &Limits::primary(), &mut spans);
-        let args = Vec::from_iter(spans.iter().map(|span| span.of(text)));
-        plane.monitor_replicated(db, &Request { args: &args, ..request.clone() });
+    if let Some(start) = step.command {
+        plane.monitor_replicated(db, &Request { args: &command_at(batch, start), ..request.clone() });
     }
+}
+
+/// Returns the arguments of the command at an offset of the batch's frame.
+fn command_at(batch: &ApplyBatch, start: usize) -> Vec<&[u8]> {
+    let text = &batch.stream[start..];
+    let mut spans = Args::new();
+    _ = parse::parse(text, &mut ParseState::default(), &Limits::primary(), &mut spans);
+    spans.iter().map(|span| span.of(text)).collect()
+}
+
+/// A split command whose first step runs on this core. It is counted with the time of this core's steps.
+struct SplitCommand {
+    command: &'static Command,
+    start: usize,
+    began_ns: u64,
 }
 
 impl Plane {
@@ -103,6 +115,8 @@ impl Plane {
         self.effects.from_aof = self.role.state().disk.loading;
         let (mut spans, mut number, mut first) = (batch.spans.as_slice(), 0, 0);
         let mut steps = batch.steps.iter().peekable();
+        let mut split = None;
+        self.stats.end_group(&mut self.now, 0);
         let mut arena = Bump::with_capacity(ARENA_BYTES);
         for commands in batch.commands.chunks(PREFETCH_COMMANDS) {
             arena.reset();
@@ -134,7 +148,7 @@ impl Plane {
                 if unit_continues && !follows {
                     self.replication.log.resume(Unit::default());
                 }
-                let is_timed_separately = !request.is_quick() && step.is_none_or(|step| step.in_transaction);
+                let is_timed_separately = !request.is_keyed() && !request.is_quick();
                 if is_timed_separately {
                     self.count(None, &requests[timed..index]);
                     timed = index;
@@ -142,12 +156,21 @@ impl Plane {
                 if self.push.monitors.is_on() {
                     monitor(self, batch, *db, request, step);
                 }
-                self.apply_or_report(batch.window, *db, request);
-                if step.is_some_and(|step| step.command.is_none()) {
-                    request.outcome.set(Outcome::Not);
+                let separable =
+                    request.command.filter(|it| step.is_some() && it.spec.separable(request.args.len()).is_some());
+                if let Some((command, start)) = separable.zip(step.and_then(|step| step.command)) {
+                    split = Some(SplitCommand { command, start, began_ns: (self.options.clock)() });
+                }
+                self.apply_or_report(batch.window, *db, request, separable.is_some());
+                let continues =
+                    |next: &&AppliedStep| next.command.is_none() && step.is_some_and(|it| it.unit == next.unit);
+                if let Some(split) = split.take_if(|_| !steps.peek().is_some_and(continues)) {
+                    self.count_split(batch, &split);
                 }
                 if is_timed_separately {
-                    self.count(None, &requests[timed..=index]);
+                    if let Some((elapsed, command)) = self.count(None, &requests[timed..=index]).zip(request.command) {
+                        self.log_applied(command, || request.args.to_vec(), elapsed / 1000);
+                    }
                     timed = index + 1;
                 }
                 if !unit_continues && step.is_none_or(|step| steps.peek().is_none_or(|next| next.unit != step.unit)) {
@@ -162,6 +185,23 @@ impl Plane {
         self.replication.applying = false;
     }
 
+    fn count_split(&mut self, batch: &ApplyBatch, split: &SplitCommand) {
+        let elapsed = (self.options.clock)().saturating_sub(split.began_ns);
+        self.stats.count(split.command.id(), 1, elapsed, false);
+        self.log_applied(split.command, || command_at(batch, split.start), elapsed / 1000);
+    }
+
+    /// Logs a command from the primary, if it was slow.
+    fn log_applied<'a>(&mut self, command: &Command, args: impl FnOnce() -> Vec<&'a [u8]>, microseconds: u64) {
+        let state = self.role.state();
+        if self.stats.is_slow(microseconds)
+            && !state.disk.loading
+            && let Some(primary) = &state.primary
+        {
+            self.stats.log_replicated(primary, (command, &args()), microseconds, self.now);
+        }
+    }
+
     /// Serves the clients that are blocked in a read, such as XREAD, after each command or transaction. If they were served only
     /// after the batch, they could miss an entry that a later command removes.
     fn serve_between_units(&mut self, bump: &Bump) {
@@ -174,9 +214,11 @@ impl Plane {
     }
 
     /// Executes a command, reporting any failure to the bus core.
-    fn apply_or_report(&mut self, window: u64, db: Db, request: &Request<'_>) {
-        let result = self.apply_command(db, request);
-        request.outcome.set(if result.is_ok() { Outcome::Done } else { Outcome::Failed });
+    fn apply_or_report(&mut self, window: u64, db: Db, request: &Request<'_>, is_step: bool) {
+        let result = self.apply_command(db, request, is_step);
+        if !request.is_keyed() {
+            request.outcome.set(if result.is_ok() { Outcome::Done } else { Outcome::Failed });
+        }
         if let Err(error) = result {
             let name = shown(request.args[0]);
             let key =
@@ -197,13 +239,13 @@ impl Plane {
         }
     }
 
-    fn apply_command(&mut self, db: Db, request: &Request<'_>) -> Result<(), Error> {
+    fn apply_command(&mut self, db: Db, request: &Request<'_>, is_step: bool) -> Result<(), Error> {
         let args = request.args;
         match request.command {
             _ if db.index() >= self.settings.databases => Err(Error::NoSuchDatabase),
             Some(command) if !command.spec.arity_fits(args.len()) => Err(Error::Arity(command.spec.full_name().into())),
             Some(command) => match &command.run {
-                Run::Keyed(handler) => self.apply_keyed(db, request, *handler),
+                Run::Keyed(_) => self.apply_keyed(db, request, is_step),
                 Run::Session(_) | Run::Node(_) => self.apply_to_node(db, args, command),
                 Run::Script => self.apply_script(db, args, command),
             },
@@ -218,15 +260,27 @@ impl Plane {
         }
     }
 
-    fn apply_keyed(&mut self, db: Db, request: &Request<'_>, handler: Handler) -> Result<(), Error> {
+    fn apply_keyed(&mut self, db: Db, request: &Request<'_>, is_step: bool) -> Result<(), Error> {
         let mut reply = std::mem::take(&mut self.output.unwanted);
         reply.clear();
-        let call =
-            execute::Call { key: request.key.as_ref(), ..execute::Call::new(request.command, db, 0, request.bump) };
-        let result = self.run_handler(handler, request.args, call, &mut reply);
+        let call = executor::Call {
+            command: request.admitted(),
+            args: request.args,
+            key: request.key.as_ref(),
+            db,
+            now: 0,
+            proto: Proto::Resp2,
+            origin: None,
+            path: Path::Stream { is_step, is_import: self.replication.importing },
+            modes: Modes::default(),
+            bump: request.bump,
+        };
+        let executed = self.execute_into(&call, &mut reply);
         self.output.unwanted = reply;
-        self.propagate_effects(db, request.args, None);
-        result
+        if let Some(cost) = executed.cost {
+            self.log_applied(call.command, || request.args.to_vec(), cost.microseconds);
+        }
+        executed.error.map_or(Ok(()), |error| Err(*error))
     }
 
     /// Runs a script that an older server has replicated or logged verbatim, instead of as its effects. The script never yields,

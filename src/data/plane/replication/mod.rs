@@ -17,13 +17,12 @@ mod node_state_tests;
 #[cfg(test)]
 mod snapshot_tests;
 
+use crate::executor::LocalTtls;
 use crate::message::replication::ApplyBatch;
 use crate::message::{Notice, ThreadId};
 use crate::outbox::Outbox;
 use crate::write_log::Log;
-use coreslot_base::ids::{CoreId, Db};
-use coreslot_base::limits;
-use std::collections::HashSet;
+use coreslot_base::ids::CoreId;
 
 /// One core's replication and persistence state.
 pub struct Replication {
@@ -41,7 +40,7 @@ pub struct Replication {
     /// Batches of slot import commands that arrived during CLIENT PAUSE, each with its sender.
     pub(crate) paused_applies: Vec<(ThreadId, Box<ApplyBatch>)>,
     /// Keys given a TTL by clients of a writable replica. The primary will not delete them.
-    pub(crate) local_ttls: HashSet<(Db, Box<[u8]>)>,
+    pub(crate) local_ttls: LocalTtls,
     /// The bus core's requests for chunks of a snapshot, and the chunk that is being serialized.
     pub(crate) snapshots: snapshot::Snapshots,
     /// The monotonic time before which [`Notice::ReplicaInUse`] is not sent again.
@@ -58,17 +57,10 @@ impl Replication {
             applying: false,
             importing: false,
             paused_applies: Vec::new(),
-            local_ttls: HashSet::new(),
+            local_ttls: LocalTtls::new(),
 
             snapshots: snapshot::Snapshots::default(),
             next_use_report_ns: 0,
-        }
-    }
-
-    /// Schedules a key of this core for active expiry on a writable replica, unless too many are tracked already.
-    pub(crate) fn track_local_ttl(&mut self, db: Db, key: Box<[u8]>) {
-        if self.local_ttls.len() < limits::MAX_LOCAL_TTLS {
-            self.local_ttls.insert((db, key));
         }
     }
 

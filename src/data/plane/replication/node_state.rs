@@ -3,7 +3,7 @@
 use crate::Plane;
 use crate::audit::report_data;
 use crate::message::query::Answer;
-use crate::message::{GlobalOp, Message, Notice, ThreadId};
+use crate::message::{GlobalOp, Message, ThreadId};
 use coreslot_base::ids::{Db, QueryId};
 use coreslot_contract::audit::{self, Event, Occasion};
 use coreslot_contract::node_state::NodeState;
@@ -32,28 +32,6 @@ impl Plane {
         }
         if !was_redirecting && let Some(error) = self.role.redirection() {
             self.redirect_to_primary(&error);
-        }
-    }
-
-    /// Records which keys of a client's write command have a TTL once the command has run on a writable replica. The replica must
-    /// expire those keys itself, because the primary will not.
-    #[cold]
-    pub(crate) fn record_local_ttls(&mut self, db: Db, args: &[&[u8]]) {
-        let Some(command) = self.registry.find(args).filter(|_| !self.replication.applying) else { return };
-        for position in command.spec.key_indexes(args) {
-            let key = self.options.hasher.key(args[position]);
-            let core = self.routes.owners().of(key.slot);
-            let Some(store) = self.stores.at(core) else { continue };
-            if store.peek(db, &key, 0).is_none_or(|handle| store.deadline(handle).is_none()) {
-                continue;
-            }
-            if core == self.core() {
-                self.replication.track_local_ttl(db, args[position].into());
-            } else {
-                // This core holds the lock on the owner's shard, and the notice reaches the owner before the unlock does. The
-                // slot therefore cannot move to another core while the notice is in transit.
-                self.outbox.notify(core, Notice::LocalTtl(db, args[position].into()));
-            }
         }
     }
 

@@ -6,15 +6,13 @@
 use crate::Plane;
 use crate::client::session::Session;
 use crate::client::{Client, PendingReply, SCRIPT_CLIENT};
-use crate::execute::Call;
-use crate::push::tracking::reads;
+use crate::executor::{Call, Modes, Path};
 use crate::request::{Command, Flow, Outcome, Request, Run, borrowed};
 use crate::scripts::job::Job;
 use crate::scripts::late_lock::{restart_reply, slots_of};
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientId, ClientRef, ClientSlot};
 use coreslot_command::acl::User;
-use coreslot_command::exec::Handler;
 use coreslot_command::route::SlotAccess;
 use coreslot_command::spec::flag;
 use coreslot_contract::log::Audience;
@@ -79,75 +77,69 @@ impl Plane {
         if self.push.monitors.is_on() {
             self.push.monitors.record((self.options.wall_clock)(), self.scripts.job().db, "lua", (command, args));
         }
-        let began = (self.options.clock)();
-        let failed = match &command.run {
-            Run::Keyed(handler) => {
-                let call = |plane: &mut Plane| plane.call_keyed(&request, command, *handler, proto, audience);
-                let (reply, failed) = self.with_no_touch(self.scripts.job().slot_access.no_touch, &request, call);
-                self.count_script(command.id(), began, failed);
-                return Some(reply);
-            }
-            Run::Session(handler) | Run::Node(handler) => {
-                let at = self.script_client(proto);
-                // Freeze the clock so that no key expires during a script, even in SCAN or RANDOMKEY.
-                let now = self.now.unix_ms;
-                if !self.replication.applying && concerns_all_keys(command.spec) {
-                    self.now.unix_ms = self.scripts.job().began_ms;
-                }
-                let flow = self.with_audience(audience, |plane| plane.session(at, &request, *handler));
-                self.now.unix_ms = now;
-                let job = self.scripts.job_mut();
-                // SELECT stays in effect for the rest of the script.
-                job.db = self.clients[at].session.db;
-                if matches!(flow, Flow::Wait | Flow::Retry(_) | Flow::Blocked) {
-                    job.progress.awaits = Some(command);
-                    return None;
-                }
-                request.outcome.get() == Outcome::Failed
-            }
+        let handler = match command.run {
+            Run::Keyed(_) => return Some(self.call_keyed(&request, command, proto, audience)),
+            Run::Session(handler) | Run::Node(handler) => handler,
             Run::Script => return Some(self.stats.error_reply(&Error::new(NOT_FROM_SCRIPT))),
         };
-        self.count_script(command.id(), began, failed);
+        let began = (self.options.clock)();
+        let at = self.script_client(proto);
+        // Freeze the clock so that no key expires during a script, even in SCAN or RANDOMKEY.
+        let now = self.now.unix_ms;
+        if !self.replication.applying && concerns_all_keys(command.spec) {
+            self.now.unix_ms = self.scripts.job().began_ms;
+        }
+        let flow = self.with_audience(audience, |plane| plane.session(at, &request, handler));
+        self.now.unix_ms = now;
+        let job = self.scripts.job_mut();
+        // SELECT stays in effect for the rest of the script.
+        job.db = self.clients[at].session.db;
+        if matches!(flow, Flow::Wait | Flow::Retry(_) | Flow::Blocked) {
+            job.progress.awaits = Some(command);
+            return None;
+        }
+        self.count_script(command.id(), began, request.outcome.get() == Outcome::Failed);
         Some(self.take_script_reply(command))
     }
 
-    /// Runs a keyed command of a script. Returns its reply, and whether that is an error.
+    /// Runs a keyed command of a script, and returns its reply.
     #[inline(always)]
     fn call_keyed(
         &mut self,
         request: &Request<'_>,
         command: &'static Command,
-        handler: Handler,
+
         proto: Proto,
         audience: Option<Audience>,
-    ) -> (Vec<u8>, bool) {
-        let job = self.scripts.job();
-        let (db, now, undone, client) = (job.db, job.began_ms, job.will_roll_back(), job.caller.client());
-        if undone {
+    ) -> Vec<u8> {
+        let is_undone = self.scripts.job().will_roll_back();
+        if is_undone {
             self.scripts.job_mut().save_keys(&mut self.stores, self.options.hasher, (command, request.args));
         }
-        let mut reply = self.scripts.runtime.engine().buffer();
-        let (key, bump, deletes_expired) = (request.key.as_ref(), request.bump, self.deletes_expired(command));
-        let call = Call { proto, key, deletes_expired, ..Call::new(request.command, db, now, bump) };
-        let result = match client {
-            Some(client) if self.is_import_source(client.index) => {
-                self.ignoring_expiry(|plane| plane.run_handler(handler, request.args, call, &mut reply))
-            }
-            _ => self.run_handler(handler, request.args, call, &mut reply),
+        let tracked = self.scripts.job_mut().tracked.take();
+        let job = self.scripts.job();
+        let call = Call {
+            command,
+            args: request.args,
+            key: request.key.as_ref(),
+            db: job.db,
+            now: job.began_ms,
+            proto,
+            origin: Some(job.origin),
+            path: Path::Script { declared: tracked.as_deref().unwrap_or_default(), is_undone },
+            modes: Modes {
+                tracks: tracked.is_some(),
+                no_touch: job.slot_access.no_touch,
+                sees_expired: job.caller.client().is_some_and(|client| self.is_import_source(client.index)),
+            },
+            bump: request.bump,
         };
-        if let Err(error) = &result {
-            self.stats.count_error(error);
+        let mut reply = self.scripts.runtime.engine().buffer();
+        if let Some(cost) = self.with_audience(audience, |plane| plane.execute_into(&call, &mut reply).cost) {
+            self.log_call(command.id(), cost.microseconds);
         }
-        if undone {
-            (self.effects.changed, self.effects.events, self.effects.implied_expiry) = Default::default();
-        }
-        self.with_audience(audience, |plane| {
-            plane.propagate_effects(db, request.args, Some(plane.scripts.job().origin))
-        });
-        if reads(command) {
-            self.remember_script_keys(command, request.args);
-        }
-        (reply, result.is_err())
+        self.scripts.job_mut().tracked = tracked;
+        reply
     }
 
     /// Runs `work`, and propagates its writes only to the destinations (AOF, replicas) that the script chose with
@@ -157,15 +149,6 @@ impl Plane {
         let result = work(self);
         self.replication.log.set_audience(Audience::All);
         result
-    }
-
-    /// Records keys for the caller's CLIENT TRACKING: both the keys that this command has read (as in Redis 7.2), and the
-    /// script's declared keys (as in Redis 7.0).
-    fn remember_script_keys(&mut self, command: &Command, args: &[&[u8]]) {
-        let Some(keys) = self.scripts.job_mut().tracked.take() else { return };
-        let read = keys.iter().map(|key| &**key).chain(command.spec.keys_in(args));
-        self.remember_reader(self.scripts.job().origin, read);
-        self.scripts.job_mut().tracked = Some(keys);
     }
 
     /// Checks that a script may call this command now. The errors and their order match Redis (`script.c`, `scriptCall`).

@@ -120,6 +120,8 @@ impl Plane {
         if failed {
             request.outcome.set(Outcome::Failed);
         }
+        // The script's time includes that of its commands.
+        self.now.mono_ns = began.mono_ns;
         if self.stats.is_notable(reply.len()) {
             self.stats.note_reply(self.clients.at(at), request, reply.len(), began);
         }
@@ -185,7 +187,11 @@ impl Plane {
         self.read_clocks();
         let now = self.now.mono_ns;
         self.stats.count(command, 1, now.saturating_sub(began_ns), failed);
-        let microseconds = now.saturating_sub(began_ns) / 1000;
+        self.log_call(command, now.saturating_sub(began_ns) / 1000);
+    }
+
+    #[inline]
+    pub(super) fn log_call(&mut self, command: u16, microseconds: u64) {
         if SlowLog::is_slow(microseconds, &self.settings) {
             self.log_slow_call(command, microseconds);
         }

@@ -1,12 +1,11 @@
 //! Executes a part on the core that owns its keys.
 
 use crate::Plane;
-use crate::execute::Call;
+use crate::executor::{Call, Modes, Path};
 use crate::message::hop::HopCommand;
 use crate::message::part::{Part, Step, Steps};
 use crate::message::push::RoundPosition;
-use crate::push::tracking::reads;
-use crate::request::{Outcome, Request, Run};
+use crate::request::{Outcome, QUICK_BYTES};
 use crate::shard::check_other_database;
 use crate::write_log::Unit;
 use bumpalo::Bump;
@@ -20,9 +19,8 @@ use coreslot_storage::origin::Origin;
 /// The number of steps whose keys are prefetched together.
 const PREFETCH_STEPS: usize = 32;
 
-/// A part with more steps, or more bytes in its arguments or reply, is timed alone.
+/// A part with more steps is timed alone.
 const QUICK_STEPS: usize = 16;
-const QUICK_BYTES: usize = 16 * 1024;
 
 /// The execution of one part. Evictions take its entry's position in the round, the steps of all parts take the next ones, and
 /// the commands that they unblock take the last.
@@ -44,7 +42,7 @@ impl PartRun<'_> {
     pub fn run(mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) {
         let (is_quick, start) = (self.is_quick(part, args), self.replies.len());
         if !is_quick {
-            self.plane.stats.count_deferred(&mut self.plane.now);
+            self.plane.stats.end_group(&mut self.plane.now, 0);
         }
         self.run_steps(part, steps, args);
         steps.replied.resize(part.range().end, 0);
@@ -87,18 +85,10 @@ impl PartRun<'_> {
             self.plane.replication.log.resume(Unit::default());
         }
         self.move_to(1);
-        let is_plain = !part.is_transaction
-            && !self.entry.tracks
-            && !self.entry.slot_access.no_touch
-            && !self.plane.stats.times_each_command();
-        if is_plain {
-            self.execute_plain(part, steps, args, now);
+        if part.is_transaction {
+            self.execute::<true>(part, steps, args, now)
         } else {
-            for (at, (step, args)) in part.range().zip(part.calls(&steps.list, args)) {
-                self.prefetch(&steps.list, at);
-                self.begin_step(part, step);
-                steps.replied.push(self.execute(step, args, now, part));
-            }
+            self.execute::<false>(part, steps, args, now)
         }
         if is_whole {
             let unit = self.plane.replication.log.suspend();
@@ -117,26 +107,34 @@ impl PartRun<'_> {
         }
     }
 
-    /// Executes the steps of one command, if none is timed or tracked. A step's position is set only if it has an effect to order.
     #[inline(never)]
-    fn execute_plain(&mut self, part: &Part, steps: &mut Steps, args: &[&[u8]], now: u64) {
-        let (entry, command) = (self.entry, self.plane.registry.by_id(self.entry.command));
-        let Run::Keyed(handler) = command.run else { unreachable!("a plan has only keyed commands") };
-        let deletes_expired = self.plane.deletes_expired(command);
-
+    fn execute<const IS_TRANSACTION: bool>(&mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]], now: u64) {
+        let whole = self.plane.registry.by_id(self.entry.command);
         for (at, (step, args)) in part.range().zip(part.calls(&steps.list, args)) {
             self.prefetch(&steps.list, at);
-            let (start, key) = (self.replies.len(), Key { bytes: args[1], slot: step.slot, hash: step.hash });
-            let call = Call {
-                proto: entry.proto,
-                key: Some(&key),
-                deletes_expired,
-                ..Call::new(Some(command), entry.db, now, self.bump)
-            };
-            _ = self.plane.run_handler(handler, args, call, self.replies);
-            debug_assert!(self.plane.effects.attachment.is_none(), "a separable command writes its whole reply");
             self.begin_step(part, step);
-            self.plane.propagate_effects(entry.db, args, Some(self.origin));
+            let start = self.replies.len();
+            let call = Call {
+                command: if IS_TRANSACTION { self.plane.registry.by_id(step.command) } else { whole },
+                args,
+                key: Some(&Key { bytes: args[step.key as usize], slot: step.slot, hash: step.hash }),
+                db: self.entry.db,
+                now,
+                proto: self.entry.proto,
+                origin: Some(self.origin),
+                path: if IS_TRANSACTION { Path::Forwarded { may_block: false } } else { Path::Step },
+                modes: Modes::of_hop(self.entry),
+                bump: self.bump,
+            };
+            if let Some(cost) = self.plane.execute_into(&call, self.replies).cost
+                && self.plane.stats.is_slow(cost.microseconds)
+            {
+                part.extras.get_or_insert_default().slow.push((step.index, cost.microseconds));
+            }
+            debug_assert!(
+                self.plane.effects.attachment.is_none(),
+                "a command that cannot block writes its whole reply"
+            );
             steps.replied.push(self.replies.len() - start);
         }
     }
@@ -201,46 +199,5 @@ impl PartRun<'_> {
             self.plane.replication.log.set_joint(Some(joint));
         }
         self.plane.push.publisher.set_order(self.entry.order + 1 + step.index);
-    }
-
-    /// Returns the length of the step's reply.
-    #[inline]
-    fn execute(&mut self, step: &Step, args: &[&[u8]], now: u64, part: &mut Part) -> usize {
-        let is_transaction = part.is_transaction;
-        let (plane, entry, start) = (&mut *self.plane, self.entry, self.replies.len());
-        let command = plane.registry.by_id(step.command);
-        let Run::Keyed(handler) = command.run else { unreachable!("a plan has only keyed commands") };
-        let began = (plane.stats.times_each_command() || is_transaction && !command.quick).then(plane.options.clock);
-        let key = Key { bytes: args[step.key as usize], slot: step.slot, hash: step.hash };
-        let call = Call::new(Some(command), entry.db, now, self.bump);
-        let call =
-            Call { proto: entry.proto, key: Some(&key), deletes_expired: plane.deletes_expired(command), ..call };
-        let request =
-            Request { command: Some(command), args, key: None, bump: self.bump, outcome: Outcome::Not.into() };
-        let result = plane.with_no_touch(entry.slot_access.no_touch, &request, |plane| {
-            plane.run_handler(handler, args, call, self.replies)
-        });
-        if let Some(string) = plane.effects.attachment.take() {
-            self.replies.extend(string.iter().chain(b"\r\n"));
-        }
-        plane.propagate_effects(entry.db, args, Some(self.origin));
-        if entry.tracks && reads(command) {
-            plane.remember_reader(self.origin, command.spec.keys_in(args).into_iter());
-        }
-        let replied = self.replies.len() - start;
-        if is_transaction {
-            result.as_ref().err().into_iter().for_each(|error| plane.stats.count_error(error));
-            plane.stats.defer(step.command, if result.is_ok() { Outcome::Done } else { Outcome::Failed });
-        }
-        if let Some(began) = began {
-            let took = (plane.options.clock)().saturating_sub(began);
-            plane.now.unix_ms = plane.stats.unix_time_at(began + took, plane.now);
-            if is_transaction && plane.stats.is_slow(took / 1000) {
-                part.extras.get_or_insert_default().slow.push((step.index, took / 1000));
-            }
-            plane.stats.sampler.spend(took, || Some(step.slot));
-            plane.stats.note_cost(command, args, began, replied);
-        }
-        replied
     }
 }

@@ -1,0 +1,87 @@
+//! What the executor is asked to run, and what it reports.
+
+use crate::message::hop::HopCommand;
+use crate::request::{Command, Outcome};
+use bumpalo::Bump;
+use coreslot_base::ids::Db;
+use coreslot_resp::{Error, Proto};
+use coreslot_storage::key::Key;
+use coreslot_storage::origin::Origin;
+
+/// One execution of a keyed command.
+pub(crate) struct Call<'c> {
+    pub command: &'c Command,
+    pub args: &'c [&'c [u8]],
+    /// The first key, if routing has hashed it. For a woken command, the key that woke it.
+    pub key: Option<&'c Key<'c>>,
+    pub db: Db,
+    /// The Unix time in milliseconds that decides what has expired.
+    pub now: u64,
+    pub proto: Proto,
+    /// The client, if any.
+    pub origin: Option<Origin>,
+    pub path: Path<'c>,
+    pub modes: Modes,
+    pub bump: &'c Bump,
+}
+
+/// How a command has reached the executor.
+#[derive(Clone, Copy)]
+pub(crate) enum Path<'c> {
+    /// From a client of this core.
+    Local { may_block: bool },
+    /// In a hop, alone or in a transaction.
+    Forwarded { may_block: bool },
+    /// As one key of a split command, which is counted and timed as a whole.
+    Step,
+    /// From a wait queue.
+    Woken,
+    /// From a script. Tracked reads also track its declared keys, as in Redis 7.0. The debugger may undo its writes.
+    Script { declared: &'c [Box<[u8]>], is_undone: bool },
+    /// From the primary, the AOF or a slot import, which has no keyspace events.
+    Stream { is_step: bool, is_import: bool },
+}
+
+impl Path<'_> {
+    #[inline(always)]
+    pub(super) fn may_block(self) -> bool {
+        matches!(self, Path::Local { may_block: true } | Path::Forwarded { may_block: true } | Path::Woken)
+    }
+}
+
+/// The settings of a client that affect execution.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Modes {
+    /// CLIENT TRACKING.
+    pub tracks: bool,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// CLIENT IMPORT-SOURCE.
+    pub sees_expired: bool,
+}
+
+impl Modes {
+    #[inline(always)]
+    pub fn of_hop(entry: &HopCommand) -> Modes {
+        Modes { tracks: entry.tracks, no_touch: entry.slot_access.no_touch, sees_expired: false }
+    }
+}
+
+/// The result of a [`Call`].
+pub(crate) struct Executed {
+    /// `Done`, `Failed` or `Blocked`.
+    pub outcome: Outcome,
+    /// Whether invalidations or keyspace events may be waiting for delivery.
+    pub has_notices: bool,
+    /// Set if it was timed alone. Only then can it have an attachment, or belong in a command log.
+    pub cost: Option<Cost>,
+    /// The error of a command from a stream.
+    pub error: Option<Box<Error>>,
+}
+
+/// What the command logs need to know. They are written on the client's core.
+#[derive(Clone, Copy)]
+pub(crate) struct Cost {
+    pub microseconds: u64,
+    pub reply_bytes: usize,
+}
