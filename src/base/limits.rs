@@ -208,11 +208,10 @@ pub const MAX_UNSENT: usize = 256;
 /// Write commands are delayed once this many bytes are waiting to be written to the AOF.
 pub const LOG_UNWRITTEN: usize = 64 * 1024 * 1024;
 
-/// Milliseconds that the commit log's sequencer waits for a core to finish its part of a round. The wait is bounded because a
-/// script can delay that part indefinitely, and clients must still receive BUSY errors.
+/// Milliseconds after which the commit log warns that a core has not finished its part of a round.
 pub const SEQUENCER_WAIT_MS: u64 = 5000;
 
-/// Maximum bytes of log data that the sequencer holds while it waits for a core to finish its part of a round.
+/// Write commands are delayed once this many bytes of the log wait for a core to finish its part of a round.
 pub const SEQUENCER_BYTES: usize = 1 << 30;
 
 /// Time budget in nanoseconds for moving slots between cores during one halt (a short pause of all data cores).

@@ -250,7 +250,7 @@ impl DataCore {
     /// wait for a round that needs the shard which a MIGRATE holds until its target answers.
     #[inline]
     fn next_completion(&mut self, count: usize) -> Option<Completion> {
-        if !self.reply_gate.is_full() {
+        if !self.reply_gate.is_full() || self.plane.has_busy_script() {
             return self.completions.pop_front();
         }
         let index = self.completions.iter().take(count).position(|it| self.links.link_of(it).is_some())?;
@@ -475,6 +475,9 @@ impl DataCore {
         self.next_tick_ns = now + 1_000_000_000 / u64::from(self.plane.settings.hz.max(1));
         if std::mem::take(&mut self.accept_failed) {
             self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN);
+        }
+        if self.plane.has_busy_script() {
+            self.pass_busy_script();
         }
         self.plane.publish_waits(self.reply_gate.oldest_ns(), self.next_tick_ns);
         self.plane.stats.counters.mesh_bytes = self.port.memory() as u64;

@@ -160,9 +160,6 @@ impl CommitLog {
     pub fn absorb(&mut self) {
         if self.take_submissions() {
             self.queue_job();
-            if self.sequencer.is_full() {
-                self.give_up(true);
-            }
             self.advance();
         }
     }
@@ -206,48 +203,43 @@ impl CommitLog {
         self.sequencer.open(None, round, stamp);
     }
 
-    /// Stops waiting for rounds that have timed out. `now` is in milliseconds.
+    /// Warns of a round that is overdue. `now` is in milliseconds.
     pub fn tick(&mut self, now: u64) {
         if self.sequencer.tick(now) {
-            if self.give_up(false) {
-                log::warn!(
-                    "A data core has delayed its part of a pipeline for {} ms. Replicas and the AOF will receive later \
-                 commands of that pipeline first.",
-                    limits::SEQUENCER_WAIT_MS
-                );
-            }
-            self.advance();
+            log::warn!(
+                "A data core has delayed its part of a pipeline for {} ms, and later writes wait for it. Look for a long script \
+                 or command.",
+                limits::SEQUENCER_WAIT_MS
+            );
         }
     }
 
-    /// Releases all batches without waiting for missing shares. Returns whether any were missing.
-    #[cold]
-    fn give_up(&mut self, even_indivisible: bool) -> bool {
-        self.take_submissions();
-        let has_abandoned = self.sequencer.abandon_rounds(even_indivisible);
-        for _ in 0..MAX_ABANDONS {
-            if !self.take_submissions() || !self.sequencer.abandon_rounds(even_indivisible) {
-                break;
-            }
-        }
-        self.queue_job();
-        has_abandoned
+    /// Returns whether so much waits for an incomplete round that new writes must be delayed.
+    #[doc(hidden)]
+    pub fn is_congested(&self) -> bool {
+        self.sequencer.is_full()
     }
 
     /// Sequences every batch up to the next cut, even if rounds are incomplete. If another core has claimed a job but not
     /// finished it, runs the job again on this thread instead of waiting.
     pub fn drain(&mut self) {
-        self.give_up(true);
+        self.take_submissions();
+        for _ in 0..MAX_ABANDONS {
+            if !self.sequencer.abandon_rounds() || !self.take_submissions() {
+                break;
+            }
+        }
         self.finish_jobs();
     }
 
-    /// Like [`drain`](Self::drain), but stops before an incomplete split write. No client has had a reply that depends on the rest.
+    /// Like [`drain`](Self::drain), but stops before an incomplete round. No client has had a reply that depends on the rest.
     pub(crate) fn drain_for_exit(&mut self) {
-        self.give_up(false);
+        self.take_submissions();
         self.finish_jobs();
     }
 
     fn finish_jobs(&mut self) {
+        self.queue_job();
         self.unclaimed.clear();
         self.jobs.iter_mut().for_each(|(job, pieces)| _ = pieces.get_or_insert_with(|| job.run()));
         self.advance();

@@ -23,9 +23,8 @@
 //! **Cost.** On many cores, a share has about one command. The cores therefore collect their shares in the [`Round`], and the
 //! sequencer hears only that it has opened and that it is complete. A share that is interrupted or late is sent as ordinary batches.
 //!
-//! **Limits.** The sequencer stops waiting for a round after [`limits::SEQUENCER_WAIT_MS`], when it buffers more than
-//! [`limits::SEQUENCER_BYTES`], or when the node changes its role or closes its log. It then releases the round's shares as they
-//! arrive. A round with a split write has no time limit, and a log that closes leaves it out, with all that follows it.
+//! **Limits.** The sequencer waits for a round without a time limit, and a log that closes leaves it out, with all that follows it.
+//! While it buffers more than [`limits::SEQUENCER_BYTES`], new writes wait. It gives up only when the data is replaced.
 
 pub mod assembly;
 pub(crate) mod batch;
@@ -181,13 +180,15 @@ impl Sequencer {
         });
     }
 
-    /// Updates the time (ms). Returns whether the oldest position has timed out.
+    /// Updates the time (ms). Returns true once for a position that is overdue.
     pub fn tick(&mut self, now: u64) -> bool {
         // If the process was suspended, the data cores did not run either, so restart the timeouts.
         if now.saturating_sub(std::mem::replace(&mut self.now, now)) > limits::STOP_NS / 1_000_000 {
             self.positions.iter_mut().for_each(|position| position.since = now);
         }
-        self.positions.front().is_some_and(|first| now.saturating_sub(first.since) > limits::SEQUENCER_WAIT_MS)
+        let overdue =
+            self.positions.front_mut().filter(|first| now.saturating_sub(first.since) > limits::SEQUENCER_WAIT_MS);
+        overdue.map(|first| first.since = u64::MAX).is_some()
     }
 
     pub fn is_full(&self) -> bool {
@@ -196,9 +197,9 @@ impl Sequencer {
 
     /// Stops waiting for missing shares, and returns whether any were missing. A core may have deposited a share just before, so
     /// the caller must add what has been submitted meanwhile before the next release.
-    pub fn abandon_rounds(&mut self, even_indivisible: bool) -> bool {
+    pub fn abandon_rounds(&mut self) -> bool {
         let open = self.pending.iter().filter_map(Pending::open_round);
-        open.filter(|round| even_indivisible || !round.is_indivisible()).inspect(|round| round.abandon()).count() > 0
+        open.inspect(|round| round.abandon()).count() > 0
     }
 
     /// Releases what no open round holds back.

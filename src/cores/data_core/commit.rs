@@ -7,6 +7,7 @@
 
 use super::DataCore;
 use crate::clock;
+use coreslot_base::ids::ClientRef;
 use coreslot_base::limits;
 use coreslot_plane::message::{Message, Notice};
 use coreslot_replication::commit::{ConfirmRequest, Effort};
@@ -62,7 +63,19 @@ impl DataCore {
     /// Closes the clients whose replies were stuck in a commit while this primary was replaced.
     #[cold]
     pub(super) fn drop_stuck_replies(&mut self) {
-        for client in self.reply_gate.stuck_since(self.plane.now.mono_ns.saturating_sub(limits::STOP_NS)) {
+        self.close_unanswered(
+            self.reply_gate.stuck_since(self.plane.now.mono_ns.saturating_sub(limits::STOP_NS)).collect(),
+        );
+    }
+
+    /// Answers what can be answered while a busy script may be blocking the log.
+    pub(super) fn pass_busy_script(&mut self) {
+        let over_limit = self.reply_gate.expedite_neutral();
+        self.close_unanswered(over_limit);
+    }
+
+    fn close_unanswered(&mut self, clients: Vec<ClientRef>) {
+        for client in clients {
             self.plane.output.truncated.insert(client);
             if self.plane.clients.get(client).is_some() {
                 self.plane.close(client.index);

@@ -5,12 +5,16 @@
 //! Messages to other data cores wait only for the server log lines, not for the writes. Instead, each receiving core is
 //! told the position that its own replies must wait for. Batches and barriers complete in the order of their sequence
 //! numbers, so output is released in FIFO order.
+//!
+//! A busy script can block the log forever. **Invariant:** an administrator still gets replies, but no reply shows an uncommitted write or
+//! overtakes one of its own client. `tests/server/several_cores/one_server.rs` checks that.
 
 use coreslot_base::ids::ClientRef;
+use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_plane::message::{Message, ThreadId};
-use coreslot_plane::output::Out;
-use std::collections::VecDeque;
+use coreslot_plane::output::{Out, Segment};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// The smoothing factor of `delay_ns`: each new sample has a weight of one divided by this.
@@ -118,6 +122,40 @@ impl ReplyGate {
             self.bytes += out.size();
             self.replies.push_back((Awaited { position: awaited, barrier: self.issued, since_ns: now_ns }, out));
         }
+    }
+
+    /// Lets the neutral replies pass the log, unless their client has an earlier reply that must wait. If the replies which stay behind for
+    /// that reason exceed the size limit, returns their clients.
+    pub(crate) fn expedite_neutral(&mut self) -> Vec<ClientRef> {
+        let mut waiting = BTreeSet::new();
+        let mut passing = VecDeque::new();
+        let mut piling = Vec::new();
+        let mut piled_bytes = 0;
+        for (target, out) in &mut self.replies {
+            let mut neutral = Out::default();
+            for segment in std::mem::take(&mut out.segments) {
+                let is_neutral =
+                    target.position == 0 && out.attachments.bytes_of(segment.client) == 0 || out.is_neutral(&segment);
+                if is_neutral && !waiting.contains(&segment.client) {
+                    let start = neutral.bytes.len();
+                    neutral.bytes.extend_from_slice(&out.bytes[segment.start..segment.end]);
+                    neutral.segments.push(Segment { client: segment.client, start, end: neutral.bytes.len() });
+                    continue;
+                }
+                if is_neutral {
+                    piling.push(segment.client);
+                    piled_bytes += segment.end - segment.start;
+                }
+                waiting.insert(segment.client);
+                out.segments.push(segment);
+            }
+            passing.push_back((Awaited { position: 0, ..*target }, neutral));
+        }
+        passing.append(&mut self.replies);
+        passing.retain(|(_, out)| !out.segments.is_empty());
+        self.bytes = passing.iter().map(|(_, out)| out.size()).sum();
+        self.replies = passing;
+        if piled_bytes > limits::GATED_REPLIES { piling } else { Vec::new() }
     }
 
     /// Takes the oldest withheld replies, if they can be released. `awaited` is the position that new replies must wait for. If it

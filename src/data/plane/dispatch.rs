@@ -325,7 +325,7 @@ impl Plane {
             Ok(flow) => flow,
             Err(error) => {
                 request.outcome.set(Outcome::Failed);
-                return self.fail(at, before, &error);
+                self.fail(at, before, &error)
             }
         };
         if flow == Flow::Wait {
@@ -333,6 +333,7 @@ impl Plane {
         } else if flow == Flow::Done {
             let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
             self.stats.log_if_large(self.clients.at(at), (request.admitted(), request.args), bytes, self.now);
+            self.mark_if_neutral(at, bytes);
         }
         self.serve_ready(request.bump);
         flow
@@ -352,15 +353,29 @@ impl Plane {
     /// Resumes a command whose `SessionHandler` returned `Flow::Wait`. `next` writes the command's reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Done) -> Flow {
         let (before, bytes_before) = (self.reply_mark(at), self.reply_bytes(at));
-        let result = next(self);
-        if !matches!(result, Ok(Flow::Wait)) {
-            let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
-            self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
-        }
-        result.unwrap_or_else(|error| {
+        let flow = next(self).unwrap_or_else(|error| {
             self.clients[at].session.activity.executing.inspect(|command| self.stats.commands.failed(command.id()));
             self.fail(at, before, &error)
-        })
+        });
+        if flow != Flow::Wait {
+            let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
+            self.mark_if_neutral(at, bytes);
+            self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
+        }
+        flow
+    }
+
+    /// Lets the reply to a command that does not concern the data pass a log that a busy script has blocked.
+    #[inline]
+    fn mark_if_neutral(&mut self, at: ClientSlot, bytes: usize) {
+        if self.replication.log.on
+            && let Some(client) = self.clients.at(at)
+            && let Some(command) = client.session.activity.executing
+            && !command.spec.is(flag::WRITE | flag::READONLY | flag::MAY_REPLICATE)
+            && !matches!(command.spec.full_name(), "exec" | "wait" | "waitaof" | "client|reply" | "debug")
+        {
+            self.output.replies.mark_neutral(client.reference, bytes);
+        }
     }
 
     /// Writes an error reply, and records it in the error statistics.
@@ -376,7 +391,9 @@ impl Plane {
         }
         self.push.monitors.retract();
         let error = self.break_transaction(at, request, error);
+        let before = self.reply_bytes(at);
         self.reply_error(at, &error);
+        self.output.replies.mark_neutral(self.clients[at].reference, self.reply_bytes(at) - before);
         Flow::Done
     }
 

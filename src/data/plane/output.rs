@@ -70,6 +70,8 @@ pub struct Out {
     spilled: usize,
     /// Empty buffers for the replies that arrive before their turn.
     spare: Vec<Vec<u8>>,
+    /// The sizes of the *neutral* replies: those that neither show nor acknowledge a write.
+    neutral: Vec<(ClientRef, usize)>,
 }
 
 /// Strings that are sent as part of a reply without being copied. Each is stored with its recipient and its offset in the
@@ -286,6 +288,23 @@ impl Out {
         }
     }
 
+    /// Records that the client's last `bytes` are a neutral reply.
+    pub(crate) fn mark_neutral(&mut self, client: ClientRef, bytes: usize) {
+        match self.neutral.last_mut() {
+            Some((last, sum)) if *last == client => *sum += bytes,
+            _ => self.neutral.push((client, bytes)),
+        }
+    }
+
+    /// Returns whether a closed segment has only neutral replies, or only BUSY errors from other cores.
+    #[doc(hidden)]
+    pub fn is_neutral(&self, segment: &Segment) -> bool {
+        let bytes = &self.bytes[segment.start..segment.end];
+        let marked: usize =
+            self.neutral.iter().filter(|(client, _)| *client == segment.client).map(|(_, size)| size).sum();
+        marked == bytes.len() || bytes.split_inclusive(|byte| *byte == b'\n').all(|line| line.starts_with(b"-BUSY "))
+    }
+
     /// Takes the replies so far.
     #[doc(hidden)]
     pub fn split_off(&mut self) -> Out {
@@ -304,6 +323,7 @@ impl Out {
         self.open = None;
         self.attachments = Attachments::default();
         self.spills.clear();
+        self.neutral.clear();
         self.spilled = 0;
     }
 

@@ -122,6 +122,7 @@ impl Controller {
     }
 
     pub(crate) fn tick_aof(&mut self, outgoing: &mut Outgoing) {
+        self.aof.set_congested(self.replication.log().is_congested());
         self.aof.update_backpressure(&self.cores, outgoing);
         self.aof.configure_writer(&self.config, self.is_snapshotting());
         if !self.is_snapshotting() && !self.loading.is_loading() && !self.rollbacks.lacks_room_to_save() {

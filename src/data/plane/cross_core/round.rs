@@ -108,8 +108,7 @@ impl Round {
             let batches = new_batches(outbox).count();
             debug_assert!(batches > 1, "a round spans cores and is sent in one flush");
             self.in_flight.push((round, batches, Listeners::default()));
-            let mut shares =
-                is_logged.then(|| Share::of_round(batches, new_batches(outbox).any(|batch| batch.has_split_write())));
+            let mut shares = is_logged.then(|| Share::of_new_round(batches));
             for batch in new_batches(outbox) {
                 debug_assert!(batch.round.is_none(), "a batch belongs to one round");
                 batch.round = Some(RoundId { sender: sender.0, turn: round });

@@ -214,11 +214,6 @@ impl HopBatch {
         self.parts.iter().any(|part| part.verdict.is_some())
     }
 
-    /// Returns whether the log waits for this batch without a time limit.
-    pub(crate) fn stops_log(&self) -> bool {
-        self.share.as_ref().is_some_and(|share| share.round.is_indivisible())
-    }
-
     /// Returns whether all commands have run.
     pub(crate) fn is_done(&self) -> bool {
         self.ends.len() == self.commands.len()

@@ -17,16 +17,12 @@ use crate::message::query::Query;
 use crate::message::script::{BusyStatus, Kill, SlowScript};
 use crate::message::{Message, Notice, Stalled, ThreadId};
 use crate::scripts::Scripts;
-use crate::scripts::job::{Caller, Ended, Job};
-use crate::write_log::Log;
+use crate::scripts::job::{Ended, Job};
 use bumpalo::Bump;
 use coreslot_base::ids::ClientRef;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::Error;
 use std::sync::Arc;
-
-/// How long a script that has only read may delay a split write, which delays all later writes.
-const YIELD_AFTER_NS: u64 = 1_000_000_000;
 
 /// One core's view of the busy scripts on all cores.
 #[derive(Default)]
@@ -85,26 +81,6 @@ impl Scripts {
             && !self.job.as_deref().is_some_and(has_same_client)
     }
 
-    /// Restarts a long script under all locks if the log waits for it, provided that it has had no effect yet. Otherwise no client
-    /// would get BUSY, or the reply to SCRIPT KILL.
-    pub(crate) fn yield_to_log(&mut self, deferred: &[Stalled], log: &mut Log, cores: usize, now_ns: u64) {
-        let Some(job) = self.job.as_deref_mut() else { return };
-        let is_waiting = |it: &Stalled| matches!(&it.message, Message::Hop(batch) if batch.stops_log());
-        if now_ns.saturating_sub(job.began_ns) < YIELD_AFTER_NS
-            || !job.may_restart()
-            || job.holds_all(cores)
-            || job.progress.is_killed
-        {
-            return;
-        }
-        let own = if let Caller::Batch(_, batch) = &mut job.caller { Some(batch) } else { None };
-        if own.as_ref().is_some_and(|batch| batch.stops_log()) || deferred.iter().any(is_waiting) {
-            own.and_then(|batch| batch.share.take()).into_iter().for_each(|share| log.end_share(share));
-            job.progress.restarts = true;
-            self.runtime.engine().kill();
-        }
-    }
-
     /// Returns the BUSY error for the running script or function.
     pub fn busy_error(&self) -> Error {
         let is_function = match &self.job {
@@ -145,7 +121,6 @@ impl Scripts {
             Some(_) => {}
         }
         self.job_mut().progress.restarts = false;
-        self.job_mut().progress.is_killed = true;
         self.runtime.engine().kill();
         log::warn!("Lua script killed by user with SCRIPT KILL.");
         self.job_mut().clear_debugger_stop();
@@ -164,6 +139,12 @@ impl Scripts {
 }
 
 impl Plane {
+    /// Returns whether a script on any core has exceeded `busy-reply-threshold`.
+    #[doc(hidden)]
+    pub fn has_busy_script(&self) -> bool {
+        self.scripts.is_busy()
+    }
+
     /// Logs and broadcasts that the running script is busy, once it crosses the threshold.
     pub(crate) fn check_busy_script(&mut self, bump: &Bump) {
         let now = (self.options.clock)();

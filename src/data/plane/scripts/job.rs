@@ -75,8 +75,6 @@ pub(crate) struct Progress {
     pub(crate) left_slot: bool,
     /// Whether it is aborting to restart with all shards locked.
     pub(crate) restarts: bool,
-    /// Whether SCRIPT KILL or FUNCTION KILL is ending it.
-    pub(crate) is_killed: bool,
     /// Whether the call that triggered the restart still needs its error reply.
     pub(crate) is_aborting_call: bool,
     /// Whether it has run for longer than `busy-reply-threshold`.

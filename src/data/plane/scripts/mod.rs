@@ -38,6 +38,8 @@ use coreslot_script::registration::Flags;
 use coreslot_script::texts::Texts;
 use coreslot_slot::Slot;
 
+const LONG_SCRIPT_NS: u64 = 50_000_000;
+
 /// One core's scripting state.
 pub struct Scripts {
     /// The interpreter, the script cache and the function libraries.
@@ -97,11 +99,9 @@ impl Scripts {
         self.job.is_some() || self.busy.awaits_acks()
     }
 
-    /// Returns whether a script has run for a noticeable part of the time that the log would wait for it.
+    /// Returns whether a script has run for so long that split writes should not wait for it.
     pub(crate) fn has_run_long(&self, now_ns: u64) -> bool {
-        self.job
-            .as_ref()
-            .is_some_and(|job| now_ns.saturating_sub(job.began_ns) / 1_000_000 > limits::SEQUENCER_WAIT_MS / 100)
+        self.job.as_ref().is_some_and(|job| now_ns.saturating_sub(job.began_ns) > LONG_SCRIPT_NS)
     }
 
     /// Returns the running script.

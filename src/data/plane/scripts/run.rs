@@ -409,12 +409,6 @@ impl Plane {
             return self.resume_script(Step::Call, bump);
         }
         self.check_busy_script(bump);
-        self.scripts.yield_to_log(
-            self.cross_core.lock.deferred(),
-            &mut self.replication.log,
-            self.options.cores,
-            self.now.mono_ns,
-        );
         let step = self.scripts.runtime.engine().go_on((self.options.clock)() + Threshold::ScriptSliceNs.get() as u64);
         self.resume_script(step, bump);
     }

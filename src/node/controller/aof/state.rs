@@ -41,6 +41,8 @@ pub struct AofState {
     state: State,
     /// Whether the data cores are delaying client writes because the AOF writer has fallen behind.
     backpressure: bool,
+    /// Whether too much waits for an incomplete round.
+    is_congested: bool,
     write_error: Option<String>,
     /// Whether the disk has lost AOF data that no rewrite has restored yet.
     damaged: bool,
@@ -73,6 +75,7 @@ impl AofState {
             log,
             state: State::Off,
             backpressure: false,
+            is_congested: false,
             write_error: None,
             damaged: false,
             facts: LogFacts { took: -1, ..LogFacts::default() },
@@ -169,6 +172,10 @@ impl AofState {
     /// writer. Otherwise they are not written to the AOF.
     fn begin_file(&self, accepts_writes: bool) {
         lock(&self.log).disk().begin_file(accepts_writes.then(|| self.writer.sink()));
+    }
+
+    pub fn set_congested(&mut self, is_congested: bool) {
+        self.is_congested = is_congested;
     }
 
     pub fn applies_backpressure(&self) -> bool {
@@ -273,7 +280,8 @@ impl AofState {
 
     /// Makes the data cores delay or resume client writes, depending on how much AOF data is still unwritten.
     pub fn update_backpressure(&mut self, cores: &FanOut<Then>, outgoing: &mut Outgoing) {
-        let backpressure = !self.is_off() && self.writer.is_behind() || self.stale && self.write_error.is_none();
+        let backpressure =
+            self.is_congested || !self.is_off() && self.writer.is_behind() || self.stale && self.write_error.is_none();
         if backpressure != self.backpressure {
             RarePath::AofBackpressure.reached_if(backpressure);
             self.backpressure = backpressure;
