@@ -7,6 +7,9 @@
 //! - When killed or over a limit ([`Plane::close`]), only the command, script or transaction in flight finishes.
 //!
 //! A client that disconnects while it is blocked on a key or waiting for replicas is not kept, because it could wait forever.
+//!
+//! **Invariant:** a client that has given up does not overwrite what others write afterwards. As in Redis, the commands that a pause
+//! delays are dropped. Those that wait for anything else run before new writes (`throttle.rs`). `scripts/check/order` checks this.
 
 use crate::Plane;
 use crate::client::session::{ReplyMode, Session};
@@ -92,7 +95,23 @@ impl Plane {
         self.scripts.leave_debugger(self.clients[at].reference);
         let client = &mut self.clients[at];
         client.ended = true;
+        self.drop_if_paused(at);
+        self.finish_before_new_writes(at);
         if self.may_close(at) { self.close(at) } else { self.output.closing.push(self.clients[at].reference) }
+    }
+
+    /// Returns whether a client waits for a pause that Redis has too: CLIENT PAUSE, a failover, a shutdown or a slot handover.
+    pub(crate) fn is_paused(&self, at: ClientSlot) -> bool {
+        self.clients[at].stall == Some(StallReason::Pause)
+            && self.holds.node_pauses().next().is_some()
+            && !self.holds.pauses_input()
+    }
+
+    /// Drops the remaining commands of a paused client that has disconnected.
+    pub(crate) fn drop_if_paused(&mut self, at: ClientSlot) {
+        if self.clients[at].ended && self.is_paused(at) {
+            self.close_after_reply(at);
+        }
     }
 
     /// Stops executing the client's commands, and closes it once its replies are sent.

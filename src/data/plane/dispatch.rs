@@ -186,7 +186,7 @@ impl Plane {
         if self.paused(at, request, command) {
             return Flow::Retry(StallReason::Pause);
         }
-        if self.holds.throttles(|| self.clients[at].session.flags_in_effect(command)) {
+        if self.throttles(at, || self.clients[at].session.flags_in_effect(command)) {
             return Flow::Retry(StallReason::Backpressure);
         }
         if self.clients[at].session.multi.is_some() && !command.runs_inside_multi() {

@@ -215,6 +215,7 @@ impl Plane {
     /// receive ordered flushes in the same order.
     #[must_use]
     pub fn end_turn(&mut self) -> bool {
+        self.update_throttle();
         self.flush_invalidations();
         let position = (self.options.core, self.options.cores);
         self.push.monitors.flush(position, &mut self.outbox, &mut self.clients, &mut self.output.replies);

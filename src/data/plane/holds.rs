@@ -31,7 +31,7 @@ pub enum Reason {
     LogFull,
     /// A snapshot exceeds its memory budget. All cores have this hold.
     SnapshotFull,
-    /// Another thread is not consuming this core's messages fast enough.
+    /// Another thread is not consuming this core's messages fast enough, or a core has to finish earlier work first.
     MeshFull,
     /// Other cores were asked to evict keys.
     Eviction,
@@ -162,7 +162,14 @@ impl Holds {
 
     /// Returns whether backpressure delays a command with these flags.
     pub fn throttles(&self, flags: impl Fn() -> u32) -> bool {
-        self.any(|scope| matches!(scope, Scope::Backpressure(mask) | Scope::Admission(mask) if flags() & mask != 0))
+        self.throttles_except(None, flags)
+    }
+
+    #[inline]
+    pub(crate) fn throttles_except(&self, ignored: Option<Reason>, flags: impl Fn() -> u32) -> bool {
+        let mut holds = self.0.iter().filter(|hold| Some(hold.reason) != ignored);
+        holds
+            .any(|hold| matches!(hold.scope, Scope::Backpressure(mask) | Scope::Admission(mask) if flags() & mask != 0))
     }
 
     /// Returns whether backpressure delays the commands from other cores.

@@ -220,6 +220,8 @@ impl Plane {
 
     /// Applies backpressure to a stalled client, or closes one that exceeds `client-query-buffer-limit`.
     pub(super) fn limit_input(&mut self, at: ClientSlot) {
+        // Read on during a pause, to see whether the client gives up.
+        let extra = if self.is_paused(at) { self.settings.client_query_buffer_limit as usize / 16 } else { 0 };
         let client = &mut self.clients[at];
         // Resume reading once a client has been blocked for two ticks, because a disconnect is seen only after all earlier input
         // has been read (see `read_while_blocked`). A pipeline of commands that block only briefly stays under backpressure.
@@ -230,7 +232,7 @@ impl Plane {
             self.close(at);
             return;
         }
-        let pause = waiting && client.input.len() > Threshold::PauseInput.get();
+        let pause = waiting && client.input.len() > Threshold::PauseInput.get().max(extra);
         if pause != client.reading.is_paused {
             RarePath::InputPaused.reached_if(pause);
             client.reading.is_paused = pause;

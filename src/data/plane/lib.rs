@@ -53,6 +53,7 @@ mod slot_access;
 pub mod stall;
 pub mod stats;
 pub mod subscribers;
+mod throttle;
 pub mod wakeups;
 pub mod write_log;
 
@@ -159,6 +160,7 @@ pub struct Plane {
     input: input::Input,
     /// The active holds: conditions that delay commands, or that require extra checks and so disable the fast path.
     holds: Holds,
+    throttle: throttle::Throttle,
     random: Xoshiro256PlusPlus,
     /// Effects of the command that is being executed.
     effects: Effects,
@@ -212,6 +214,7 @@ impl Plane {
             registry,
             input: input::Input::default(),
             holds: Holds::default(),
+            throttle: throttle::Throttle::default(),
             random: Xoshiro256PlusPlus::seed_from_u64(options.seed),
             effects: Effects::default(),
             output: Output::default(),

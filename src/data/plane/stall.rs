@@ -17,6 +17,7 @@ impl Plane {
         }
         if reason.is_polled() {
             self.input.stalled_clients.push(client.reference);
+            self.drop_if_paused(at);
         }
     }
 

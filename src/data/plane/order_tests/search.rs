@@ -64,6 +64,14 @@ impl Search<'_> {
         let mut mismatches = Vec::new();
         for (client, index) in next_operations {
             let event = &self.clients[client][index];
+            if event.reply.is_none() && event.done != u64::MAX && event.op.writes() && self.may_be_paused(event) {
+                // A pause drops the remaining commands of a client that has disconnected.
+                let mut after = state.clone();
+                after.clients[client].executed = self.clients[client].len();
+                if self.search_from(&after) {
+                    return true;
+                }
+            }
             if event.sent > first_done || state.clients[client].waits || state.model.is_paused && event.op.writes() {
                 continue;
             }
@@ -78,6 +86,14 @@ impl Search<'_> {
             self.best = (executed, format!("after {:?}, {:?}:\n{}", state.clients, state.model, mismatches.join("\n")));
         }
         false
+    }
+
+    /// Returns whether a pause may have been in effect on some core after `event` was sent.
+    fn may_be_paused(&self, event: &Event) -> bool {
+        self.clients.iter().any(|events| {
+            let mut since_unpause = events.iter().rev().take_while(|it| it.op != Op::Unpause || it.done >= event.sent);
+            since_unpause.any(|it| it.op == Op::Pause)
+        })
     }
 
     /// Returns the client index and event index of each client's next operation. Omits operations that stay blocked forever.

@@ -26,12 +26,6 @@ impl Plane {
         }
     }
 
-    /// Turns write backpressure from full mesh queues on or off.
-    pub fn hold_writes(&mut self, hold: bool) {
-        let flags = if self.replication.log.on { flag::WRITE | flag::MAY_REPLICATE } else { 0 };
-        if hold { self.hold(Reason::MeshFull, holds::Scope::Backpressure(flags)) } else { self.lift(Reason::MeshFull) }
-    }
-
     /// Turns write backpressure from the AOF on or off. This affects only clients' writes: the bus core delays the writes from a
     /// primary or a slot import.
     pub fn set_aof_backpressure(&mut self, is_on: bool) {

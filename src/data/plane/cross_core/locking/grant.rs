@@ -1,7 +1,6 @@
 //! The granting side of shard locking: when this core's shard is available, and who gets it next.
 
 use crate::Plane;
-use crate::holds::Reason;
 use crate::holds::board::Source;
 use crate::message::script::LateLock;
 use crate::message::{Message, ThreadId};
@@ -33,7 +32,7 @@ impl Plane {
         let lock = &self.cross_core.lock;
         // If messages were deferred because the mesh is full, do not grant the shard until they have run. This cannot deadlock,
         // because draining the mesh needs no shard lock.
-        lock.has_queue() && !lock.is_locked() && !(lock.is_contended() && self.holds.has(Reason::MeshFull))
+        lock.has_queue() && !lock.is_locked() && !(lock.is_contended() && self.throttle.is_mesh_full())
     }
 
     /// Grants the shard to the next request, and continues the requests that hold all their shards.
@@ -134,7 +133,7 @@ impl Plane {
         let can_resume = |client: &ClientRef| match self.clients.get(*client).and_then(|client| client.stall) {
             Some(StallReason::Pause) => !self.holds.is_paused(),
             Some(StallReason::Store) => is_available(),
-            Some(StallReason::Backpressure) => !self.holds.throttles(|| u32::MAX),
+            Some(StallReason::Backpressure) => !self.throttles(client.index, || u32::MAX),
             _ => true,
         };
         match self.cross_core.lock.is_locked() {
