@@ -96,7 +96,7 @@ impl Plane {
     fn announce_throttle(&mut self) {
         let mut departed = std::mem::take(&mut self.throttle.departed);
         departed.retain(|client| self.has_unstarted_commands(*client));
-        let is_on = !departed.is_empty();
+        let is_on = !departed.is_empty() || self.holds_too_many_messages();
         self.throttle.departed = departed;
         self.throttle.is_due = is_on;
         let bit = 1 << self.core().0;

@@ -28,6 +28,8 @@ pub struct Unit {
     pub(crate) text: Text,
     pub(crate) commands: usize,
     pub(crate) messages: Vec<Publication>,
+    /// The bit set of the shards from which those messages came.
+    pub(crate) shards: u128,
 }
 
 /// Commands encoded in RESP. `parts` records their databases and destinations (the AOF, the replicas or both), and markers

@@ -14,6 +14,7 @@ use crate::controller::rdb::state::Purpose;
 use coreslot_contract::node_state::{Disk, DiskError};
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_plane::message::query::{Answer, BusCommand, Query};
+use coreslot_plane::push::order;
 use state::FOR_PROMOTION;
 
 impl Controller {
@@ -122,7 +123,7 @@ impl Controller {
     }
 
     pub(crate) fn tick_aof(&mut self, outgoing: &mut Outgoing) {
-        self.aof.set_congested(self.replication.log().is_congested());
+        self.aof.set_congested(self.replication.log().is_congested() || self.broadcasts.bytes() > order::MAX_BYTES);
         self.aof.update_backpressure(&self.cores, outgoing);
         self.aof.configure_writer(&self.config, self.is_snapshotting());
         if !self.is_snapshotting() && !self.loading.is_loading() && !self.rollbacks.lacks_room_to_save() {

@@ -76,6 +76,7 @@ impl Controller {
                 self.run_replication(outgoing);
             }
             Notice::Broadcast(batch) => self.broadcast(outgoing, |order| order.accept(*batch)),
+            Notice::RoundEnded(round) if round.window().is_some() => self.windows.mark_published(round),
             Notice::RoundEnded(round) => self.broadcast(outgoing, |order| order.end_round(round)),
             Notice::Unwatch(..)
             | Notice::LocalTtl(..)

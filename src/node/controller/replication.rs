@@ -403,6 +403,9 @@ impl Controller {
                 self.advance_imports(outgoing);
             }
         } else if self.windows.complete(window) {
+            while let Some(round) = self.windows.pop_published() {
+                self.cores.notify(|| Notice::RoundEnded(round), outgoing);
+            }
             if window & FROM_DISK != 0 {
                 self.loading.window_applied(window);
                 return self.poll_load(outgoing);

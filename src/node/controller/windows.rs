@@ -4,6 +4,7 @@
 use coreslot_base::ids::{CoreId, QueryId};
 use coreslot_contract::log::{Round, Share};
 use coreslot_cores::bus::driver::Outgoing;
+use coreslot_plane::message::push::RoundId;
 use coreslot_plane::message::replication::ApplyBatch;
 use coreslot_plane::message::{GlobalOp, Message, ThreadId};
 use coreslot_plane::registry::Registry;
@@ -11,7 +12,7 @@ use coreslot_plane::request::Run;
 use coreslot_replication::router::{Part, Router, Target, Window};
 use coreslot_slot::Slot;
 use coreslot_slot::owner::OwnerMap;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 
 /// A flag bit that is set in a window's number if the window comes from the AOF.
@@ -28,6 +29,8 @@ pub struct InFlightWindows {
     pending_cores: HashMap<u64, usize>,
     /// The group of the last window sent, and how many more windows may join that group.
     group: (Weak<()>, usize),
+    /// The windows whose messages the data cores hold back.
+    published: BTreeSet<RoundId>,
 }
 
 impl InFlightWindows {
@@ -57,6 +60,16 @@ impl InFlightWindows {
         }
         self.pending_cores.extend((!messages.is_empty()).then_some((window, messages.len())));
         outgoing.messages.extend(messages);
+    }
+
+    pub fn mark_published(&mut self, round: RoundId) {
+        self.published.insert(round);
+    }
+
+    /// Takes the oldest window that has published messages, once it and all earlier ones are applied.
+    pub fn pop_published(&mut self) -> Option<RoundId> {
+        let oldest = self.published.first()?.window()?;
+        self.pending_cores.keys().all(|window| *window > oldest).then(|| self.published.pop_first())?
     }
 
     /// Records that one core has finished `window`. Returns whether all of the window's cores have finished.

@@ -193,7 +193,7 @@ impl Plane {
         let slow = logged.map(|cost| (cost.microseconds, waiter.args.clone()));
         RarePath::RemoteWaiterServed.reached_if(waiter.id.home != self.core());
         let WaiterId { client, number, .. } = waiter.id;
-        let (mut answer, source) = (Notice::Answered { client, number, reply: out, slow }, self.source(None, false));
+        let (mut answer, source) = (Notice::Answered { client, number, reply: out, slow }, self.source(None, 0));
         // In RESP3, replies and tracking invalidations share a connection, so the reply must wait for the round's invalidations.
         if source.position.is_some() && proto == Proto::Resp3 {
             self.push.publisher.add_listeners(Listeners { cores: 1 << waiter.id.home.0, bus: false });

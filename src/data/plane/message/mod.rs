@@ -247,7 +247,8 @@ pub enum Notice {
     Publish(Arc<Publications>),
     /// Pub/sub messages published on the sending core. At least one has a subscriber on the receiver.
     Published(Arc<SourcedMessages>),
-    /// All commands of this round have run, so the receiver has all the pub/sub messages that they published.
+    /// All commands of this round have run, so the receiver has all the pub/sub messages that they published. For a window of a
+    /// stream, a data core sends it to the bus core, which passes it on once the window is applied.
     RoundEnded(RoundId),
     /// Invalidations for the receiver's clients.
     Invalidate(Box<Invalidation>),

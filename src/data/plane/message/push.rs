@@ -37,6 +37,21 @@ pub struct RoundId {
     pub(crate) turn: u64,
 }
 
+impl RoundId {
+    /// Stands for the bus core, whose rounds are the windows of a stream.
+    const BUS: u8 = u8::MAX;
+
+    pub(crate) fn of_window(window: u64) -> RoundId {
+        RoundId { sender: RoundId::BUS, turn: window }
+    }
+
+    /// Returns the number of the window that this round is, if any.
+    #[doc(hidden)]
+    pub fn window(self) -> Option<u64> {
+        (self.sender == RoundId::BUS).then_some(self.turn)
+    }
+}
+
 /// A command's position in the total order of rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RoundPosition {

@@ -66,9 +66,10 @@ impl Plane {
     /// and retry its command.
     pub(crate) fn awaits_earlier_messages(&mut self, at: ClientSlot) -> bool {
         if self.transacting(at) {
+            let shards = self.replication.log.unit.as_ref().map_or(0, |unit| unit.shards);
             let messages = self.replication.log.unit.as_mut().map(|unit| std::mem::take(&mut unit.messages));
             let origin = Origin { core: self.core(), client: self.clients[at].reference };
-            self.publish_deferred(messages.unwrap_or_default(), origin);
+            self.publish_deferred(messages.unwrap_or_default(), origin, shards);
             return false;
         }
         let (inbox, client) = (&self.push.inbox, &mut self.clients[at]);
@@ -84,12 +85,18 @@ impl Plane {
     }
 
     fn hold_item(&mut self, source: Source, item: Item, bytes: usize) {
+        self.push.inbox.order.push(source, item, bytes);
+        self.throttle.schedule_update();
+    }
+
+    /// Returns whether so many messages wait for a round that publishers have to wait too.
+    pub(crate) fn holds_too_many_messages(&self) -> bool {
         // Held messages are released in one burst, which must stay below a subscriber's output limit.
         let limit = match self.settings.output_limit_pubsub.hard as usize {
             0 => MAX_BYTES,
             hard => MAX_BYTES.min(hard / 4),
         };
-        self.push.inbox.order.hold(source, item, bytes, limit).into_iter().for_each(|item| self.deliver_item(item));
+        self.push.inbox.order.bytes() > limit
     }
 
     fn deliver_item(&mut self, item: Item) {

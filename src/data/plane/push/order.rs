@@ -20,7 +20,7 @@ use coreslot_contract::publications::Publications;
 use coreslot_storage::origin::Origin;
 use std::collections::BTreeMap;
 
-/// The limit on the total size of held messages. If it is exceeded, all are released without waiting for their rounds to end.
+/// The limit on the total size of held messages. While it is exceeded, new writes and messages are delayed.
 pub const MAX_BYTES: usize = 8 << 20;
 
 /// A client or a shard. Its messages arrive in execution order, except that those of the same round may arrive in any order.
@@ -66,13 +66,24 @@ impl<T> MessageOrder<T> {
     /// Holds an item of approximately `bytes` bytes. If the total then exceeds `limit`, releases and returns all items.
     #[must_use]
     pub fn hold(&mut self, source: Source, item: T, bytes: usize, limit: usize) -> Vec<T> {
+        self.push(source, item, bytes);
+        if self.bytes > limit { self.release(None) } else { Vec::new() }
+    }
+
+    /// Returns the approximate size of the held items.
+    #[doc(hidden)]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Holds an item until the rounds before it have ended.
+    pub(crate) fn push(&mut self, source: Source, item: T, bytes: usize) {
         self.open.extend(source.position.map(|position| (position.round, position.stamp)));
         debug_assert!(!self.open.is_empty(), "only the end of a round releases items");
         RarePath::MessageHeldForRound.reached();
         let bytes = bytes + size_of::<Entry<T>>();
         self.bytes += bytes;
         self.held.push(Entry { source, position: source.position, bytes, item });
-        if self.bytes > limit { self.release(None) } else { Vec::new() }
     }
 
     /// Ends a round. Returns the items that can now be delivered, in order.
@@ -141,7 +152,7 @@ impl MessageOrder<Publications> {
         let accept = |(source, message)| {
             let message = Publications::from_iter([message]);
             let bytes = message.as_bytes().len();
-            if self.must_hold(source) { self.hold(*source, message, bytes, MAX_BYTES) } else { vec![message] }
+            if self.must_hold(source) { self.hold(*source, message, bytes, usize::MAX) } else { vec![message] }
         };
         batch.iter(None).flat_map(accept).collect()
     }

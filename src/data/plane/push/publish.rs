@@ -18,6 +18,7 @@ use coreslot_command::exec::Event;
 use coreslot_contract::log::Audience;
 use coreslot_contract::publications::Published;
 use coreslot_resp::Error;
+use coreslot_slot::Slot;
 use coreslot_storage::origin::Origin;
 use std::sync::Arc;
 
@@ -123,7 +124,11 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         SCRIPT_CLIENT => plane.scripts.job().origin,
         _ => Origin { core: plane.core(), client: plane.clients[at].reference },
     };
-    let source = plane.source(Some(origin), plane.transacting(at));
+    let shards = match plane.clients[at].session.multi.as_ref().and_then(|multi| multi.running.as_ref()) {
+        _ if at == SCRIPT_CLIENT => plane.scripts.job().held,
+        cores => cores.into_iter().flatten().fold(0, |bits, core| bits | 1 << core.0),
+    };
+    let source = plane.source(Some(origin), shards);
     if has_peers {
         plane.push.publisher.add_listeners(Listeners { cores: 0, bus: true });
         plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
@@ -146,13 +151,9 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
 
 impl Plane {
     /// Returns the running command's client, shards and round position. Receivers use these to order the command's messages.
+    /// `shards` must not include a store that is on this core for other work, because it can be at another point in the order of rounds.
     #[inline]
-    pub(crate) fn source(&mut self, client: Option<Origin>, uses_shards: bool) -> Source {
-        let shards = match uses_shards {
-            true if self.stores.has_lent() => self.stores.iter_mut().fold(0, |bits, (core, _)| bits | 1 << core.0),
-            true => 1 << self.core().0,
-            false => 0,
-        };
+    pub(crate) fn source(&self, client: Option<Origin>, shards: u128) -> Source {
         Source { client, shards, position: self.push.publisher.in_round }
     }
 
@@ -170,14 +171,21 @@ impl Plane {
         }
         let count = self.options.common.subscribers.of(channel, sharded).count;
         if count > 0 {
+            self.replication.log.unit.iter_mut().for_each(|unit| unit.shards |= source.shards);
             self.replication.log.publish(Publication { channel: channel.into(), message: message.into(), sharded });
         }
         count
     }
 
+    /// Sends a replicated message to the subscribers of this core only.
+    pub(crate) fn publish_on_core(&mut self, published: Published<'_>) {
+        self.push.publisher.add_listeners(Listeners { cores: 1 << self.core().0, bus: false });
+        self.receive_message(&self.source(None, 0), published);
+    }
+
     /// Sends the messages that a transaction or script of `origin` has deferred.
-    pub(crate) fn publish_deferred(&mut self, messages: Vec<Publication>, origin: Origin) {
-        let source = self.source(Some(origin), true);
+    pub(crate) fn publish_deferred(&mut self, messages: Vec<Publication>, origin: Origin, shards: u128) {
+        let source = self.source(Some(origin), shards);
         for Publication { channel, message, sharded } in &messages {
             self.send_to_subscribers(source, Published { sharded: *sharded, channel, message });
         }
@@ -201,8 +209,9 @@ impl Plane {
 
     /// Publishes keyspace events that a command of `client` has caused.
     pub(crate) fn announce(&mut self, events: Vec<Event>, client: Option<Origin>) {
-        let (notify, source) = (self.settings.notify, self.source(client, true));
+        let notify = self.settings.notify;
         for event in events {
+            let source = self.source(client, 1 << self.routes.owners().of(Slot::of_key(&event.key)).0);
             event.publish(notify, |channel, message| {
                 self.publish_here(source, Published { sharded: false, channel, message });
             });

@@ -8,7 +8,7 @@ use crate::Plane;
 use crate::commands::{function, slots};
 use crate::executor::{self, Modes, Path};
 use crate::holds::Reason;
-use crate::message::push::Source;
+use crate::message::push::{RoundId, RoundPosition, Source};
 use crate::message::replication::ApplyBatch;
 use crate::message::{Message, Notice, ThreadId};
 use crate::request::{Command, Outcome, Request, Run, owned};
@@ -17,6 +17,7 @@ use crate::scripts::runtime::Attempt;
 use crate::write_log::Unit;
 use bumpalo::Bump;
 use coreslot_base::ids::Db;
+use coreslot_base::notify::Class;
 use coreslot_base::user_data;
 use coreslot_command::foreign::{self, Foreign};
 use coreslot_command::keyspace;
@@ -89,11 +90,28 @@ impl Plane {
             self.outbox
                 .notify(ThreadId::BUS, Notice::CannotApply(batch.window, Box::default(), Box::new(Error::ReadOnly)));
         } else {
-            self.apply_here(&batch);
+            self.apply_in_round(&batch);
         }
         batch.share.take().into_iter().for_each(|share| self.replication.log.end_share(share));
         self.replication.importing = false;
         self.outbox.send(from, Message::Applied(batch));
+    }
+
+    /// Executes a batch so that subscribers get the keyspace events of all cores in the order of the stream.
+    fn apply_in_round(&mut self, batch: &ApplyBatch) {
+        let round = RoundId::of_window(batch.window);
+        let has_events =
+            self.settings.notify != Class::default() && self.options.cores > 1 && !self.replication.importing;
+        self.push.publisher.set_position(has_events.then_some(RoundPosition {
+            stamp: self.cross_core.stamp,
+            round,
+            order: 0,
+        }));
+        self.apply_here(batch);
+        self.push.publisher.set_position(None);
+        if self.push.publisher.take_listeners(round).cores != 0 {
+            self.outbox.notify(ThreadId::BUS, Notice::RoundEnded(round));
+        }
     }
 
     /// Executes the slot import batches that CLIENT PAUSE delayed, if the pause has ended.
@@ -134,11 +152,12 @@ impl Plane {
             let mut timed = 0;
             for (index, (request, (db, _, follows))) in requests.iter().zip(commands).enumerate() {
                 let step = steps.next_if(|step| step.index == number);
+                first += request.args.len();
+                let offset = batch.spans[first - 1].start;
+                self.push.publisher.set_order(offset as u32);
                 if self.replication.log.is_on() {
                     // The commit log orders commands by stamp, but windows that arrive together have the same stamp. Break the
                     // tie with the command's position in the stream.
-                    first += request.args.len();
-                    let offset = batch.spans[first - 1].start;
                     let order = batch.window << 32 | step.map_or(offset, |step| step.unit) as u64;
                     self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
                     self.replication.log.set_joint(step.map(|step| joint_of(step, offset)));
@@ -313,7 +332,7 @@ impl Plane {
                     // With all shards locked, only this core executes the command, so it publishes to every core.
                     self.publish_here(Source::default(), Published { sharded, channel, message });
                 } else {
-                    self.deliver_message(channel, message, sharded);
+                    self.publish_on_core(Published { sharded, channel, message });
                 }
                 return Ok(());
             }

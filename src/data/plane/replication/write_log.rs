@@ -45,10 +45,11 @@ impl Plane {
 
     /// Logs a transaction or script of `origin`, and publishes the messages that were deferred until it was logged.
     pub(crate) fn end_unit(&mut self, unit: Unit, origin: Origin) {
+        let shards = unit.shards;
         self.replication.log.end(unit);
         if !self.replication.log.messages.is_empty() {
             let messages = std::mem::take(&mut self.replication.log.messages);
-            self.publish_deferred(messages, origin);
+            self.publish_deferred(messages, origin, shards);
         }
     }
 }
