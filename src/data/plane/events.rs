@@ -223,6 +223,7 @@ impl Plane {
         self.push.publisher.flush(&mut self.outbox);
         self.push.inbox.end_turn();
         let has_locks = self.cross_core.requests.has_unsent() && self.send_lock_requests();
+        let has_queries = self.cross_core.queries.end_turn();
         self.outbox.end_turn();
         if self.replication.confirmations.is_used() {
             for (ticket, policy) in
@@ -235,6 +236,8 @@ impl Plane {
                 self.outbox.notify(ThreadId::BUS, notice);
             }
         }
-        self.cross_core.round.end(&mut self.outbox, self.options.core, self.replication.log.is_on()) || has_locks
+        self.cross_core.round.end(&mut self.outbox, self.options.core, self.replication.log.is_on())
+            || has_locks
+            || has_queries
     }
 }

@@ -1,7 +1,8 @@
 //! Scatter-gather queries, as used by DBSIZE, KEYS, PUBSUB, INFO and CLIENT LIST.
 //!
 //! The client stalls while its core sends the query and collects the answers in core order. A core answers itself
-//! synchronously, so a single data core needs no round trip.
+//! synchronously, so a single data core needs no round trip. A query of several stores is ordered with the rounds instead, so that it
+//! sees all of a write or none.
 
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
@@ -36,6 +37,8 @@ struct Pending {
 pub struct Queries {
     pending: HashMap<QueryId, Pending>,
     last: QueryId,
+    /// Whether this turn has queried several stores.
+    needs_order: bool,
 }
 
 impl Queries {
@@ -64,6 +67,12 @@ impl Queries {
                 "a client runs ahead of its query"
             );
         }
+    }
+
+    /// Returns whether this turn needs an ordered flush.
+    #[inline]
+    pub(crate) fn end_turn(&mut self) -> bool {
+        std::mem::take(&mut self.needs_order)
     }
 
     fn next_id(&mut self) -> QueryId {
@@ -137,10 +146,14 @@ impl Plane {
             return Ok(Flow::Retry(StallReason::Store));
         }
         let number = self.cross_core.queries.next_id();
+        let is_ordered = query.is_for_store() && asked.len() > 1;
+        self.cross_core.queries.needs_order |= is_ordered;
         let mut answers = Vec::from_iter(asked.iter().map(|_| None));
         for (peer, answer) in asked.iter().zip(&mut answers) {
             match query {
-                _ if *peer != self.core().into() => self.outbox.send(*peer, Message::Ask(number, query.clone())),
+                _ if is_ordered || *peer != self.core().into() => {
+                    self.outbox.send(*peer, Message::Ask(number, query.clone()))
+                }
                 Query::Drain => self.cross_core.gate.wait((*peer, number)),
                 _ if self.scripts.is_early_kill(&query, &self.settings) => {
                     self.scripts.early_kills.push((*peer, number, query.clone()))
