@@ -6,7 +6,7 @@
 use coreslot_base::ids::{CoreId, Db};
 use coreslot_command::spec::{Spec, flag};
 use coreslot_storage::key::{Key, KeyHasher};
-use coreslot_storage::store::Stores;
+use coreslot_storage::store::{Store, Stores};
 use coreslot_storage::waiter::Waiter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -150,9 +150,17 @@ pub fn wakes_multi_core(stores: &mut Stores, hasher: KeyHasher, db: Db, spec: &S
     let is_awaited = |key: Key<'_>| match spec.name() {
         _ if !stores.holds(key.slot) => false,
         "move" | "copy" => stores.of(key.slot).has_multi_core_waiter_anywhere(&key),
-        _ => stores.of(key.slot).has_multi_core_waiter(db, &key),
+        _ => stores.of(key.slot).has_multi_core_waiter(db, &key) || may_pass_on(stores.of(key.slot), db, &key),
     };
     spec.is(flag::WRITE) && spec.keys_in(args).into_iter().map(|bytes| hasher.key(bytes)).any(is_awaited)
+}
+
+/// Returns whether a waiter of `key`, such as BLMOVE, may write to a key of a multi-core waiter.
+fn may_pass_on(store: &mut Store, db: Db, key: &Key<'_>) -> bool {
+    const MAX_EXAMINED: usize = 64;
+    let moves =
+        |(index, waiter): (usize, &Arc<Waiter>)| waiter.slots.len() > waiter.keys.len() || index == MAX_EXAMINED;
+    store.has_multi_core_waiters() && store.waiters_from(db, key, 0, true).enumerate().any(moves)
 }
 
 #[cfg(test)]

@@ -20,12 +20,12 @@ impl Default for AwaitedSlots {
 }
 
 impl AwaitedSlots {
-    /// Adds `change` (1 or -1) to the total and to the counter of each slot that `waiting` is blocked on. Ignores single-core
-    /// waiters.
+    /// Adds `change` (1 or -1) to the total and to the counter of each slot that `waiting` is blocked on. A single-core waiter
+    /// with several keys counts only for its slots: it may move an element to a key of a multi-core waiter.
     pub fn count(&self, waiting: &Waiting, change: i64) {
-        if waiting.cores.len() > 1 {
+        if waiting.cores.len() > 1 || waiting.slots.len() > 1 {
             let slots = waiting.slots.iter().map(|slot| slot.index());
-            slots.chain([TOTAL]).for_each(|slot| self.0.add(slot, change));
+            slots.chain((waiting.cores.len() > 1).then_some(TOTAL)).for_each(|slot| self.0.add(slot, change));
         }
     }
 
