@@ -45,6 +45,7 @@ pub mod registry;
 pub mod replication;
 pub mod request;
 pub mod role;
+mod round_lock;
 pub mod sampler;
 pub mod scripts;
 mod shard;
@@ -237,6 +238,9 @@ impl Plane {
             options,
         };
 
+        if plane.settings.cluster_enabled {
+            plane.cross_core.round.respect(plane.options.common.rounds.clone());
+        }
         plane.apply_state();
         plane
     }

@@ -27,6 +27,7 @@ use crate::message::hop::HopBatch;
 use crate::message::push::{Listeners, RoundId};
 use crate::message::{Message, Notice, ThreadId};
 use crate::outbox::Outbox;
+use crate::round_lock::RoundLock;
 use crate::subscribers::cores_in;
 use coreslot_base::ids::CoreId;
 use coreslot_command::spec::flag;
@@ -43,9 +44,19 @@ pub struct Round {
     /// The earlier rounds that are still in flight, at most one per client. Each entry holds the round's turn, its number of
     /// unfinished batches, and the threads to notify when it ends.
     in_flight: Vec<(u64, usize, Listeners)>,
+    /// Only a cluster has scripts that exclude rounds. It is shared from the first hop of a round until none is in flight.
+    lock: Option<RoundLock>,
 }
 
 impl Round {
+    pub(crate) fn respect(&mut self, lock: RoundLock) {
+        self.lock = Some(lock);
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_needed && self.in_flight.is_empty()
+    }
+
     /// Initializes `hops` for a hop to `core`, when the client has no other hops in flight.
     #[inline(always)]
     pub(super) fn begin(&self, hops: &mut Hops, core: CoreId) {
@@ -58,7 +69,7 @@ impl Round {
     pub(super) fn join(&mut self, hops: &mut Hops, core: CoreId) -> Option<u32> {
         debug_assert!(hops.turn <= self.turn || hops.turn == Hops::NEVER, "hops began in a later turn");
         if hops.core != Some(core) {
-            if hops.turn != self.turn {
+            if hops.turn != self.turn || self.is_idle() && self.lock.as_ref().is_some_and(|lock| !lock.try_share()) {
                 return None;
             }
             (hops.core, self.is_needed) = (None, true);
@@ -132,6 +143,9 @@ impl Round {
         *outstanding -= usize::from(batch.is_done());
         if *outstanding == 0 {
             let (.., Listeners { cores, bus }) = self.in_flight.remove(index);
+            if self.is_idle() {
+                self.lock.iter().for_each(RoundLock::unshare);
+            }
             let threads = cores_in(cores).map(ThreadId::from).chain(bus.then_some(ThreadId::BUS));
             threads.for_each(|thread| outbox.notify(thread, Notice::RoundEnded(round)));
         }

@@ -13,6 +13,7 @@ use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::split::SharedSplits;
 use crate::holds::board::HoldBoard;
 use crate::recorder::Recorder;
+use crate::round_lock::RoundLock;
 use crate::subscribers::Subscribers;
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits::MAX_CORES;
@@ -57,6 +58,7 @@ pub struct SharedState {
     pub heap: HeapGauge,
     pub(crate) scripts: Texts,
     pub(crate) splits: SharedSplits,
+    pub(crate) rounds: RoundLock,
     pub(super) trackers: Connected,
     /// Memory usage per core.
     usage: SharedStats<FIELDS>,
@@ -79,6 +81,7 @@ impl Default for SharedState {
             busy: BusyCores::default(),
             recorder: Recorder::default(),
             splits: SharedSplits::default(),
+            rounds: RoundLock::default(),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             admitted: Quota::default(),

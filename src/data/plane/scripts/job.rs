@@ -6,6 +6,7 @@ use crate::message::ThreadId;
 use crate::message::hop::{HopBatch, RunAs};
 use crate::message::script::{Priority, SlowScript};
 use crate::request::{Command, Run};
+use crate::round_lock::NoRounds;
 use crate::subscribers::cores_in;
 use crate::write_log::Unit;
 use coreslot_base::gate::Pass;
@@ -83,7 +84,7 @@ pub(crate) struct Progress {
     pub(crate) awaits: Option<&'static Command>,
     /// Its pending *late lock*: a request for further shards, made while the script is already running.
     pub(crate) late_lock: Option<BorrowId>,
-    pub(crate) permit: Option<HeldPermit>,
+    pub(crate) permit: Option<(NoRounds, HeldPermit)>,
     /// The number of turns that its current call has waited for the *script permit*. The node has one permit, which lets a script
     /// write before it is known which shards the script needs. See `late_lock.rs`.
     pub(crate) permit_waits: u32,

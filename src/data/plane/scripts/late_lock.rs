@@ -22,7 +22,7 @@
 //!   another shard.
 //! - Any other script takes the node's single *permit* before its first write. This needs no messages, and delays only
 //!   other scripts that need the permit. If the permit stays unavailable, the script restarts with all shards locked, because
-//!   the permit's holder may be waiting for this script's shard.
+//!   the permit's holder may be waiting for this script's shard. It does the same while rounds are in flight (`round_lock.rs`).
 //!
 //! There is no deadlock: a late lock waits only for running work or another late lock. If a request would complete a cycle of
 //! waiting scripts, its recall reaches a script that is itself waiting, and one of those two scripts yields.
@@ -58,9 +58,13 @@ impl Plane {
         }
         let job = self.scripts.job_mut();
         if job.needs_permit(command) && !job.holds_all(self.options.cores) {
-            job.progress.permit = self.options.common.script_permit.try_take();
+            let permit = self.options.common.script_permit.try_take();
+            // Waiting for rounds would not help, because they may be waiting for this script's shard.
+            let may_wait = permit.is_none() && waited < Threshold::PermitTurns.get() as u32;
+            let permit = permit.filter(|_| self.settings.cluster_enabled);
+            job.progress.permit = permit.and_then(|permit| Some((self.options.common.rounds.try_exclude()?, permit)));
             if job.progress.permit.is_none() {
-                if waited < Threshold::PermitTurns.get() as u32 {
+                if may_wait {
                     job.progress.permit_waits = waited + 1
                 } else {
                     self.acquire_all()
