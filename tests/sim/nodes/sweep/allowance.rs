@@ -2,7 +2,7 @@
 //!
 //! A fault does not excuse a case, only a copy. A write may be lost only if *each* of its copies in the shard was either erased
 //! by a stop that the persistence setting does not cover, or passed over because its node was unreachable when another took
-//! over. Data from before the scenario may never be passed over.
+//! over. Data from before the scenario may be passed over only when the startup wait expires.
 
 use super::claims;
 use super::ledger::{Custody, Fate, Incident, Ledger, Origin, Stop, Takeover, Trouble, Write};
@@ -114,9 +114,12 @@ fn erased(ledger: &Ledger, copy: Custody, stop: &Incident) -> Option<Row> {
 /// Returns the row that allows another node to take over without this copy.
 fn passed_over(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Option<Row> {
     // `MIGRATE` writes old data anew.
-    if write.is_old && !(copy.origin == Origin::Client && node != write.node) {
-        return None;
-    }
+    let is_old = write.is_old && !(copy.origin == Origin::Client && node != write.node);
+    unreachable(ledger, write, node, copy).filter(|row| !is_old || *row == STARTUP_WAIT)
+}
+
+/// Like `passed_over`, whatever the age of the write.
+fn unreachable(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Option<Row> {
     // A node that is paused in the middle of a command finishes it afterwards.
     let since = if node == write.node { write.sent } else { copy.since };
     let was_held = |time: u64| since < time && !matches!(copy.fate, Fate::Discarded(at) if at < time);
