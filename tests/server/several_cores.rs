@@ -5,6 +5,7 @@ mod atomic_scripts;
 mod confined_scripts;
 mod effect_order;
 mod multi_key;
+mod one_server;
 mod proven_scripts;
 
 use crate::common::client::{Client, encode};

@@ -107,7 +107,6 @@ impl Generator {
                 5 => ops.extend([Op::Watch(one), Op::Get(other), Op::Transaction(vec![Op::Incr(one)])]),
                 6 | 7 => {
                     let mut inner: Vec<Op> = (0..1 + self.below(4)).map(|_| self.simple()).collect();
-                    // DBSIZE is atomic only in a transaction. Otherwise it counts the cores one at a time.
                     inner.extend((self.below(3) == 0).then_some(Op::Size));
                     ops.push(Op::Transaction(inner));
                 }
@@ -116,6 +115,7 @@ impl Generator {
                 9 | 10 if !synchronous => ops.extend([Op::Set(one, 7), Op::Push(list, 7)]),
                 11 | 12 if !synchronous => ops.extend([Op::Incr(one), Op::Incr(other)]),
                 13 if !synchronous => ops.extend([Op::Push(list, 1), Op::Push(to, 2)]),
+                14 => ops.push(Op::Size),
                 _ => ops.push(self.simple()),
             }
         }

@@ -240,7 +240,6 @@ fn choose_thresholds(has_slow_links: bool, chance: &mut Chance) -> Vec<u64> {
         match threshold {
             Threshold::ScriptSliceNs => return chance.pick(&[1, 300, 1000]),
             Threshold::ScriptInstructions => return chance.pick(&[20, 100, 1000]),
-            // Above this limit, a pipeline is not isolated. See "Multiple cores" in compatibility.md.
             Threshold::HopReplies => {
                 return if chance.once_in(3) { chance.within(16..=200) } else { threshold.standard() };
             }

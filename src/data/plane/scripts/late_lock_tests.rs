@@ -226,3 +226,20 @@ fn a_reading_script_sees_a_pipeline_across_cores_in_order() {
     }
     assert!(seen.contains("$2\r\n11\r\n") && !seen.contains("$2\r\n01\r\n"), "{seen:?}");
 }
+
+#[test]
+fn a_script_that_has_written_sees_a_pipeline_in_order() {
+    let script = "redis.call('set',KEYS[1],1) for i=1,20000 do end \
+                  return (redis.call('get',ARGV[1]) or 0) - (redis.call('get',ARGV[2]) or 0)";
+    for seed in 0..100 {
+        let mut node = Node::slow(3, seed, Settings { cluster_enabled: true, ..Settings::default() });
+        let [caller, writer] = [(); 2].map(|()| node.draw(3)).map(|core| node.connect(core));
+        node.post(caller, encode_args(&["EVAL", script, "1", "{a}1", "a", KEYS[1 + seed as usize % 2]]), false);
+        (0..node.draw(8)).for_each(|_| _ = node.turn());
+        node.post(writer, ["INCR a", "INCR b", "INCR c"].map(encode).concat(), false);
+        node.settle();
+        let lead = replies(&node.take_replies(caller)).concat();
+        assert!(matches!(&*lead, ":0\r\n" | ":1\r\n"), "seed {seed}: {lead}");
+        node.assert_idle();
+    }
+}

@@ -41,6 +41,10 @@ use writers::Writers;
 /// The prefix of the keys in database 0 for which [`has_held`] can answer. Their values are increasing numbers.
 pub const PROMISE: &str = "promise";
 
+/// The values of the first and the last write of an atomic unit.
+pub const UNIT_BEGINS: &str = "unit-begins";
+pub const UNIT_ENDS: &str = "unit-ends";
+
 /// Where a machine keeps a copy. `Aof` and `Dump` count only as far as they would survive a power loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Place {

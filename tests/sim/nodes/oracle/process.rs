@@ -19,6 +19,8 @@ pub struct Process {
     /// The result of replaying the log. `None` from when changes are not logged until the next snapshot or load.
     reference: Option<Reference>,
     is_in_transaction: bool,
+    /// The number of first writes of marked units in the log, minus that of their last writes.
+    open_units: isize,
     /// Entries that a core had, and the reference has not had since. Cores run ahead of the log, so each must still appear.
     expected: Vec<(Name, Option<Entry>)>,
     /// For each core, the time of the last comparison and the reference's digest then.
@@ -66,6 +68,9 @@ impl Process {
             let changes = self.apply(db, &command, offset);
             past.writers.record(host, digest, self.state().expect("checked above"), &changes);
             self.is_in_transaction = command.is("multi") || self.is_in_transaction && !command.is("exec");
+            let count = |mark: &str| command.args.iter().filter(|arg| **arg == mark.as_bytes()).count() as isize;
+            self.open_units += count(super::UNIT_BEGINS) - count(super::UNIT_ENDS);
+            assert!(self.is_in_transaction || self.open_units == 0, "the log has part of an atomic unit: {command}");
             self.state().filter(|_| !self.is_in_transaction).into_iter().for_each(|state| past.add_state(state));
         }
     }

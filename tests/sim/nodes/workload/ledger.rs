@@ -95,8 +95,7 @@ fn run(session: &mut Session<'_>, protection: Protection, is_read_only: bool) ->
         let count = session.chance.within(1..=longest);
         let uses_one_core = count > 1 && session.chance.once_in(3);
         let only_tag = uses_one_core.then(|| session.tag());
-        let units: Vec<Unit> =
-            (0..count).map(|_| generate(session, only_tag, is_read_only, plain_share, count == 1)).collect();
+        let units: Vec<Unit> = (0..count).map(|_| generate(session, only_tag, is_read_only, plain_share)).collect();
         for (unit, node) in execute(session, &units, protection, is_read_only, false)? {
             let mut asking = Session::connect(session.round, node, false, session.chance.split())?;
             execute(&mut asking, &[unit], Protection::default(), is_read_only, true)?;
@@ -119,13 +118,7 @@ fn wait(session: &mut Session<'_>) -> Result<(), Lost> {
     Ok(())
 }
 
-fn generate(
-    session: &mut Session<'_>,
-    only_tag: Option<usize>,
-    is_read_only: bool,
-    plain_share: u64,
-    is_alone: bool,
-) -> Unit {
+fn generate(session: &mut Session<'_>, only_tag: Option<usize>, is_read_only: bool, plain_share: u64) -> Unit {
     let tag = only_tag.unwrap_or_else(|| session.tag());
     let is_plain = !session.chance.once_in(plain_share);
     let is_multi = !is_plain && session.chance.once_in(2);
@@ -139,9 +132,7 @@ fn generate(
         let moves_keys = session.round.has_operation(Operation::MoveKeys);
         let is_unsuited = if style == Style::Flagged { is_read_only } else { session.is_proxied || moves_keys };
         let style = if is_unsuited { Style::Declared } else { style };
-        // A script spans slots only when it is sent alone, because in a pipeline a later command could overtake it.
-        // See "Multiple cores" in compatibility.md.
-        let spans_slots = form == 2 && style == Style::Undeclared && is_read_only && is_alone && !is_multi;
+        let spans_slots = form == 2 && style == Style::Undeclared && is_read_only && !is_multi;
         let count = if form == 0 { 1 } else { session.chance.within(2..=4) };
         let access = |_| {
             let tag = if spans_slots { session.tag() } else { only_tag.unwrap_or_else(|| session.tag_with(tag)) };

@@ -15,6 +15,7 @@ mod quitter;
 pub mod records;
 mod script;
 mod tracking;
+mod units;
 mod waiters;
 mod watch;
 
@@ -96,9 +97,13 @@ const DURABLE_WORKLOADS: &[Row] = &[
     ("leases", leases::run, Target::Hot, 1..=1),
 ];
 
+/// The workloads with commands on several slots.
+const STANDALONE_WORKLOADS: &[Row] = &[("units", units::run, Target::Primary, 0..=1)];
+
 pub fn start(round: &Arc<Round>, chance: &mut Chance) -> Vec<JoinHandle<()>> {
     let mut clients = Vec::new();
     let rows = WORKLOADS.iter().chain(DURABLE_WORKLOADS.iter().filter(|_| !round.erases_all));
+    let rows = rows.chain(STANDALONE_WORKLOADS.iter().filter(|_| !round.fleet.plan.is_cluster));
     for (name, workload, target, count) in rows.cloned() {
         for number in 0..chance.within(count) {
             let (round, mut chance) = (round.clone(), chance.split());

@@ -123,3 +123,28 @@ fn a_blocked_client_is_served_after_the_whole_transaction() {
     assert!(run(&mut node, client, "MULTI; LPUSH a 1; INCR c; LPUSH a 2; EXEC").ends_with("*3 :1 :1 :2 "));
     assert_eq!(replies(&mut node, waiter), "*2 $1 a $1 2 ");
 }
+
+#[test]
+fn keys_and_dbsize_see_all_of_a_write_or_none() {
+    for seed in 0..100 {
+        let (mut node, reader) = start(seed);
+        let writer = node.connect(1);
+        node.post(reader, b"DBSIZE\r\nKEYS *\r\n".repeat(3), false);
+        node.post(writer, b"MSET a 1 b 1\r\nRENAME a c\r\nDEL b c\r\n".repeat(3), false);
+        let seen = replies(&mut node, reader);
+        assert!([":1", ":3", "*1", "*3"].iter().all(|torn| !seen.contains(torn)), "seed {seed}: {seen}");
+    }
+}
+
+#[test]
+fn a_chain_of_blocked_clients_is_served_before_the_next_command() {
+    for core in 0..3 {
+        let (mut node, waiter) = start(1);
+        let mover = node.connect(1);
+        let producer = node.connect(core);
+        run(&mut node, waiter, "BLPOP a b 0");
+        run(&mut node, mover, "BLMOVE {a}source a LEFT LEFT 0");
+        assert_eq!(run(&mut node, producer, "LPUSH {a}source x; LPOP a"), ":1 $-1 ");
+        assert_eq!(replies(&mut node, waiter), "*2 $1 a $1 x ");
+    }
+}
