@@ -64,6 +64,10 @@ install_for() {
       install_nextest
       ;;
     valkey) install_pip ;;
+    order*)
+      install_pip
+      scripts/check/newer-servers >/dev/null
+      ;;
     fuzz) cargo fuzz --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-fuzz ;;
     clients)
       install_pip
