@@ -1,10 +1,15 @@
 //! SCAN: iteration that tolerates changes between calls.
 //!
 //! ```text
-//! cursor  bits 0..14: slot; 14..24: table generation; 24..37: position in the table; 37..53: the table's first share
+//! cursor  bits 0..14: slot; 14..24: table generation; from 24: offset in the slot
+//! offset  fine:   (high byte of the table's first share) * 4096 + position in the table
+//!         coarse: 2^20 + (the table's first share) * 64 + line / 4
 //! ```
 //!
-//! Cursors stay below 2^53, because some clients store them as floats. A table's *generation* changes whenever its entries move
+//! Cursors stay below 10^14, because Lua and PHP print numbers with 14 digits. The coarse form is needed only in a slot with hundreds
+//! of thousands of keys, where a call can therefore exceed its count by a few lines.
+//!
+//! A table's *generation* changes whenever its entries move
 //! to other positions. If it differs from the cursor's generation, the scan restarts that table. A very large slot has several
 //! tables ([`split_table`](crate::store::split_table)). Sixteen bits of a key's hash, its *share*, select the table, and
 //! each table covers a range of shares. If a split or merge has replaced the cursor's table, the scan restarts at the table that
@@ -19,14 +24,16 @@ use coreslot_base::limits::SLOTS;
 
 const SLOT_BITS: u32 = 14;
 const GENERATION_BITS: u32 = 10;
-const POSITION_BITS: u32 = 13;
-const POSITION_SHIFT: u32 = SLOT_BITS + GENERATION_BITS;
-const SHARE_SHIFT: u32 = POSITION_SHIFT + POSITION_BITS;
+const OFFSET_SHIFT: u32 = SLOT_BITS + GENERATION_BITS;
 const GENERATION_MASK: u64 = (1 << GENERATION_BITS) - 1;
-const POSITION_MASK: usize = (1 << POSITION_BITS) - 1;
+/// The number of fine and of coarse offsets per table.
+const FINE_STEPS: usize = 4096;
+const COARSE_STEPS: usize = 64;
+const LINES_PER_STEP: usize = TAGGED.div_ceil(COARSE_STEPS);
+const FIRST_COARSE: usize = FINE_STEPS << u8::BITS;
 
-const _: () =
-    assert!(SLOTS == 1 << SLOT_BITS && SHARE_SHIFT + u16::BITS == 53 && TAGGED * ENTRIES_PER_LINE <= POSITION_MASK);
+const _: () = assert!(SLOTS == 1 << SLOT_BITS && TAGGED * ENTRIES_PER_LINE <= FINE_STEPS);
+const _: () = assert!(((FIRST_COARSE + (COARSE_STEPS << u16::BITS)) as u64) << OFFSET_SHIFT <= 10_u64.pow(14));
 
 /// Returns the cursor for the start of `slot`, used to continue in the next core's store.
 pub fn cursor_at(slot: usize) -> u64 {
@@ -72,13 +79,14 @@ impl Store {
                     start = Position { slot, share, generation, line: 0, place: 0 };
                 }
                 for line in start.line..table.lines() {
-                    for (place, handle) in table.in_line(memory, line).filter(|&(place, _)| place >= start.place) {
-                        let here = Position { line, place, ..start };
-                        // Hash collisions can make a table so large that its positions do not fit in a cursor. The rest of the
-                        // table is then visited in this call.
-                        if seen >= count.max(1) && here.in_table() <= POSITION_MASK {
-                            return here.cursor();
+                    let first = start.place;
+                    for (place, handle) in table.in_line(memory, line).filter(|&(place, _)| place >= first) {
+                        if seen >= count.max(1)
+                            && let Some(cursor) = (Position { line, ..start }).cursor()
+                        {
+                            return cursor;
                         }
+                        start.place = place + 1;
                         seen += 1;
                         if self.is_live(handle, now) {
                             visit(key_at(memory, &self.long_keys, handle), self.handle(handle));
@@ -107,26 +115,32 @@ struct Position {
 
 impl Position {
     fn read(cursor: u64) -> Position {
-        let position = (cursor >> POSITION_SHIFT) as usize & POSITION_MASK;
+        let offset = (cursor >> OFFSET_SHIFT) as usize;
+        let (share, position) = match offset.checked_sub(FIRST_COARSE) {
+            None => ((offset / FINE_STEPS) << u8::BITS, offset % FINE_STEPS),
+            Some(coarse) => (coarse / COARSE_STEPS, coarse % COARSE_STEPS * LINES_PER_STEP * ENTRIES_PER_LINE),
+        };
         Position {
             slot: slot_of_cursor(cursor),
-            share: (cursor >> SHARE_SHIFT) as u16,
+            share: share as u16,
             generation: cursor >> SLOT_BITS & GENERATION_MASK,
             line: position / ENTRIES_PER_LINE,
             place: position % ENTRIES_PER_LINE,
         }
     }
 
-    fn in_table(self) -> usize {
-        self.line * ENTRIES_PER_LINE + self.place
-    }
-
-    fn cursor(self) -> u64 {
+    /// Returns `None` if the scan cannot stop here: between two coarse steps, or far into a table that hash collisions have enlarged.
+    fn cursor(self) -> Option<u64> {
+        let position = self.line * ENTRIES_PER_LINE + self.place;
+        let offset = match self.share.to_be_bytes() {
+            [high, 0] if position < FINE_STEPS => usize::from(high) * FINE_STEPS + position,
+            _ if self.line < TAGGED && position.is_multiple_of(LINES_PER_STEP * ENTRIES_PER_LINE) => {
+                FIRST_COARSE + usize::from(self.share) * COARSE_STEPS + self.line / LINES_PER_STEP
+            }
+            _ => return None,
+        };
         // Never 0: at least one key has been visited, so the slot, share or position has advanced.
-        u64::from(self.share) << SHARE_SHIFT
-            | (self.in_table() as u64) << POSITION_SHIFT
-            | self.generation << SLOT_BITS
-            | self.slot as u64
+        Some((offset as u64) << OFFSET_SHIFT | self.generation << SLOT_BITS | self.slot as u64)
     }
 }
 
@@ -184,11 +198,32 @@ mod tests {
                 if cursor == 0 {
                     break;
                 }
-                assert!(cursor < 1 << 53 && (start..end).contains(&slot_of_cursor(cursor)));
+                assert!(cursor < 10_u64.pow(14) && (start..end).contains(&slot_of_cursor(cursor)));
             }
         }
         assert_eq!(seen.len(), 500);
         assert_eq!(seen.into_iter().collect::<HashSet<_>>().len(), 500);
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore = "too many keys")]
+    fn cursors_of_a_very_large_slot_have_14_digits() {
+        let (mut store, hasher) = store(1);
+        // Keys with similar shares give the narrow tables of a very large slot.
+        let names = (0..).map(|number| format!("{{tag}}{number}").into_bytes());
+        let is_similar = |name: &Vec<u8>| crate::store::split_table::share(hasher.key(name).hash) >= 0xff00;
+        let mut left: HashSet<_> = names.filter(is_similar).take(3000).collect();
+        left.iter().for_each(|name| _ = store.set_string(Db(0), &hasher.key(name), b"", Deadline::Clear, 1));
+        let mut cursor = 0;
+        let mut largest = 0;
+        while !left.is_empty() {
+            let before = left.len();
+            let stretch = Stretch { cursor, end: SLOTS, count: 3 };
+            cursor = store.scan(Db(0), stretch, 1, &mut Vec::new(), |key, _| assert!(left.remove(key)));
+            assert!((1..200).contains(&(before - left.len())));
+            largest = largest.max(cursor);
+        }
+        assert!(cursor == 0 && ((FIRST_COARSE as u64) << OFFSET_SHIFT..10_u64.pow(14)).contains(&largest));
     }
 
     #[test]

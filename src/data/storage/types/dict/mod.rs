@@ -13,7 +13,8 @@
 //! Clones are copy-on-write (see `segments`).
 //!
 //! [`scan`](Dict::scan) traverses the hash space in bit-reversed order. In that order each bucket is one interval, regardless of
-//! the bucket count, so an item that is present throughout a scan is visited exactly once.
+//! the bucket count, so an item that is present throughout a scan is visited exactly once. A cursor is the number of the next
+//! bucket, so it stays small enough for clients that store it as a floating-point number.
 
 mod bucket;
 mod large;
@@ -34,7 +35,7 @@ const MAX_LOAD: usize = 8;
 const SEGMENT: usize = 7;
 /// Average items per bucket below which two buckets are merged.
 const MIN_LOAD: usize = 3;
-/// Hash bits in a cursor. Cursors stay below 2^53, because some clients store them as doubles.
+/// The number of hash bits that determine the scan order.
 const CURSOR_BITS: u32 = 48;
 /// Random sampling picks one of this many positions in a bucket, and retries if it is vacant. An item beyond these positions is
 /// never picked, but buckets that large are very rare.
@@ -244,18 +245,18 @@ impl<V: Value> Dict<V> {
         if count == 0 {
             return 0;
         }
-        let cursor = cursor & ((1 << CURSOR_BITS) - 1);
-        let bucket = self.bucket_of(scan_position(cursor));
+        let position = scan_position(cursor);
+        let bucket = self.bucket_of(cursor);
         let level = 1 << count.ilog2();
         let bits = count.ilog2() + u32::from(bucket >= level || bucket + level < count);
         let start = scan_position(bucket as u64);
         for (key, value) in self.items(&self.buckets[bucket]) {
             // If buckets were merged since the previous call, the cursor may point inside this one. Skip the items before it.
-            if cursor == start || scan_position(self.hasher.hash(key)) >= cursor {
+            if position == start || scan_position(self.hasher.hash(key)) >= position {
                 visit(key, value);
             }
         }
-        (start + (1 << (CURSOR_BITS - bits))) & ((1 << CURSOR_BITS) - 1)
+        scan_position(start + (1 << (CURSOR_BITS - bits)))
     }
 
     /// All items, in no particular order.

@@ -40,7 +40,7 @@ fn scan_visits_stable_keys_once_during_resize() {
             let (mut seen, mut cursor) = (Vec::new(), 0);
             loop {
                 cursor = dict.scan(cursor, |key, ()| seen.push(key.to_vec()));
-                assert!(cursor < 1 << 53);
+                assert!(cursor < dict.pieces().max(1) as u64);
                 if cursor == 0 {
                     break;
                 }
