@@ -14,8 +14,8 @@ use coreslot_base::ids::ClientSlot;
 use coreslot_base::limits::SLOTS;
 use coreslot_base::simulation::Threshold;
 use coreslot_command::keyspace::parse_cursor;
-use coreslot_command::spec::flag;
 use coreslot_command::spec::options::xread_blocks;
+use coreslot_command::spec::{Combine, Separable, flag};
 use coreslot_contract::topology::NO_NODE;
 use coreslot_resp::Error;
 use coreslot_script::known::sha_of;
@@ -32,8 +32,8 @@ pub(super) enum Plan {
     Here,
     /// Send to the owner of this slot.
     One(Slot, Kind),
-    /// Split by slot, with this many arguments per key.
-    Split(usize),
+    /// Split by slot.
+    Split(Separable),
     /// Send to every primary that owns slots.
     Primaries(Merge, Kind),
     /// Send to this node first, then to the other nodes. With `Kind::Optional`, the other nodes get a short timeout.
@@ -62,16 +62,25 @@ fn kind_of(command: &Command) -> Kind {
     if command.spec.is(flag::READONLY) { Kind::Read } else { Kind::Write }
 }
 
+/// Returns the layout of a command that is split by slot.
+fn layout_of(command: &Command) -> Option<Separable> {
+    match command.spec.full_name() {
+        // It is not separable, because one bad path fails all keys. The proxy promises atomicity only within a slot.
+        "json.mset" => Some(Separable { group: 3, suffix: 0, combine: Combine::Ok }),
+        _ => command.spec.separable(command.spec.arity().unsigned_abs().into()),
+    }
+}
+
 /// Plans a command outside a transaction.
 pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
     let name = command.spec.full_name();
     let is_data_directive =
         |name: &&[u8]| DATA_DIRECTIVES.iter().any(|start| name.to_ascii_lowercase().starts_with(start.as_bytes()));
+    if let Some(layout) = layout_of(command) {
+        let is_complete = (args.len() - 1 - layout.suffix).is_multiple_of(layout.group);
+        return if is_complete { Ok(Plan::Split(layout)) } else { Err(Error::Arity(name.into())) };
+    }
     Ok(match name {
-        "mget" | "json.mget" | "del" | "unlink" | "exists" | "touch" => Plan::Split(1),
-        "mset" if args.len() % 2 == 1 => Plan::Split(2),
-        "json.mset" if args.len() % 3 == 1 => Plan::Split(3),
-        "mset" | "json.mset" => return Err(Error::Arity(name.into())),
         "dbsize" => Plan::Primaries(Merge::Sum, Kind::Read),
         "keys" | "pubsub|shardchannels" => Plan::Primaries(Merge::Union, Kind::Read),
         "randomkey" => Plan::Primaries(Merge::Random, Kind::Read),
@@ -215,7 +224,7 @@ impl Relay<'_> {
                     None => self.forward(forwarder, args, slot, kind),
                 }
             }
-            Plan::Split(step) => self.split(forwarder, command, args, step, kind),
+            Plan::Split(layout) => self.split(forwarder, args, layout, kind),
             Plan::Primaries(merge, _) => {
                 let parts: Vec<Part<'_>> =
                     self.first_slots().into_iter().map(|(_, slot)| (Target::Slot(slot), kind, args.to_vec())).collect();
@@ -275,12 +284,11 @@ impl Relay<'_> {
         }
     }
 
-    fn split(&mut self, forwarder: &mut Forwarder, command: &Command, args: &[&[u8]], step: usize, kind: Kind) {
+    fn split(&mut self, forwarder: &mut Forwarder, args: &[&[u8]], layout: Separable, kind: Kind) {
         let (mut parts, mut part_by_slot, mut order): (Vec<Part<'_>>, _, _) =
             (Vec::new(), HashMap::default(), Vec::new());
-        // Every part of JSON.MGET ends with the path.
-        let (args, suffix) = args.split_at(args.len() - usize::from(command.spec.full_name() == "json.mget"));
-        for key_args in args[1..].chunks(step) {
+        let (args, suffix) = args.split_at(args.len() - layout.suffix);
+        for key_args in args[1..].chunks(layout.group) {
             let slot = Slot::of_key(key_args[0]);
             let index = *part_by_slot.entry(slot).or_insert_with(|| {
                 parts.push((Target::Slot(slot), kind, vec![args[0]]));
@@ -290,10 +298,10 @@ impl Relay<'_> {
             order.push(index as u32);
         }
         parts.iter_mut().for_each(|part| part.2.extend(suffix));
-        let merge = match command.spec.full_name() {
-            "mget" | "json.mget" => Merge::Values(order),
-            "mset" | "json.mset" => Merge::All,
-            _ => Merge::Sum,
+        let merge = match layout.combine {
+            Combine::Values => Merge::Values(order),
+            Combine::Ok => Merge::All,
+            Combine::Sum => Merge::Sum,
         };
         self.gather(forwarder, merge, &parts);
     }
