@@ -5,12 +5,14 @@
 
 use super::bridge::Bridge;
 use super::{call, library};
+use crate::ambient::Ambient;
 use crate::native::{Failure, LIBRARY_SOURCE, SCRIPT_SOURCE, add, failure, message};
 use crate::registration;
 use crate::registration::Registering;
 use coreslot_base::limits;
 use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Converts an error to the table that scripts see.
 fn error_table(lua: &Lua, error: &mlua::Error) -> Result<Table> {
@@ -203,9 +205,9 @@ fn log(lua: &Lua, args: &MultiValue) -> Result<Value> {
 fn random(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
     let table = lua.create_table()?;
     let inner = bridge.clone();
+    let ambient = lua.app_data_ref::<Arc<Ambient>>().as_deref().cloned().unwrap_or_default();
     add(lua, &table, "random", move |lua, args: MultiValue| {
-        let state = inner.random.get().wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & 0xffff_ffff_ffff;
-        inner.random.set(state);
+        let state = ambient.draw(&inner.random);
         let max = i32::MAX as u64;
         let ratio = ((state >> 17) % max) as f64 / max as f64;
         let bounds: Option<Vec<f64>> =

@@ -9,6 +9,7 @@
 
 #![allow(unsafe_code)] // Raw pointers to the coroutine's yielder and to a reply being converted; one Lua C API call.
 
+use crate::ambient::UNSEEDED;
 use coreslot_base::limits;
 use corosensei::Yielder;
 use mlua::{Lua, Table};
@@ -84,7 +85,7 @@ pub struct Lent<'b> {
 pub struct Bridge {
     yielder: Cell<*const Yielder<Resume, Suspend>>,
     /// An address near the start of the thread's stack.
-    thread_stack: usize,
+    thread_stack: Cell<usize>,
     /// An address near the start of the running script's stack.
     script_stack: Cell<usize>,
     /// The arguments of the command that the script is calling.
@@ -109,7 +110,7 @@ pub struct Bridge {
     pub load_ends: Cell<u64>,
     /// A monotonic clock, in nanoseconds.
     pub clock: fn() -> u64,
-    /// The state of `math.random`, the same 48-bit generator as in Redis.
+    /// The 48-bit state of `math.random` if the running script has seeded it, and otherwise `u64::MAX`.
     pub random: Cell<u64>,
 }
 
@@ -118,7 +119,7 @@ impl Bridge {
     pub fn new(clock: fn() -> u64) -> Bridge {
         Bridge {
             yielder: Cell::new(ptr::null()),
-            thread_stack: stack_position(),
+            thread_stack: Cell::new(stack_position()),
             script_stack: Cell::new(0),
             arguments: RefCell::default(),
             inputs: Default::default(),
@@ -131,8 +132,13 @@ impl Bridge {
             slice_ends: Cell::new(0),
             load_ends: Cell::new(u64::MAX),
             clock,
-            random: Cell::new(0x1234_abcd_330e),
+            random: Cell::new(UNSEEDED),
         }
+    }
+
+    /// Records that the interpreter has moved to the calling thread.
+    pub(super) fn adopt_thread(&self) {
+        self.thread_stack.set(stack_position());
     }
 
     /// Implements `math.randomseed`.
@@ -204,7 +210,7 @@ impl Bridge {
     /// # Errors
     /// Lua's `C stack overflow`.
     pub fn check_stack(&self) -> mlua::Result<()> {
-        let start = if self.is_inside() { self.script_stack.get() } else { self.thread_stack };
+        let start = if self.is_inside() { self.script_stack.get() } else { self.thread_stack.get() };
         if start.abs_diff(stack_position()) > limits::SCRIPT_STACK_FOR_RECURSION {
             return Err(mlua::Error::runtime("C stack overflow"));
         }

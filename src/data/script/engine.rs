@@ -3,7 +3,9 @@
 use super::bridge::{Arguments, Bridge, Resume, Suspend};
 use super::stack::{EntryPoint, Kind, Stack};
 use super::{api, convert};
+use crate::ambient::{Ambient, UNSEEDED, View};
 use crate::engine::debugger::Debugger;
+use crate::library::cjson;
 use crate::native;
 use crate::native::COUNTED;
 use crate::registration::{Defined, Kept, Registering, keep};
@@ -18,6 +20,10 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, 
 use std::cell::{Cell, Ref};
 use std::ffi::c_int;
 use std::rc::Rc;
+use std::sync::Arc;
+
+#[doc(hidden)]
+pub use shared::{Shared, Stateful};
 
 /// The maximum number of Lua GC steps in one call of `Engine::collect_some`. Each step processes a few kilobytes.
 const GC_STEPS: usize = 8;
@@ -28,8 +34,17 @@ const IDLE_GC_BYTES: usize = 1 << 20;
 /// The maximum number of calls to [`Engine::collect_some`] in one step of a background collection.
 const IDLE_GC_CALLS: usize = 64;
 
-/// The coroutine of a running script.
-type Running = Coroutine<Resume, Suspend, Outcome, DefaultStack>;
+const KILLED: &str = "Script killed by user with SCRIPT KILL...";
+
+/// A running script.
+enum Running {
+    /// It runs in this interpreter.
+    Own(Coroutine<Resume, Suspend, Outcome, DefaultStack>),
+    /// It runs in the node's interpreter.
+    Borrowed(shared::Loan),
+    /// It fails when it is resumed.
+    Killed,
+}
 
 /// How a script ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -86,6 +101,9 @@ struct Runner {
     globals: RegistryKey,
     /// The error handler that adds the script's source and line.
     error_handler: RegistryKey,
+    ambient: View,
+    /// Whether the globals hold the `KEYS` and `ARGV` of an earlier script.
+    has_inputs: Cell<bool>,
     bridge: Rc<Bridge>,
 }
 
@@ -125,6 +143,10 @@ impl Engine {
     /// # Errors
     /// When there is not enough memory.
     pub fn new(clock: fn() -> u64, deprecated: bool) -> mlua::Result<Engine> {
+        Engine::with_ambient(clock, deprecated, Arc::default())
+    }
+
+    fn with_ambient(clock: fn() -> u64, deprecated: bool, ambient: Arc<Ambient>) -> mlua::Result<Engine> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         // Keep Lua's own `xpcall`, which is sufficient because a panic aborts the process. mlua's replacement would allocate a
         // closure for each script run.
@@ -132,6 +154,10 @@ impl Engine {
         lua.set_memory_limit(limits::SCRIPT_MEMORY)?;
         let bridge = Rc::new(Bridge::new(clock));
         let registering = Registering::default();
+        let json = Rc::<Cell<cjson::Options>>::default();
+        // `cjson` and `math.random` pick these up when they are created.
+        lua.set_app_data(json.clone());
+        lua.set_app_data(ambient.clone());
         let native = api::native(&lua, &bridge, &registering, deprecated)?;
         let sandbox: Table = lua.load(include_str!("prelude.lua")).set_name("=sandbox").call(native)?;
         // Free the garbage from compiling the prelude.
@@ -143,7 +169,14 @@ impl Engine {
         let (entry_point, globals, error_handler) =
             (EntryPoint::new(&lua)?, register("globals")?, register("located")?);
         let engine = Engine {
-            runner: Rc::new(Runner { entry_point, globals, error_handler, bridge: bridge.clone() }),
+            runner: Rc::new(Runner {
+                entry_point,
+                globals,
+                error_handler,
+                ambient: View::new(ambient, json),
+                has_inputs: Cell::new(false),
+                bridge: bridge.clone(),
+            }),
             compile: sandbox.get("compile")?,
             load_library: sandbox.get("load_library")?,
             tools: sandbox.get("tools")?,
@@ -183,7 +216,7 @@ impl Engine {
                 return Err(mlua::Error::runtime("FUNCTION LOAD timeout"));
             }
             if hooked.killed.get() {
-                return Err(mlua::Error::runtime("Script killed by user with SCRIPT KILL..."));
+                return Err(mlua::Error::runtime(KILLED));
             }
             Ok(VmState::Continue)
         })
@@ -265,14 +298,23 @@ impl Engine {
         (result, self.registering.borrow_mut().take().unwrap_or_default())
     }
 
+    /// Returns the bridge to the running script.
+    #[inline]
+    fn active(&self) -> &Bridge {
+        match &self.running {
+            Some(Running::Borrowed(loan)) => &loan.engine().bridge,
+            _ => &self.bridge,
+        }
+    }
+
     /// Returns whether the script reads replies as RESP3.
     pub fn reads_resp3(&self) -> bool {
-        self.bridge.resp3.get()
+        self.active().resp3.get()
     }
 
     /// Returns the destinations of the script's writes (`redis.set_repl`), or `None` for `REPL_NONE`.
     pub fn audience(&self) -> Option<Audience> {
-        match self.bridge.replicate.get() {
+        match self.active().replicate.get() {
             0 => None,
             1 => Some(Audience::Disk),
             2 => Some(Audience::Replicas),
@@ -282,7 +324,7 @@ impl Engine {
 
     /// Returns the name and arguments of the command that the script is calling.
     pub fn arguments(&self) -> Ref<'_, Arguments> {
-        self.bridge.arguments.borrow()
+        self.active().arguments.borrow()
     }
 
     /// Prepares for a script that Redis 6.2 or earlier has propagated verbatim. Those versions start each script with the same
@@ -311,13 +353,13 @@ impl Engine {
         };
         let (runner, bytes) = (self.runner.clone(), std::mem::take(&mut self.spare));
         let body = move |yielder: &_, _| runner.run(yielder, &function, is_function, bytes, proto);
-        self.running = Some(Coroutine::with_stack(stack, body));
+        self.running = Some(Running::Own(Coroutine::with_stack(stack, body)));
         self.resume(Resume::GoOn)
     }
 
     /// Returns an empty buffer for the called command's reply.
     pub fn buffer(&self) -> Vec<u8> {
-        self.bridge.buffer()
+        self.active().buffer()
     }
 
     /// Recycles the buffer of a script's reply after delivery.
@@ -334,34 +376,49 @@ impl Engine {
 
     /// Resumes the script with a time slice that lasts until `slice_ends`.
     pub fn go_on(&mut self, slice_ends: u64) -> Step {
-        self.bridge.slice_ends.set(slice_ends);
+        self.active().slice_ends.set(slice_ends);
         self.resume(Resume::GoOn)
     }
 
     /// Makes the running script fail when it is resumed.
     pub fn kill(&mut self) {
-        self.bridge.killed.set(self.is_running());
+        self.active().killed.set(self.is_running());
     }
 
     pub(super) fn resume(&mut self, with: Resume) -> Step {
-        let Some(running) = &mut self.running else {
-            return Step::Done(Outcome::Reply(b"$-1\r\n".to_vec()));
-        };
-        match running.resume(with) {
-            CoroutineResult::Yield(Suspend::Call) => Step::Call,
-            CoroutineResult::Yield(Suspend::Check) => Step::Check,
-            CoroutineResult::Yield(Suspend::Slice) => Step::Slice,
-            CoroutineResult::Yield(Suspend::Stop) => Step::Stop,
-            CoroutineResult::Return(outcome) => {
-                self.stack = self.running.take().map(Coroutine::into_stack);
-                self.bridge.killed.set(false);
-                if !self.is_limited.get() {
-                    self.set_limited(true);
-                }
-                self.collect();
-                Step::Done(outcome)
+        let step = match &mut self.running {
+            None => return Step::Done(Outcome::Reply(b"$-1\r\n".to_vec())),
+            Some(Running::Own(coroutine)) => match coroutine.resume(with) {
+                CoroutineResult::Yield(Suspend::Call) => Step::Call,
+                CoroutineResult::Yield(Suspend::Check) => Step::Check,
+                CoroutineResult::Yield(Suspend::Slice) => Step::Slice,
+                CoroutineResult::Yield(Suspend::Stop) => Step::Stop,
+                CoroutineResult::Return(outcome) => Step::Done(outcome),
+            },
+            Some(Running::Borrowed(loan)) => loan.engine_mut().resume(with),
+            Some(Running::Killed) => {
+                Step::Done(Outcome::Error { text: format!("ERR {KILLED}").into(), position: None, counted: false })
             }
+        };
+        self.finish_if_done(step)
+    }
+
+    #[inline]
+    fn finish_if_done(&mut self, step: Step) -> Step {
+        if let Step::Done(_) = step {
+            match self.running.take() {
+                Some(Running::Own(coroutine)) => self.stack = Some(coroutine.into_stack()),
+                Some(Running::Borrowed(loan)) => loan.give_back(),
+                Some(Running::Killed) | None => {}
+            }
+            self.bridge.killed.set(false);
+            self.bridge.random.set(UNSEEDED);
+            if !self.is_limited.get() {
+                self.set_limited(true);
+            }
+            self.collect();
         }
+        step
     }
 
     /// Collects garbage incrementally every 50 scripts, so that no script pays for a full cycle.
@@ -423,6 +480,13 @@ impl Runner {
         // Whether the script's return value is a failed command's error.
         let mut returns_error = false;
         let mut work = |stack: &Stack| {
+            if self.has_inputs.replace(!is_function) && is_function {
+                for name in ["KEYS", "ARGV"] {
+                    stack.push(name.as_bytes());
+                    stack.push_nil();
+                    stack.set(GLOBALS);
+                }
+            }
             let inputs = if is_function {
                 push_arguments(stack, keys);
                 push_arguments(stack, args);
@@ -446,10 +510,17 @@ impl Runner {
             }
             convert::write(stack, self.bridge.resp3.get(), &mut reply);
         };
+        // The fixed seed of a replayed script must not restart the sequence of other scripts.
+        let is_replay = self.bridge.random.get() != UNSEEDED;
+        self.ambient.begin(is_function);
         // `enter` must wrap the protected call, because a Lua error skips the destructors inside it.
         let inputs = [&self.globals, &self.error_handler, function];
         let result = self.bridge.enter(yielder, || self.entry_point.run(inputs, &mut work));
         self.bridge.finish();
+        // A killed script may be restarted, and must then find what it found the first time.
+        if !self.bridge.killed.get() {
+            self.ambient.commit(is_function, if is_replay { UNSEEDED } else { self.bridge.random.get() });
+        }
         match result.map_err(|problem| error_of(&problem)) {
             Ok(()) => Outcome::Reply(bytes),
             Err(Outcome::Error { text, .. }) if returns_error => Outcome::Error { text, position: None, counted: true },
@@ -516,5 +587,6 @@ pub fn evaluate(engine: &mut Engine, text: &str, keys: &[&[u8]], args: &[&[u8]])
 }
 
 pub mod debugger;
+mod shared;
 #[cfg(test)]
 mod tests;

@@ -3,8 +3,9 @@
 //! A library's top-level code runs once, at load time, with access to only `redis.register_function`, `redis.log` and constants
 //! such as the version. The registered functions later run in the normal script environment.
 
-use super::engine::Engine;
+use super::engine::{Engine, Stateful};
 use crate::native::LIBRARY_SOURCE;
+use crate::reach::state::is_stateful;
 use crate::registration::{BAD_NAME, Defined, is_name};
 use coreslot_base::bytes::to_lower;
 use coreslot_base::hash::HashMap;
@@ -22,13 +23,19 @@ pub struct Library {
     pub functions: Vec<Vec<u8>>,
 }
 
+#[derive(Clone)]
+struct Entry {
+    defined: Rc<Defined>,
+    stateful: Option<Rc<Stateful>>,
+}
+
 /// All libraries of a core.
 #[derive(Clone, Default)]
 pub struct Libraries {
     /// The libraries, by name.
     pub libraries: BTreeMap<Vec<u8>, Library>,
     /// The functions of all libraries. The keys are lowercase names, because function names are case-insensitive.
-    functions: HashMap<Vec<u8>, Rc<Defined>>,
+    functions: HashMap<Vec<u8>, Entry>,
     code_bytes: usize,
 }
 
@@ -46,6 +53,16 @@ pub enum Policy {
 impl Libraries {
     /// Looks up a function, ignoring case.
     pub fn function(&self, name: &[u8]) -> Option<&Rc<Defined>> {
+        self.entry(name).map(|entry| &entry.defined)
+    }
+
+    /// Returns a function's library, if calls may change its variables.
+    #[doc(hidden)]
+    pub fn stateful(&self, function: &[u8]) -> Option<&Stateful> {
+        self.entry(function)?.stateful.as_deref()
+    }
+
+    fn entry(&self, name: &[u8]) -> Option<&Entry> {
         self.functions.get(name).or_else(|| self.functions.get(&*to_lower(name)))
     }
 
@@ -83,12 +100,16 @@ impl Libraries {
         if let Some(known) = defined.iter().find(|one| self.function(&one.name).is_some() && !is_replaced(&one.name)) {
             return Err(Error::Bytes([b"ERR Function ", &*known.name, b" already exists"].concat()));
         }
+        let has_state = is_stateful(&engine.lua, code, &defined).map_err(|error| Error::new(format!("ERR {error}")))?;
+        let code = Arc::<[u8]>::from(code);
+        let stateful = has_state.then(|| Rc::new(Stateful { name: name.clone(), code: code.clone(), start }));
         self.delete(&name);
         self.code_bytes += code.len();
         let functions = defined.iter().map(|function| function.name.clone()).collect();
-        self.libraries.insert(name.clone(), Library { code: code.into(), functions });
-        self.functions
-            .extend(defined.into_iter().map(|function| (function.name.to_ascii_lowercase(), function.into())));
+        self.libraries.insert(name.clone(), Library { code, functions });
+        for defined in defined.into_iter().map(Rc::new) {
+            self.functions.insert(defined.name.to_ascii_lowercase(), Entry { defined, stateful: stateful.clone() });
+        }
         Ok(name)
     }
 
@@ -116,6 +137,12 @@ impl Libraries {
         *self = restored;
         Ok(())
     }
+}
+
+/// Returns the name in a library's shebang line.
+#[doc(hidden)]
+pub fn name_of(code: &[u8]) -> Option<Vec<u8>> {
+    metadata(code).ok().map(|(name, _)| name)
 }
 
 /// Parses a library's shebang line. Returns the name and the offset of the Lua code.
@@ -146,7 +173,7 @@ fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), Error> {
 
 impl Engine {
     /// Compiles and runs a library, and returns the functions that it registers.
-    fn load_library(&self, text: &[u8]) -> Result<Vec<Defined>, Error> {
+    pub(crate) fn load_library(&self, text: &[u8]) -> Result<Vec<Defined>, Error> {
         let failed = |what: &[u8], problem: &[u8]| Error::Bytes([b"ERR ", what, b": ", problem].concat());
         let library =
             self.compile(text, LIBRARY_SOURCE).map_err(|problem| failed(b"Error compiling function", &problem))?;

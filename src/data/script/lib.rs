@@ -11,11 +11,13 @@
 //! The engine never accesses the core's data. To call a command, a script yields; the core executes the command and resumes it
 //! with the reply. A script also yields when its time slice expires, so that the core can serve other clients. Each engine
 //! belongs to its data core's thread. A script runs on the core that owns its keys, and every core can run every script.
+//! State that outlives a script belongs to the node: see `ambient.rs` and `engine/shared.rs`.
 //!
 //! Invariants: an engine runs at most one script at a time. The tables that scripts share are read-only (`prelude.lua`). Memory
 //! is bounded by `SCRIPT_MEMORY`, and recursion depth by Lua's limits and the stack size.
 #![warn(missing_docs)]
 
+mod ambient;
 pub mod api;
 pub mod bridge;
 mod call;

@@ -4,6 +4,7 @@
 //! it fail after it has already written.
 
 mod library;
+pub(crate) mod state;
 
 use coreslot_base::simulation::Threshold;
 use coreslot_command::spec::{self, Spec, acl};

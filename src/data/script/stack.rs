@@ -129,7 +129,7 @@ impl Stack {
         unsafe { ffi::lua_rawseti(self.0, -2, index as i64) }
     }
 
-    /// Pops a value and the key below it, and stores the pair in a table. Neither may be nil. `stack_index` is the table's
+    /// Pops a value and the key below it, and stores the pair in a table. The key must not be nil. `stack_index` is the table's
     /// position before they are popped.
     pub fn set(&self, stack_index: c_int) {
         // SAFETY: callers have pushed a table, a key and a value.

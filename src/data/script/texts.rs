@@ -4,6 +4,7 @@
 //! texts has changed since the core last ran the script.
 
 use super::registration::Flags;
+use crate::engine::Shared;
 use coreslot_base::heap::rounded_arc;
 use coreslot_mesh::shared_stats::Counts;
 use std::collections::BTreeMap;
@@ -53,23 +54,34 @@ struct Table {
     by_use: BTreeMap<u64, Sha>,
 }
 
+#[derive(Default)]
+struct Inner {
+    table: Mutex<Table>,
+    shared: Shared,
+}
+
 /// A shared handle to the node's script texts.
 #[derive(Clone)]
 #[doc(hidden)]
 pub struct Texts {
-    table: Arc<Mutex<Table>>,
+    inner: Arc<Inner>,
     gauges: Counts,
 }
 
 impl Default for Texts {
     fn default() -> Texts {
-        Texts { table: Arc::default(), gauges: Counts::new(Gauge::Flushes as usize + 1) }
+        Texts { inner: Arc::default(), gauges: Counts::new(Gauge::Flushes as usize + 1) }
     }
 }
 
 impl Texts {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the node's Lua state.
+    pub fn shared(&self) -> &Shared {
+        &self.inner.shared
     }
 
     #[inline]
@@ -152,8 +164,9 @@ impl Texts {
         true
     }
 
-    /// Drops all scripts, which also invalidates the compiled scripts of every core.
+    /// Drops all scripts and their `cjson` settings, which also invalidates the compiled scripts of every core.
     pub fn flush(&self) {
+        self.shared().ambient.reset_json(false);
         let mut table = self.lock();
         let _freed_after_unlock = std::mem::take(&mut *table);
         for gauge in [Gauge::Bytes, Gauge::EvictableBytes] {

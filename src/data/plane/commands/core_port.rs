@@ -5,9 +5,10 @@
 //! only the core of the port that they arrive on. A FUNCTION change that is repeated on another port is not applied again, and
 //! gets the same reply as the first time.
 //!
-//! Once the core count has changed, these commands cover the whole node on every port. Keys may have moved to a new
+//! Once the core count has changed, the first four cover the whole node on every port. Keys may have moved to a new
 //! core, and clients are not notified of its port, so they could otherwise miss those keys. That would be worse than getting
-//! duplicate SCAN results. The same holds for the existing connections when a layout adds ports without any resharding.
+//! duplicate SCAN results. The same holds once a layout has added or withdrawn ports without any resharding. New connections are
+//! no exception, because clients keep their routes when they reconnect.
 
 use crate::Plane;
 use crate::message::ThreadId;
@@ -15,7 +16,7 @@ use coreslot_base::ids::ClientSlot;
 use coreslot_contract::topology::Topology;
 use coreslot_slot::Slot;
 
-/// Returns whether this node begins to announce a core port, although no redirect will make clients reload their routes.
+/// Returns whether this node announces other core ports, although no redirect will make clients reload their routes.
 pub(crate) fn adds_ports_silently(old: &Topology, new: &Topology) -> bool {
     let announced = |topology: &Topology| {
         let owners = topology.myself().layout.owners(topology.myself().core_ports.cores.max(1).into());
@@ -25,17 +26,21 @@ pub(crate) fn adds_ports_silently(old: &Topology, new: &Topology) -> bool {
         && old.myself().core_ports.cores > 0
         && old.myself().core_ports.cores == new.myself().core_ports.cores
         && Slot::all().all(|slot| old.is_mine(slot) == new.is_mine(slot))
-        && announced(new) & !announced(old) != 0
+        && announced(new) != announced(old)
 }
 
 impl Plane {
     /// Returns whether the client sees this core as a separate primary. Always false on a replica, because replicas do not
     /// advertise core ports.
-    pub(super) fn is_shard_for(&self, at: ClientSlot) -> bool {
+    pub(super) fn is_shard_port(&self, at: ClientSlot) -> bool {
         let (ends, myself) = (&self.clients[at].session.ends, self.topology.myself());
         let is_advertised = !myself.is_replica() && myself.core_ports.has_kind(ends.tls);
-        let knows_all_ports = self.clients[at].session.activity.created >= self.cross_core.ports_known_from;
-        self.settings.core_port_shards && ends.is_core_port && is_advertised && knows_all_ports
+        self.settings.core_port_shards && ends.is_core_port && is_advertised
+    }
+
+    /// Returns whether the client sees only the keys of this core.
+    pub(super) fn is_shard_for(&self, at: ClientSlot) -> bool {
+        self.is_shard_port(at) && self.cross_core.ports_known_from == 0
     }
 
     /// Returns the cores that the client's DBSIZE, KEYS and RANDOMKEY commands cover.
@@ -52,7 +57,7 @@ mod tests {
     use coreslot_slot::layout::Layout;
 
     #[test]
-    fn only_a_new_port_for_the_same_slots_is_silent() {
+    fn only_a_change_of_ports_for_the_same_slots_is_silent() {
         let topology = |slots: usize, layout: &str| {
             let mut topology = crate::testing::topology();
             topology.owners[slots..].fill(NO_NODE);
@@ -61,7 +66,7 @@ mod tests {
             topology
         };
         for (slots, layout, is_silent) in
-            [(256, "0:0,64:2,128:1", true), (256, "0:0,64:1", false), (257, "0:0,64:2", false)]
+            [(256, "0:0,64:2,128:1", true), (256, "0:0", true), (256, "0:0,64:1", false), (257, "0:0,64:2", false)]
         {
             assert_eq!(adds_ports_silently(&topology(256, ""), &topology(slots, layout)), is_silent);
         }

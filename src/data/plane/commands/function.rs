@@ -33,6 +33,7 @@ impl Plane {
     /// empty string if the reply is OK.
     pub(crate) fn change_all_functions(&mut self, change: &Change, attempt: Attempt) -> Result<Vec<u8>, Error> {
         let answer = self.scripts.change_functions(change, attempt, &self.settings)?;
+        self.scripts.runtime.forget_variables(change);
         self.outbox.broadcast(|| Notice::Functions(change.clone()));
         self.stats.counters.changed += 1;
         Ok(answer)
@@ -45,6 +46,7 @@ impl Plane {
         }
         let change = Change::Restore(codes.into(), policy);
         self.scripts.change_functions(&change, Attempt::Replay, &self.settings)?;
+        self.scripts.runtime.forget_variables(&change);
         self.outbox.broadcast(|| Notice::Functions(change.clone()));
         Ok(())
     }
@@ -108,7 +110,7 @@ fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         return Err(Error::OutOfMemory);
     }
     plane.on_locked_node(at, request, move |plane, args| {
-        let answer = match plane.is_shard_for(at).then(|| plane.scripts.repeat(&change)).flatten() {
+        let answer = match plane.is_shard_port(at).then(|| plane.scripts.repeat(&change)).flatten() {
             Some(answer) => answer,
             None => plane.change_all_functions(&change, Attempt::First).inspect(|_| plane.log_as_sent(Db(0), args))?,
         };

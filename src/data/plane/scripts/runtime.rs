@@ -4,16 +4,16 @@ use crate::client::session::Session;
 use crate::message::script::Change;
 use crate::message::stats::ScriptFacts;
 use crate::request::{Command, CommandLine, Run};
-use crate::scripts::job::Name;
+use crate::scripts::job::{Job, Name};
 use coreslot_base::{limits, number};
 use coreslot_command::spec::flag;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::Error;
-use coreslot_script::Engine;
-use coreslot_script::functions::{Libraries, Policy};
+use coreslot_script::functions::{Libraries, Policy, name_of};
 use coreslot_script::known::{Known, Sha, shebang};
 use coreslot_script::registration::{Flags, Kept};
 use coreslot_script::texts::Gauge;
+use coreslot_script::{Engine, Invocation, Step};
 
 /// A resolved script and its arguments.
 pub(crate) struct Prepared<'a> {
@@ -91,7 +91,8 @@ impl Runtime {
     fn open(&mut self, settings: &Settings) -> Result<(&Engine, &mut Known, &mut Libraries), Error> {
         let deprecated = settings.lua_enable_deprecated_api;
         if self.engine.as_ref().is_none_or(|engine| engine.has_deprecated_api() != deprecated && !engine.is_running()) {
-            let engine = Engine::new(self.clock, deprecated).map_err(|error| Error::new(format!("ERR {error}")))?;
+            let engine = self.known.texts().shared().engine(self.clock, deprecated);
+            let engine = engine.map_err(|error| Error::new(format!("ERR {error}")))?;
             engine.without_limits(|| self.libraries.restore(&engine, &self.sources(), Policy::Flush))?;
             self.known.forget_compiled();
             self.engine = Some(Box::new(engine));
@@ -139,6 +140,38 @@ impl Runtime {
         Ok(Prepared { function, flags, name: Name::Script(sha), keys, argv, read_only, is_function })
     }
 
+    /// Returns whether a command calls a function whose library's variables may change. It must then lock all shards, which
+    /// reserves the node's interpreter for it, and ensures that it never restarts.
+    pub(crate) fn is_stateful(&self, (command, args): CommandLine<'_>) -> bool {
+        command.spec.full_name().starts_with("fcall") && self.libraries.stateful(args[1]).is_some()
+    }
+
+    /// Starts a prepared script in the interpreter that has its variables.
+    pub(crate) fn start(&mut self, invocation: Invocation<'_>, job: &mut Job, cores: usize) -> Step {
+        let engine = self.engine.as_deref_mut().expect("a script has an interpreter");
+        match invocation.is_function.then(|| self.libraries.stateful(job.name())).flatten() {
+            None => engine.start(invocation),
+            // The library was loaded after the call had been routed.
+            Some(_) if !job.holds_all(cores) && job.may_restart() => {
+                job.progress.restarts = true;
+                engine.start_killed()
+            }
+            Some(library) => engine.start_shared(self.known.texts().shared(), library, job.name(), invocation),
+        }
+    }
+
+    /// Discards the variables of the libraries that a successful change has removed. Only the core that made it calls this.
+    pub(crate) fn forget_variables(&self, change: &Change) {
+        let shared = self.known.texts().shared();
+        let forget = |code: &[u8]| name_of(code).into_iter().for_each(|name| shared.forget(&name));
+        match change {
+            Change::Flush | Change::Restore(_, Policy::Flush) => shared.forget_all(),
+            Change::Delete(name) => shared.forget(name),
+            Change::Load(code, _) => forget(code),
+            Change::Restore(codes, _) => codes.iter().for_each(|code| forget(code)),
+        }
+    }
+
     /// Applies a library change. Returns the library's name for FUNCTION LOAD, and an empty vector otherwise.
     pub(super) fn change(&mut self, change: &Change, attempt: Attempt, settings: &Settings) -> Result<Vec<u8>, Error> {
         let before = self.libraries.bytes();
@@ -183,6 +216,9 @@ impl Runtime {
     /// Takes a step of garbage collection if no script is running.
     pub(super) fn collect_idle(&mut self) {
         self.engine.iter_mut().filter(|engine| !engine.is_running()).for_each(|engine| engine.collect_idle());
+        if self.libraries.count() > 0 {
+            self.known.texts().shared().collect_idle();
+        }
     }
 
     /// Returns the flags declared by the script or function that `args` calls. Returns `None` if the script or function is not
@@ -212,13 +248,51 @@ impl Runtime {
 
     /// Returns the metrics for INFO.
     pub fn facts(&self) -> ScriptFacts {
+        let own_bytes = self.engine.as_ref().map_or(0, |engine| engine.memory());
         ScriptFacts {
             scripts: self.known.len() as u64,
             bytes: self.known.bytes() as u64,
             library_bytes: self.known.texts().gauge(Gauge::LibraryBytes),
-            interpreter_bytes: self.engine.as_ref().map_or(0, |engine| engine.memory()) as u64,
+            interpreter_bytes: own_bytes.max(self.known.texts().shared().memory()) as u64,
             libraries: self.libraries.libraries.len() as u64,
             functions: self.libraries.count() as u64,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{Node, encode, encode_args, replies};
+
+    #[test]
+    fn each_call_counts_once_while_a_library_becomes_stateful() {
+        let load = |change: &str| {
+            let function = format!("function(keys) {change} redis.call('get', keys[1]) return n end");
+            let code = format!("#!lua name=l\nlocal n = 0 redis.register_function('f', {function})");
+            encode_args(&["FUNCTION", "LOAD", "REPLACE", &code])
+        };
+        for seed in 0..40 {
+            let mut node = Node::slow(3, seed, Settings { cluster_enabled: seed % 2 == 0, ..Settings::default() });
+            let [admin, clients @ ..] = [0, 0, 1, 2].map(|core| node.connect(core));
+            node.send(admin, &load(""));
+            node.settle();
+            node.post(admin, load("n = n + 1"), false);
+            for client in clients {
+                (0..node.draw(3)).for_each(|_| _ = node.turn());
+                let calls = (0..8).flat_map(|key| encode(&format!("FCALL f 1 key:{}", seed + key)));
+                node.post(client, calls.collect(), false);
+            }
+            node.settle();
+            node.assert_idle();
+            let all = clients.map(|client| replies(&node.take_replies(client))).concat();
+            let mut counts = Vec::from_iter(all.iter().map(|reply| reply[1..].trim().parse::<usize>().expect(reply)));
+            counts.retain(|count| *count > 0);
+            counts.sort_unstable();
+            assert!(all.len() == 24 && counts.iter().copied().eq(1..=counts.len()), "{all:?}");
+            node.call(clients[1], "MULTI");
+            node.call(clients[1], "FCALL f 1 a");
+            assert_eq!(node.call(clients[1], "EXEC"), format!("*1\r\n:{}\r\n", counts.len() + 1));
         }
     }
 }

@@ -13,8 +13,8 @@ use std::rc::Rc;
 const ARRAY_MARK: &str = "__is_cjson_array";
 
 /// The options that scripts can set.
-#[derive(Clone, Copy)]
-struct Options {
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Options {
     encode_depth: usize,
     decode_depth: usize,
     precision: usize,
@@ -40,10 +40,27 @@ impl Default for Options {
     }
 }
 
+impl Options {
+    /// Takes over the options that a script has changed, and keeps what concurrent scripts did to the others.
+    pub(crate) fn merge(&mut self, before: Options, after: Options) {
+        fn pick<T: PartialEq>(current: T, before: T, after: T) -> T {
+            if before == after { current } else { after }
+        }
+        *self = Options {
+            encode_depth: pick(self.encode_depth, before.encode_depth, after.encode_depth),
+            decode_depth: pick(self.decode_depth, before.decode_depth, after.decode_depth),
+            precision: pick(self.precision, before.precision, after.precision),
+            sparse: pick(self.sparse, before.sparse, after.sparse),
+            invalid_numbers: pick(self.invalid_numbers, before.invalid_numbers, after.invalid_numbers),
+            marks_arrays: pick(self.marks_arrays, before.marks_arrays, after.marks_arrays),
+        };
+    }
+}
+
 /// Creates the table of `cjson` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
-    let options = Rc::new(Cell::new(Options::default()));
+    let options = lua.app_data_ref::<Rc<Cell<Options>>>().as_deref().cloned().unwrap_or_default();
     let shared = options.clone();
     native::add(lua, &table, "encode", move |lua, args: MultiValue| {
         let Some(value) = args.front().filter(|_| args.len() == 1) else {
