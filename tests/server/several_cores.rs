@@ -2,9 +2,11 @@
 //! the writes that preceded it.
 
 mod atomic_scripts;
+mod complete_scans;
 mod confined_scripts;
 mod effect_order;
 mod multi_key;
+mod one_interpreter;
 mod one_server;
 mod proven_scripts;
 

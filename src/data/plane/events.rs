@@ -1,7 +1,7 @@
 //! Dispatches incoming messages to the subsystems, and runs their end-of-turn work.
 
 use crate::Plane;
-use crate::commands::core_port::adds_ports_silently;
+use crate::commands::core_port::changes_ports_silently;
 use crate::executor::track_local_ttl;
 use crate::holds::Reason;
 use crate::message::script::LateLock;
@@ -171,8 +171,8 @@ impl Plane {
         let was_cut_off = self.topology.down.is_some() && self.topology.owners.contains(&self.topology.me);
         if let Some(topology) = topology {
             self.with_relay(|relay| relay.reroute(&topology));
-            if adds_ports_silently(&self.topology, &topology) {
-                self.cross_core.ports_known_from = self.cross_core.ports_known_from.max(self.now.unix_ms + 1);
+            if changes_ports_silently(&self.topology, &topology) {
+                self.cross_core.has_changed_ports = true;
             }
             self.topology = topology;
             self.update_confirmation_check();

@@ -17,7 +17,7 @@ use coreslot_contract::topology::Topology;
 use coreslot_slot::Slot;
 
 /// Returns whether this node announces other core ports, although no redirect will make clients reload their routes.
-pub(crate) fn adds_ports_silently(old: &Topology, new: &Topology) -> bool {
+pub(crate) fn changes_ports_silently(old: &Topology, new: &Topology) -> bool {
     let announced = |topology: &Topology| {
         let owners = topology.myself().layout.owners(topology.myself().core_ports.cores.max(1).into());
         Slot::all().filter(|slot| topology.is_mine(*slot)).fold(0_u128, |cores, slot| cores | 1 << owners.of(slot).0)
@@ -40,7 +40,7 @@ impl Plane {
 
     /// Returns whether the client sees only the keys of this core.
     pub(super) fn is_shard_for(&self, at: ClientSlot) -> bool {
-        self.is_shard_port(at) && self.cross_core.ports_known_from == 0
+        self.is_shard_port(at) && !self.cross_core.has_changed_ports
     }
 
     /// Returns the cores that the client's DBSIZE, KEYS and RANDOMKEY commands cover.
@@ -68,7 +68,7 @@ mod tests {
         for (slots, layout, is_silent) in
             [(256, "0:0,64:2,128:1", true), (256, "0:0", true), (256, "0:0,64:1", false), (257, "0:0,64:2", false)]
         {
-            assert_eq!(adds_ports_silently(&topology(256, ""), &topology(slots, layout)), is_silent);
+            assert_eq!(changes_ports_silently(&topology(256, ""), &topology(slots, layout)), is_silent);
         }
     }
 }

@@ -55,8 +55,8 @@ pub struct CrossCore {
     pub(crate) blocked: blocking::clients::BlockedClients,
     /// The order in which blocked commands are woken.
     pub(crate) wakeups: wakeups::Wakeups,
-    /// Clients that connected before this Unix time in milliseconds may not know all core ports.
-    pub(crate) ports_known_from: u64,
+    /// Whether the core ports have changed without a redirect, so that clients may not know them all.
+    pub(crate) has_changed_ports: bool,
     /// MIGRATE state.
     #[doc(hidden)]
     pub migrations: Migrations,

@@ -126,7 +126,7 @@ impl Plane {
     fn adopt_owners(&mut self, Changed { owners, waiters }: &Changed) {
         let (me, cores) = (self.core(), owners.cores().count());
         if (cores, owners.active()) != (self.options.cores, self.options.owners.active()) {
-            self.cross_core.ports_known_from = u64::MAX;
+            self.cross_core.has_changed_ports = true;
         }
         (self.options.cores, self.options.owners, self.memory.usage.cores) = (cores, owners.clone(), cores);
         self.routes.set_owners(owners.clone());

@@ -124,6 +124,7 @@ impl Scripts {
     pub(crate) fn needs_all_shards(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
         let declares_keys = call.0.first_key(call.1).is_some();
         match declares_keys {
+            _ if self.runtime.is_stateful(call) => true,
             true if self.is_confined_by_directive(call, settings) => false,
             true if settings.cluster_enabled => self.confinement.is_multi_core(call, &self.runtime.known),
             _ => self.proofs.of(call, &self.runtime) == Proof::None,

@@ -249,7 +249,7 @@ impl Plane {
             false => Reach::Known,
         };
         let (declares_keys, began_ms) = (!keys.is_empty(), time_for(self, &call, in_transaction));
-        let job = Job {
+        let mut job = Job {
             held: self.shards_of(&call),
             stores: Default::default(),
             caller: call.caller,
@@ -289,7 +289,7 @@ impl Plane {
         let slice_ends =
             if self.replication.applying { u64::MAX } else { began_ns + Threshold::ScriptSliceNs.get() as u64 };
         let invocation = Invocation { function, is_function, keys, args: argv, proto: job.proto, slice_ends };
-        let step = engine.start(invocation);
+        let step = self.scripts.runtime.start(invocation, &mut job, self.options.cores);
         self.scripts.job = Some(Box::new(job));
         let ended = self.run_until_suspended(step);
         if ended.is_none() {
