@@ -438,9 +438,9 @@ impl Plane {
     }
 
     /// Executes a keyed command once its shards are locked, repeating the admission checks.
-    pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+    pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, now: u64) -> Flow {
         match self.admit_again(at, request) {
-            Ok(()) => self.execute_for(at, request, self.now.unix_ms),
+            Ok(()) => self.execute_for(at, request, now),
             Err(error) => self.refuse(at, request, error),
         }
     }

@@ -115,39 +115,50 @@ impl Plane {
             && let Some((db, bytes)) = wakeups::take_ready(&mut self.stores, held)
         {
             let (key, now, mut position) =
-                (self.options.hasher.key(&bytes), self.waiter_time(), wakeups::Position::default());
+                (self.options.hasher.key(&bytes), self.waiter_time(held), wakeups::Position::default());
             while let Some(waiter) =
                 self.cross_core.wakeups.next_waiter(&mut self.stores, held, (db, &key), &mut position, now)
             {
                 // Once the turn's bump allocator is large, use a temporary one. Otherwise `bump` would grow with every retry of
                 // every waiter.
                 let bump = if bump.allocated_bytes() < limits::KEEP_ARENA / 4 { bump } else { &Bump::new() };
-                if !(waiter.is_multi_core() && self.serve_from_parked_key(&waiter, &key, bump)) {
-                    self.run_again(&waiter, &key, &mut position, bump);
+                if !(waiter.is_multi_core() && self.serve_from_parked_key(&waiter, &key, now, bump)) {
+                    self.run_again(&waiter, &key, &mut position, now, bump);
                 }
             }
         }
     }
 
     /// Returns the time at which a woken command checks expiry.
-    fn waiter_time(&mut self) -> u64 {
-        if self.cross_core.lock.is_locked() || self.stores.has_lent() { self.now.unix_ms } else { self.key_time() }
+    fn waiter_time(&mut self, held: &[CoreId]) -> u64 {
+        if held.contains(&self.core()) && !self.cross_core.lock.is_locked() {
+            self.key_time()
+        } else {
+            self.lock_time(held)
+        }
     }
 
     /// Tries to serve the waiter from the parked keys that precede `woken` in its arguments, because a new command would check
     /// those keys first. Returns whether the waiter was served.
-    fn serve_from_parked_key(&mut self, waiter: &Arc<Waiter>, woken: &Key<'_>, bump: &Bump) -> bool {
+    fn serve_from_parked_key(&mut self, waiter: &Arc<Waiter>, woken: &Key<'_>, now: u64, bump: &Bump) -> bool {
         waiter.keys.iter().take_while(|bytes| ***bytes != *woken.bytes).any(|bytes| {
             let key = self.options.hasher.key(bytes);
             self.stores.of(key.slot).is_parked(waiter.db, &key) && {
-                self.run_again(waiter, &key, &mut wakeups::Position::default(), bump);
+                self.run_again(waiter, &key, &mut wakeups::Position::default(), now, bump);
                 !self.stores.of(key.slot).has_waiter(&waiter.id)
             }
         })
     }
 
     /// Reruns a command woken by `key`, and replies unless it blocks again.
-    fn run_again(&mut self, waiter: &Arc<Waiter>, key: &Key<'_>, position: &mut wakeups::Position, bump: &Bump) {
+    fn run_again(
+        &mut self,
+        waiter: &Arc<Waiter>,
+        key: &Key<'_>,
+        position: &mut wakeups::Position,
+        now: u64,
+        bump: &Bump,
+    ) {
         debug_assert!(self.holds_stores(&waiter.cores), "a waiter is woken with all its shards");
         debug_assert!(self.stores.of(key.slot).has_waiter(&waiter.id), "a waiter is served once");
         let command = self.registry.by_id(waiter.command);
@@ -166,7 +177,6 @@ impl Plane {
         }
         let mut out = Vec::new();
         let proto = waiter.proto;
-        let now = self.waiter_time();
         let call = Call {
             command,
             args,

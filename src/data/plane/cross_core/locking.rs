@@ -87,6 +87,17 @@ impl Plane {
         Ok(self.lock_shards(self.all_cores(), Purpose::Work(self.clients[at].reference, Box::new(work)), request.bump))
     }
 
+    /// Returns the time at which work on the locked shards of `cores` checks expiry.
+    pub(crate) fn lock_time(&mut self, cores: &[CoreId]) -> u64 {
+        self.effects.ttl_base = self.now.unix_ms;
+        let time =
+            cores.iter().filter_map(|core| Some(self.stores.at(*core)?.lock_time)).max().unwrap_or(self.now.unix_ms);
+        for core in cores {
+            self.stores.at(*core).into_iter().for_each(|store| store.lock_time = time);
+        }
+        time
+    }
+
     pub(crate) fn all_cores(&self) -> Vec<CoreId> {
         (0..self.options.cores as u8).map(CoreId).collect()
     }
@@ -240,7 +251,10 @@ impl Plane {
         let flow = match &request.admitted().run {
             _ if self.is_oom(request.admitted().spec.flags(), &shards.cores) => Err(Error::OutOfMemory),
             // Check the slot: in a cluster, only commands from a CLIENT IMPORT-SOURCE client get here, and they skipped routing.
-            Run::Keyed(_) => self.admit_slot(at, &request).map(|()| self.execute(at, &request)),
+            Run::Keyed(_) => self.admit_slot(at, &request).map(|()| {
+                let now = self.lock_time(&shards.cores);
+                self.execute(at, &request, now)
+            }),
             // Permissions and slots may have changed while waiting for the locks.
             _ => {
                 let admitted = self.admit_again(at, &request).and_then(|()| self.admit_slot(at, &request));

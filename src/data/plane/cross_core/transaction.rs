@@ -259,7 +259,7 @@ impl Plane {
         debug_assert!(self.holds_stores(cores), "a transaction begins with its shards locked");
         // Stop timing EXEC here, because the queued commands are timed separately.
         self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
-        let now = if cores == [self.core()] { self.key_time() } else { self.now.unix_ms };
+        let now = self.lock_time(cores);
         let changed = self.clients[at].session.watches.iter().any(|watch| {
             let key = self.options.hasher.key(&watch.key);
             self.stores.of(key.slot).watch_version(watch.db, &key, now) + 1 != watch.version
@@ -379,7 +379,7 @@ impl Plane {
                 self.push.monitors.keep();
             }
             let flow = match &command.run {
-                Run::Keyed(_) => self.execute(at, &request),
+                Run::Keyed(_) => self.execute(at, &request, began_ms),
                 Run::Script => self.execute_script(at, &request, LockedShards::default()),
                 Run::Session(handler) | Run::Node(handler) => self.session(at, &request, *handler),
             };

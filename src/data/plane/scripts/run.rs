@@ -510,7 +510,8 @@ impl Plane {
 fn time_for(plane: &mut Plane, call: &Call<'_>, in_transaction: bool) -> u64 {
     match plane.replication.applying {
         true => 0,
-        false if in_transaction || !call.shards.cores.is_empty() => plane.now.unix_ms,
+        false if in_transaction => plane.now.unix_ms,
+        false if !call.shards.cores.is_empty() => plane.lock_time(&call.shards.cores),
         false => plane.key_time(),
     }
 }

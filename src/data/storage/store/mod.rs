@@ -215,6 +215,9 @@ pub struct Store {
     pub clock: AccessClock,
     /// Behavior set by the node or by DEBUG.
     pub policy: StorePolicy,
+    /// While the store is locked, the earliest Unix time in milliseconds at which its holder may check expiry.
+    #[doc(hidden)]
+    pub lock_time: u64,
     #[cfg(debug_assertions)]
     checks: invariants::Schedule,
 }
@@ -278,6 +281,7 @@ impl Store {
             stats: StoreStats::default(),
             clock: AccessClock::default(),
             policy: StorePolicy::default(),
+            lock_time: 0,
             #[cfg(debug_assertions)]
             checks: invariants::Schedule::default(),
         }

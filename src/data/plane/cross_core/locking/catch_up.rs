@@ -33,8 +33,15 @@ impl Plane {
     pub(super) fn catch_up_and_run(&mut self, cut: &Cut, bump: &Bump) {
         let home = self.core();
         while let Some((number, behind)) = self.cross_core.requests.start_catch_up(cut, home) {
+            for core in self.cross_core.requests.get(number).map_or(&[][..], |(cores, _)| cores) {
+                if let Some(store) = self.stores.at(*core) {
+                    store.lock_time = store.lock_time.max(self.splits.clock.cut_time());
+                }
+            }
             let holds_own = self.cross_core.lock.holder() == Some(Holder::Request(home.into(), number));
-            if holds_own && !self.catch_up(cut, bump) {
+            let is_ready = !holds_own || self.catch_up(cut, bump);
+            self.splits.clock.unpin();
+            if !is_ready {
                 self.restart_request(number, bump);
                 continue;
             }
@@ -50,8 +57,9 @@ impl Plane {
     }
 
     /// Runs those of this core's deferred messages that `cut` includes. Returns false if they cannot finish now, in which case
-    /// the holder loses the lock.
+    /// the holder loses the lock. The caller must unpin the clock.
     fn catch_up(&mut self, cut: &Cut, bump: &Bump) -> bool {
+        self.splits.clock.pin(self.stores.home().lock_time);
         let lock = &mut self.cross_core.lock;
         let due = lock.take_deferred(|message| cut.has(message.from.into(), message.stamp));
         if due.is_empty() {
@@ -88,8 +96,10 @@ impl Plane {
         if !self.cross_core.lock.late().is_empty() {
             self.unlock();
         } else if self.catch_up(&behind.cut, bump) {
-            return self.grant_shard(from, behind.number, None);
+            self.grant_shard(from, behind.number, None);
+            return self.splits.clock.unpin();
         }
+        self.splits.clock.unpin();
         self.outbox.send(from, Message::RestartLock(behind.number));
         self.serve_ready(bump);
         self.after_unlock(bump);

@@ -16,6 +16,8 @@ impl Plane {
     /// Locks this core's shard. First caches the store's metrics, which INFO reports until the lock is released.
     pub(crate) fn lock_own_shard(&mut self, holder: Holder) {
         self.cache_store_metrics();
+        let time = self.key_time();
+        self.stores.at(self.options.core).into_iter().for_each(|store| store.lock_time = time);
         self.cross_core.lock.acquire(holder);
     }
 
@@ -25,6 +27,7 @@ impl Plane {
             self.stats.record_wait(Source::ShardLock, granted_ns, (self.options.clock)());
         }
         self.cross_core.lock.release();
+        self.stores.at(self.options.core).into_iter().for_each(|store| self.splits.clock.follow(store.lock_time));
         self.sync_store();
     }
 
@@ -44,15 +47,23 @@ impl Plane {
         match cut.take() {
             None if self.can_grant() => {
                 self.maintain_before_grant();
-                *cut = Some(endpoint.cut());
+                *cut = Some(self.take_cut(endpoint));
             }
-            None => *cut = self.cross_core.requests.awaits_cut().then(|| endpoint.cut()),
+            None => *cut = self.cross_core.requests.awaits_cut().then(|| self.take_cut(endpoint)),
             Some(cut) => {
                 self.grant_next(&cut, bump);
                 self.catch_up_and_run(&cut, bump);
             }
         }
         cut.is_some()
+    }
+
+    fn take_cut(&mut self, endpoint: &mut Endpoint<Message>) -> Cut {
+        self.read_clocks();
+        if self.splits.clock.begin_cut(self.now.unix_ms) && !self.settings.cluster_enabled {
+            endpoint.fence();
+        }
+        endpoint.cut()
     }
 
     fn grant_next(&mut self, cut: &Cut, bump: &Bump) {

@@ -4,6 +4,9 @@
 //! at a later time before that, or the command would find them gone, and their peers on other cores alive. So while parts are on
 //! their way to a core, it runs each command at the time when that was sent or read. Otherwise it uses the wall clock.
 //! New TTLs always count from the wall clock, so that they do not end early.
+//!
+//! Work under shard locks runs at the time of its cut, which travels with the stores. **Invariant:** that time is no earlier than any
+//! command that has run on them, and no later than any part that is yet to run. `scripts/check/order` checks keys with one deadline.
 
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits::MAX_CORES;
@@ -42,11 +45,25 @@ pub(crate) struct KeyClock {
     calibrated: u64,
     /// The stamps of the expected batches that have arrived, oldest first.
     arrived: VecDeque<u64>,
+    /// The time of the last cut.
+    cut: u64,
+    /// Whether a locked store is catching up, so that only parts advance the time.
+    is_pinned: bool,
 }
 
 impl KeyClock {
     pub(super) fn new(core: CoreId, shared: SharedTime, clocks: [fn() -> u64; 2]) -> KeyClock {
-        KeyClock { core, shared, clocks, reached: 0, fenced: 0, calibrated: u64::MAX, arrived: VecDeque::new() }
+        KeyClock {
+            core,
+            shared,
+            clocks,
+            reached: 0,
+            fenced: 0,
+            calibrated: u64::MAX,
+            arrived: VecDeque::new(),
+            cut: 0,
+            is_pinned: false,
+        }
     }
 
     fn expects_parts(&self) -> bool {
@@ -74,6 +91,7 @@ impl KeyClock {
     #[cold]
     fn advance(&mut self, now_ms: u64, stamp: u64) {
         self.reached = match self.expects_parts() {
+            _ if self.is_pinned => self.reached,
             true => {
                 let oldest = self.arrived.front().map_or(stamp, |first| stamp.min(*first));
                 self.time_of(oldest).min(self.fenced).max(self.reached)
@@ -96,6 +114,30 @@ impl KeyClock {
             }
         }
         (stamp + offset) / 1_000_000
+    }
+
+    /// Records the time of a cut. Returns whether the caller must first fence the mesh, so that later parts have a later time.
+    pub fn begin_cut(&mut self, now_ms: u64) -> bool {
+        std::mem::replace(&mut self.cut, now_ms) != now_ms
+    }
+
+    pub fn cut_time(&self) -> u64 {
+        self.cut
+    }
+
+    /// Stops the clock at the time of a lock, until `unpin`.
+    pub fn pin(&mut self, time: u64) {
+        self.reached = time;
+        self.is_pinned = true;
+    }
+
+    pub fn unpin(&mut self) {
+        self.is_pinned = false;
+    }
+
+    /// Advances to the time at which a lock holder has used the store.
+    pub fn follow(&mut self, time: u64) {
+        self.reached = self.reached.max(time);
     }
 
     /// Records that this turn sends `core` a batch with parts.
