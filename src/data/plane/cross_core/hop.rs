@@ -48,7 +48,8 @@ impl Plane {
             && awaited.may_have(None)
             && slots_of(request, command).into_iter().any(|slot| awaited.may_have(Some(slot)));
         let client = &mut self.clients[at];
-        let Some(order) = self.cross_core.round.add(client, core, may_wake) else {
+        // Another client can wake a blocked command before the other cores have run its round.
+        let Some(order) = self.cross_core.round.add(client, core, may_wake || command.spec.is(flag::BLOCKING)) else {
             return Flow::Retry(StallReason::Drain);
         };
         client.hops.last = client.reserve_reply();
