@@ -217,6 +217,9 @@ impl Plane {
     pub fn end_turn(&mut self) -> bool {
         self.update_throttle();
         self.flush_invalidations();
+        if self.push.invalidations.client_count() > 0 || self.replication.confirmations.has_fenced() {
+            self.fence_replies();
+        }
         let position = (self.options.core, self.options.cores);
         self.push.monitors.flush(position, &mut self.outbox, &mut self.clients, &mut self.output.replies);
         self.outbox.flush_batches();

@@ -238,6 +238,7 @@ impl Plane {
             options,
         };
 
+        plane.push.invalidations.fences = push::fence::Fences::new(plane.options.common.fences.clone());
         if plane.settings.cluster_enabled {
             plane.cross_core.round.respect(plane.options.common.rounds.clone());
         }

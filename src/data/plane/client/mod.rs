@@ -70,6 +70,8 @@ pub struct Client {
     pub withheld: Option<Box<Withheld>>,
     /// Whether a reply to RESTORE-ASKING awaits confirmation.
     pub(crate) moves_keys: bool,
+    /// Whether the first part of a reply may have been sent, so that nothing may be inserted before the rest.
+    pub(crate) may_have_partial_reply: bool,
     /// Its most recent hops (commands forwarded to the core that owns their keys).
     pub hops: Hops,
     /// The core that most of its commands go to.
@@ -168,6 +170,7 @@ impl Client {
             front: 0,
             withheld: None,
             moves_keys: false,
+            may_have_partial_reply: false,
             hops: Hops { last: u32::MAX, core: None, turn: 0, has_exec: false },
             affinity: Affinity::default(),
             stall: None,

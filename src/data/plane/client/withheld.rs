@@ -23,6 +23,8 @@ struct ReplyGroup {
     guards: Vec<(usize, Guard)>,
     /// The ID of the pending confirmation request, or `None` if this group waits only for earlier groups.
     ticket: Option<u64>,
+    /// The fence that it waits for (`push/fence.rs`).
+    fence: u64,
 }
 
 /// A FIFO queue of withheld replies.
@@ -32,6 +34,8 @@ pub struct Withheld {
     open: ReplyGroup,
     sealed: VecDeque<ReplyGroup>,
     sealed_bytes: usize,
+    /// The last fence that has completed.
+    passed: u64,
 }
 
 impl Withheld {
@@ -58,6 +62,21 @@ impl Withheld {
         self.open.guards.pop();
     }
 
+    /// Makes the current group wait for a fence.
+    pub(crate) fn fence(&mut self, fence: u64) {
+        self.open.fence = self.open.fence.max(fence);
+    }
+
+    pub(crate) fn pass_fence(&mut self, fence: u64) {
+        self.passed = fence;
+    }
+
+    /// Inserts a push message before all replies.
+    pub(crate) fn push_front(&mut self, bytes: Vec<u8>) {
+        self.sealed_bytes += bytes.len();
+        self.sealed.push_front(ReplyGroup { bytes, ..ReplyGroup::default() });
+    }
+
     /// Appends replies.
     pub fn add(&mut self, bytes: &[u8]) {
         self.open.bytes.extend_from_slice(bytes);
@@ -69,7 +88,7 @@ impl Withheld {
         if self.open.bytes.is_empty() {
             return;
         }
-        let ReplyGroup { bytes, mut guards, .. } = std::mem::take(&mut self.open);
+        let ReplyGroup { bytes, mut guards, fence, .. } = std::mem::take(&mut self.open);
         guards.retain_mut(|(at, guard)| {
             while bytes.get(*at) == Some(&b'>') {
                 *at += first_length(&bytes[*at..]);
@@ -82,7 +101,7 @@ impl Withheld {
         });
         let ticket = guards.iter().map(|(_, guard)| guard.policy).reduce(AckPolicy::and).map(request_confirmation);
         self.sealed_bytes += bytes.len();
-        self.sealed.push_back(ReplyGroup { bytes, guards, ticket });
+        self.sealed.push_back(ReplyGroup { bytes, guards, ticket, fence });
     }
 
     /// Applies a confirmation result. Returns the number of replies replaced by errors.
@@ -106,7 +125,7 @@ impl Withheld {
 
     /// Removes and returns the oldest sealed group of replies, unless it still awaits confirmation.
     pub fn release(&mut self) -> Option<Vec<u8>> {
-        let group = self.sealed.pop_front_if(|group| group.ticket.is_none())?;
+        let group = self.sealed.pop_front_if(|group| group.ticket.is_none() && group.fence <= self.passed)?;
         self.sealed_bytes -= group.bytes.len();
         Some(group.bytes)
     }

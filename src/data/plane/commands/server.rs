@@ -112,6 +112,8 @@ impl Plane {
     /// Returns whether the reply to FLUSHALL will be delivered later, in which case the caller must not write it.
     fn save_after_flushall(&mut self, at: ClientSlot) -> bool {
         let in_script = at == SCRIPT_CLIENT;
+        let caller = if in_script { self.scripts.caller(&mut self.clients) } else { self.clients.at_mut(at) };
+        caller.into_iter().for_each(|client| client.may_have_partial_reply |= client.is_in_exec());
         let pending_reply = if in_script {
             self.scripts.caller(&mut self.clients).map(|client| (client.reference, client.delay_replies()))
         } else {

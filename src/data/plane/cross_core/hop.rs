@@ -182,6 +182,9 @@ impl Plane {
 
     #[inline(always)]
     fn begin_share(&mut self, batch: &mut HopBatch) {
+        if batch.round.is_some() && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0 {
+            self.push.invalidations.fences.begin_write();
+        }
         if let (Some(share), Some(stamp)) = (&batch.share, batch.stamp)
             && !std::mem::replace(&mut batch.has_begun, true)
         {

@@ -12,6 +12,7 @@ use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::split::SharedSplits;
 use crate::holds::board::HoldBoard;
+use crate::message::push::FENCE_COUNTS;
 use crate::recorder::Recorder;
 use crate::round_lock::RoundLock;
 use crate::subscribers::Subscribers;
@@ -59,6 +60,7 @@ pub struct SharedState {
     pub(crate) scripts: Texts,
     pub(crate) splits: SharedSplits,
     pub(crate) rounds: RoundLock,
+    pub(crate) fences: Counts,
     pub(super) trackers: Connected,
     /// Memory usage per core.
     usage: SharedStats<FIELDS>,
@@ -82,6 +84,7 @@ impl Default for SharedState {
             recorder: Recorder::default(),
             splits: SharedSplits::default(),
             rounds: RoundLock::default(),
+            fences: Counts::new(FENCE_COUNTS),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             admitted: Quota::default(),

@@ -5,6 +5,9 @@ use coreslot_contract::publications::{Publications, Published};
 use coreslot_storage::origin::Origin;
 use std::sync::Arc;
 
+/// The number of counters that the cores share for fences, including padding.
+pub(crate) const FENCE_COUNTS: usize = 48;
+
 /// Invalidations for one core's clients.
 #[derive(Default)]
 pub struct Invalidation {

@@ -33,6 +33,15 @@ impl KeysInFlight {
         self.0.remove(&client);
     }
 
+    /// Returns whether the client's next reply is that of a hop, and a later write may show in a reply that has other keys.
+    pub(super) fn has_other_keys(&mut self, client: &Client, key: &[u8]) -> bool {
+        let Some(pending) = self.0.get_mut(&client.reference) else { return false };
+        drop_answered(pending, client);
+        let hash = Some(xxh3_64(key));
+        pending.front().is_some_and(|(number, _)| *number == client.front)
+            && pending.iter().any(|(_, used)| *used != hash)
+    }
+
     /// Returns whether the client has hops in flight and none of them uses `key`. Checking hops is enough, because every keyed
     /// command that follows a pending hop is also sent as a hop.
     pub(super) fn is_unrelated(&mut self, client: &Client, key: &[u8]) -> bool {

@@ -10,7 +10,7 @@
 //!
 //! An invalidation is sent after the pending replies to commands that use its key, because the client would otherwise cache a
 //! stale value. It is sent before the other pending replies. Those may reflect writes made after the key changed, and the client
-//! must not see such a write while it still caches the key's old value.
+//! must not see such a write while it still caches the key's old value. If both apply, it is sent twice.
 
 use crate::client::Client;
 use crate::client::table::Clients;
@@ -18,6 +18,7 @@ use crate::client::tracking::{Mode, Tracking};
 use crate::message::Notice;
 use crate::message::push::{ChangedKey, Invalidation};
 use crate::output::Out;
+use crate::push::fence::{Fences, is_caching};
 use crate::push::in_flight::KeysInFlight;
 use crate::request::StallReason;
 use coreslot_base::ids::{ClientRef, CoreId};
@@ -91,6 +92,9 @@ pub struct Invalidations {
     /// The client of the running script.
     script_caller: Option<ClientRef>,
     in_flight: KeysInFlight,
+    pub(crate) fences: Fences,
+    /// The bytes of invalidations in each client's output of this turn.
+    written: BTreeMap<ClientRef, usize>,
 }
 
 impl Invalidations {
@@ -115,6 +119,8 @@ impl Invalidations {
             self.clients.remove(&client.reference)
         };
         self.in_flight.remove(client.reference);
+        self.written.remove(&client.reference);
+        self.fences.set_tracking(!self.clients.is_empty());
         let previous = std::mem::replace(&mut client.session.tracking, tracking);
         client.refresh_fast_path();
         previous
@@ -261,7 +267,11 @@ impl Invalidations {
                 true if redirect.is_none() && is_blocked(&to.clients[client.index]) => {
                     self.held.push((*client, keys, false))
                 }
-                _ => self.notify(to, *client, keys),
+                true => self.notify(to, *client, keys),
+                false => {
+                    self.write_early_copy(to, *client, key);
+                    self.notify(to, *client, keys)
+                }
             }
         }
         if what.all {
@@ -321,15 +331,35 @@ impl Invalidations {
             return self.held.push((target, keys, is_redirected));
         }
         RarePath::InvalidationSent.reached();
-        let mut message = Vec::with_capacity(128);
-        let mut reply = Reply::new(&mut message, client.session.proto);
-        reply.push(head.len() + 1);
-        head.iter().for_each(|part| reply.bulk(part));
-        match keys {
-            Some(keys) => reply.bulks(keys),
-            None => reply.null(),
+        let message = encode(client.session.proto, head, keys);
+        if is_caching(client) && (overtakes || client.takes_messages_at_once()) {
+            *self.written.entry(target).or_default() += message.len();
         }
         if overtakes { to.out.push_ahead(client, &message) } else { to.out.push_message(client, &message) }
+    }
+
+    /// Sends a copy of an invalidation ahead of the replies that the invalidation itself has to follow.
+    fn write_early_copy(&mut self, to: &mut Recipients<'_>, target: ClientRef, key: &Arc<[u8]>) {
+        let client = &mut to.clients[target.index];
+        client.may_have_partial_reply &= client.awaits_reply();
+        if self.sizes.len() == 1 || !is_caching(client) || client.may_have_partial_reply {
+            return;
+        }
+        let message = || encode(Proto::Resp3, &[b"invalidate"], Some(vec![key.clone()]));
+        if client.withheld.is_some() || self.fences.needed().is_some() && self.has_replies(client, to.out) {
+            client.withheld.get_or_insert_default().push_front(message());
+        } else if self.in_flight.has_other_keys(client, key) && !self.in_flight.is_unrelated(client, key) {
+            to.out.push_ahead(client, &message());
+        }
+    }
+
+    /// Returns whether the client's output of this turn has more than invalidations.
+    pub(super) fn has_replies(&self, client: &Client, out: &Out) -> bool {
+        out.bytes_of(client) > self.written.get(&client.reference).copied().unwrap_or(0)
+    }
+
+    pub(super) fn end_turn(&mut self) {
+        self.written.clear();
     }
 
     /// Panics unless `self.clients` contains exactly the clients that have tracking enabled.
@@ -339,6 +369,18 @@ impl Invalidations {
             clients.iter().filter(|client| client.session.tracking.is_some()).map(|client| client.reference).collect()
         );
     }
+}
+
+fn encode(proto: Proto, head: &[&[u8]], keys: Keys) -> Vec<u8> {
+    let mut message = Vec::with_capacity(128);
+    let mut reply = Reply::new(&mut message, proto);
+    reply.push(head.len() + 1);
+    head.iter().for_each(|part| reply.bulk(part));
+    match keys {
+        Some(keys) => reply.bulks(keys),
+        None => reply.null(),
+    }
+    message
 }
 
 fn is_blocked(client: &Client) -> bool {

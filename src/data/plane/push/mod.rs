@@ -1,6 +1,8 @@
 //! Server-initiated messages: [`pubsub`], [`monitor`] and client-side caching ([`tracking`] and [`invalidation`]).
 
 pub mod channels;
+pub(crate) mod fence;
+mod fenced_replies;
 mod in_flight;
 mod inbox;
 pub mod invalidation;

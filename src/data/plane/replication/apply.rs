@@ -99,6 +99,9 @@ impl Plane {
 
     /// Executes a batch so that subscribers get the keyspace events of all cores in the order of the stream.
     fn apply_in_round(&mut self, batch: &ApplyBatch) {
+        if self.options.cores > 1 {
+            self.push.invalidations.fences.begin_write();
+        }
         let round = RoundId::of_window(batch.window);
         let has_events =
             self.settings.notify != Class::default() && self.options.cores > 1 && !self.replication.importing;

@@ -22,6 +22,7 @@ use coreslot_base::ids::ClientRef;
 use coreslot_base::simulation::RarePath;
 use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
 use coreslot_contract::replica_info::FOR_SLOTS;
+use std::collections::VecDeque;
 
 /// The clients that wait for each confirmation.
 #[derive(Default)]
@@ -39,6 +40,9 @@ pub struct Confirmations {
     is_postponed: bool,
     /// Clients with new or newly confirmed replies.
     due: Vec<ClientRef>,
+    /// The clients that wait for fences, oldest first, and the last fence that has completed.
+    fenced: VecDeque<(u64, ClientRef)>,
+    passed: u64,
     stats: AckStats,
     /// The end of the previous turn in microseconds, and the value of `waiting` at that time.
     previous_turn: (u64, u64),
@@ -52,6 +56,30 @@ impl Confirmations {
             true => out.guard(client, guard),
             false => client.queue.push_back(PendingReply::Guard(guard)),
         }
+    }
+
+    /// Withholds the client's replies of this turn until a fence has completed.
+    pub(crate) fn fence(&mut self, client: &mut Client, fence: u64) {
+        client.withheld.get_or_insert_default().fence(fence);
+        self.fenced.extend((fence > 0).then_some((fence, client.reference)));
+    }
+
+    #[inline]
+    pub(crate) fn has_fenced(&self) -> bool {
+        !self.fenced.is_empty()
+    }
+
+    /// Releases the replies that wait for fences up to `passed`.
+    pub(crate) fn pass_fence(&mut self, passed: u64) {
+        while let Some((fence, client)) = self.fenced.pop_front_if(|(fence, _)| *fence <= passed) {
+            self.passed = fence;
+            self.due.push(client);
+        }
+    }
+
+    /// Records that replies may be withheld.
+    pub(crate) fn mark_used(&mut self) {
+        self.is_used = true;
     }
 
     /// Returns whether a reply was ever guarded. Until then, [`end_turn`](Self::end_turn) has nothing to do.
@@ -103,6 +131,7 @@ impl Confirmations {
                 true => self.due.push(reference),
                 false => withheld.seal(|policy| self.ticket_for(reference, policy, kind, earlier, now_ns)),
             }
+            withheld.pass_fence(self.passed);
             while let Some(bytes) = withheld.release() {
                 out.open(client);
                 out.bytes.extend_from_slice(&bytes);

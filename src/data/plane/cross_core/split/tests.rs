@@ -148,3 +148,17 @@ fn a_chain_of_blocked_clients_is_served_before_the_next_command() {
         assert_eq!(replies(&mut node, waiter), "*2 $1 a $1 x ");
     }
 }
+
+#[test]
+fn a_caching_client_sees_no_part_of_a_write_before_its_invalidations() {
+    for seed in 0..200 {
+        let (mut node, writer) = start(seed);
+        let reader = node.connect(seed as usize % 3);
+        run(&mut node, reader, "HELLO 3; CLIENT TRACKING on; GET a");
+        node.post(writer, b"MSET a 1 c new\r\n".to_vec(), false);
+        (0..node.draw(8)).for_each(|_| _ = node.turn());
+        let seen = run(&mut node, reader, if seed % 2 == 0 { "GET c" } else { "GET c; EXISTS a" });
+        assert!(seen.split("new").next().unwrap().contains("invalidate *1 $1 a"), "seed {seed}: {seen}");
+        assert!(seen.rsplit(":0").next().unwrap().contains("invalidate *1 $1 a"), "seed {seed}: {seen}");
+    }
+}
