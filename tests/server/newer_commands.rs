@@ -307,7 +307,7 @@ fn commandlog_records_large_requests_and_replies() {
         );
         all.split(';').for_each(|line| _ = client.run(line));
         assert_eq!(client.run("COMMANDLOG LEN large-request").int(), 2);
-        assert_eq!(client.run("COMMANDLOG LEN large-reply").int(), 4);
+        assert_eq!(client.run("COMMANDLOG LEN large-reply").int(), 5, "as in Valkey, the GET in the script counts too");
         assert!(client.run("COMMANDLOG GET -1 large-reply").contains(":1009\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\n"));
         ["large-request", "large-reply"].iter().for_each(|kind| _ = client.run(&format!("COMMANDLOG RESET {kind}")));
     }

@@ -118,6 +118,10 @@ ALLOWANCES = [
     # Valkey loses the size of a queued request, and logs nothing.
     Allowance("large-request", "multi", lambda _: []),
     Allowance("large-request", "replica-multi", lambda _: []),
+    # The manual lists these: cores add entries to the slow log as they finish, and a replica does not show MULTI and EXEC.
+    Allowance("slowlog", "", sorted),
+    Allowance("slowlog", "replica-multi", lambda lines: [line for line in lines if line != "MULTI"]),
+    Allowance("monitor", "replica-multi", lambda lines: sorted(line for line in lines if line not in ("MULTI", "EXEC"))),
 ]
 
 

@@ -374,6 +374,21 @@ impl Stats {
         }
     }
 
+    /// Logs a command that a script has called, if it was slow or has a large reply.
+    pub(crate) fn log_call(
+        &mut self,
+        client: Option<&Client>,
+        call: CommandLine<'_>,
+        microseconds: u64,
+        bytes: usize,
+        now: Now,
+    ) {
+        if SlowLog::is_slow(microseconds, &self.settings) {
+            self.log(Kind::Slow, client, call, microseconds, now);
+        }
+        self.log_if_large(client, call, bytes, now);
+    }
+
     /// Logs the requests that are large, unless their client has disconnected.
     #[cold]
     pub fn log_large_requests(&mut self, client: Option<&Client>, requests: &[Request<'_>], now: Now) {
@@ -398,6 +413,15 @@ impl Stats {
         self.log_if_slow(None, call, microseconds, now);
         if SlowLog::is_slow(microseconds, &self.settings) {
             self.log_from(Kind::Slow, (address, b""), call, microseconds, now);
+        }
+    }
+
+    /// Logs a command from the primary at `address`, if it is large.
+    #[cold]
+    pub(crate) fn log_replicated_request(&mut self, address: &str, call: CommandLine<'_>, now: Now) {
+        let bytes = request_bytes(call.1);
+        if bytes >= self.settings.large_requests.from as u64 {
+            self.log_from(Kind::LargeRequest, (address, b""), call, bytes, now);
         }
     }
 

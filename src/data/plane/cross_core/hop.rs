@@ -446,7 +446,7 @@ impl Plane {
     #[inline(never)]
     fn deliver_replies(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.attachments.is_empty();
-        if !batch.slow.is_empty() || is_large {
+        if !batch.slow.is_empty() || is_large || !batch.calls.is_empty() {
             self.log_hops(&batch, bump);
         }
         if self.output.replies.deliver_batch(&mut self.clients, &batch) {
@@ -484,6 +484,7 @@ impl Plane {
     /// Logs the commands of a batch that were slow or have large replies.
     #[cold]
     fn log_hops(&mut self, batch: &HopBatch, bump: &Bump) {
+        batch.calls.iter().for_each(|call| self.log_call_of(Some(batch.commands[0].client), call));
         let (mut rest, mut start) = (batch.args(bump), 0);
         let mut slow = batch.slow.iter().peekable();
         for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {

@@ -15,6 +15,7 @@ use coreslot_resp::parse::Span;
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
 use coreslot_storage::waiter::Grant;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The capacity that each buffer of a batch keeps for reuse.
@@ -105,6 +106,8 @@ pub struct HopBatch {
     /// One for each command that [is a part](HopCommand::is_part).
     pub(crate) parts: Vec<Part>,
     pub(crate) steps: Steps,
+    /// The calls of its script that belong in a command log.
+    pub(crate) calls: VecDeque<LoggedCall>,
     /// Whether other cores have parts of the same commands, so that the batch must run at the time of its stamp.
     pub(crate) shares_time: bool,
 }
@@ -236,6 +239,7 @@ impl HopBatch {
         self.deferred.clear();
         self.attachments.clear();
         self.slow.clear();
+        self.calls.clear();
     }
 
     /// Returns the long string that completes the reply to command number `index`.
@@ -243,6 +247,14 @@ impl HopBatch {
         let position = self.attachments.binary_search_by_key(&index, |(index, _)| *index).ok()?;
         Some(&self.attachments[position].1)
     }
+}
+
+/// A command that a forwarded script has called.
+pub(crate) struct LoggedCall {
+    pub command: u16,
+    pub args: Vec<Vec<u8>>,
+    pub microseconds: u64,
+    pub reply_bytes: usize,
 }
 
 /// The state of a blocked command, kept on its client's core.

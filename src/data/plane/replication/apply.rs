@@ -39,12 +39,20 @@ fn joint_of(step: &AppliedStep, offset: usize) -> Joint {
     if step.in_transaction { Joint::Transaction(offset as u64) } else { Joint::Command(offset as u64) }
 }
 
-/// Shows a command to monitors. A split command is shown whole, at its first step.
+/// Shows a command to monitors, and to the log of large requests. A split command is shown whole, at its first step.
 #[cold]
-fn monitor(plane: &mut Plane, batch: &ApplyBatch, db: Db, request: &Request<'_>, step: Option<&AppliedStep>) {
-    let Some(step) = step else { return plane.monitor_replicated(db, request) };
-    if let Some(start) = step.command {
-        plane.monitor_replicated(db, &Request { args: &command_at(batch, start), ..request.clone() });
+fn show(plane: &mut Plane, batch: &ApplyBatch, db: Db, request: &Request<'_>, step: Option<&AppliedStep>) {
+    let args = match step.map(|step| step.command) {
+        None => request.args,
+        Some(Some(start)) => &command_at(batch, start),
+        Some(None) => return,
+    };
+    if plane.push.monitors.is_on() {
+        plane.monitor_replicated(db, &Request { args, ..request.clone() });
+    }
+    let state = plane.role.state();
+    if let (Some(primary), Some(command), false) = (&state.primary, request.command, state.disk.loading) {
+        plane.stats.log_replicated_request(primary, (command, args), plane.now);
     }
 }
 
@@ -134,10 +142,29 @@ impl Plane {
         self.replication.applying = true;
         self.effects.from_valkey = batch.from_valkey;
         self.effects.from_aof = self.role.state().disk.loading;
+        self.stats.end_group(&mut self.now, 0);
+        self.apply_commands(batch);
+        self.replication.log.set_place(None);
+        self.replication.log.set_joint(None);
+        self.replication.applying = false;
+    }
+
+    /// Orders the next command by its `offset` in the stream, because windows that arrive together have the same stamp.
+    #[inline]
+    fn set_offset(&mut self, window: u64, offset: usize, step: Option<&AppliedStep>) {
+        self.push.publisher.set_order(offset as u32);
+        if self.replication.log.is_on() {
+            let order = window << 32 | step.map_or(offset, |step| step.unit) as u64;
+            self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
+            self.replication.log.set_joint(step.map(|step| joint_of(step, offset)));
+        }
+    }
+
+    fn apply_commands(&mut self, batch: &ApplyBatch) {
         let (mut spans, mut number, mut first) = (batch.spans.as_slice(), 0, 0);
         let mut steps = batch.steps.iter().peekable();
         let mut split = None;
-        self.stats.end_group(&mut self.now, 0);
+        let mut transactions = 0;
         let mut arena = Bump::with_capacity(ARENA_BYTES);
         for commands in batch.commands.chunks(PREFETCH_COMMANDS) {
             arena.reset();
@@ -156,27 +183,21 @@ impl Plane {
             for (index, (request, (db, _, follows))) in requests.iter().zip(commands).enumerate() {
                 let step = steps.next_if(|step| step.index == number);
                 first += request.args.len();
-                let offset = batch.spans[first - 1].start;
-                self.push.publisher.set_order(offset as u32);
-                if self.replication.log.is_on() {
-                    // The commit log orders commands by stamp, but windows that arrive together have the same stamp. Break the
-                    // tie with the command's position in the stream.
-                    let order = batch.window << 32 | step.map_or(offset, |step| step.unit) as u64;
-                    self.replication.log.set_place(Some(Place { stamp: self.cross_core.stamp, order }));
-                    self.replication.log.set_joint(step.map(|step| joint_of(step, offset)));
-                }
+                self.set_offset(batch.window, batch.spans[first - 1].start, step);
                 number += 1;
                 let unit_continues = batch.commands.get(number).is_some_and(|(.., follows)| *follows);
                 if unit_continues && !follows {
                     self.replication.log.resume(Unit::default());
                 }
+                let begins_split = step.is_some_and(|step| step.in_transaction && step.command == Some(step.unit));
+                transactions += usize::from(unit_continues && !follows || begins_split);
                 let is_timed_separately = !request.is_keyed() && !request.is_quick();
                 if is_timed_separately {
                     self.count(None, &requests[timed..index]);
                     timed = index;
                 }
-                if self.push.monitors.is_on() {
-                    monitor(self, batch, *db, request, step);
+                if self.push.monitors.is_on() || batch.stream.len() >= self.settings.large_requests.from {
+                    show(self, batch, *db, request, step);
                 }
                 let separable =
                     request.command.filter(|it| step.is_some() && it.spec.separable(request.args.len()).is_some());
@@ -202,9 +223,17 @@ impl Plane {
             }
             self.count(None, &requests[timed..]);
         }
-        self.replication.log.set_place(None);
-        self.replication.log.set_joint(None);
-        self.replication.applying = false;
+        self.count_transactions(transactions);
+    }
+
+    /// Counts MULTI and EXEC, which the router has removed.
+    fn count_transactions(&mut self, count: usize) {
+        for name in [&b"multi"[..], b"exec"].into_iter().filter(|_| count > 0) {
+            self.registry
+                .find_original(&[name])
+                .into_iter()
+                .for_each(|command| self.stats.count(command.id(), count, 0, false));
+        }
     }
 
     fn count_split(&mut self, batch: &ApplyBatch, split: &SplitCommand) {

@@ -136,7 +136,7 @@ impl Plane {
         };
         let mut reply = self.scripts.runtime.engine().buffer();
         if let Some(cost) = self.with_audience(audience, |plane| plane.execute_into(&call, &mut reply).cost) {
-            self.log_call(command.id(), cost.microseconds);
+            self.log_call(command.id(), cost.microseconds, cost.reply_bytes);
         }
         self.scripts.job_mut().tracked = tracked;
         reply

@@ -15,9 +15,9 @@
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
 use crate::client::transaction::WriteChecks;
-use crate::message::hop::HopBatch;
+use crate::message::hop::{HopBatch, LoggedCall};
 use crate::message::{Notice, ThreadId};
-use crate::request::{Command, Flow, Outcome, Request, StallReason, owned};
+use crate::request::{Command, Flow, Outcome, Request, StallReason, borrowed, owned};
 use crate::scripts::debugger;
 use crate::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
 use crate::scripts::late_lock::{restart_reply, slots_of};
@@ -32,7 +32,7 @@ use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
 use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::route::{Route, SlotAccess, SlotService};
-use coreslot_command::slowlog::{Kind, SlowLog};
+use coreslot_command::slowlog::SlowLog;
 use coreslot_command::spec::flag;
 use coreslot_resp::{Error, Reply};
 use coreslot_script::registration::Flags;
@@ -187,24 +187,36 @@ impl Plane {
         self.read_clocks();
         let now = self.now.mono_ns;
         self.stats.count(command, 1, now.saturating_sub(began_ns), failed);
-        self.log_call(command, now.saturating_sub(began_ns) / 1000);
+        self.log_call(command, now.saturating_sub(began_ns) / 1000, 0);
     }
 
+    /// Logs the command that the running script has just called, if there is one.
     #[inline]
-    pub(super) fn log_call(&mut self, command: u16, microseconds: u64) {
-        if SlowLog::is_slow(microseconds, &self.settings) {
-            self.log_slow_call(command, microseconds);
+    pub(super) fn log_call(&mut self, command: u16, microseconds: u64, reply_bytes: usize) {
+        if SlowLog::is_slow(microseconds, &self.settings) || reply_bytes >= self.settings.large_replies.from {
+            self.log_notable_call(command, microseconds, reply_bytes);
         }
     }
 
-    /// Adds the command that the running script has just called, if there is one, to the slow log.
+    /// Only the client's core knows its name, so the last calls of a forwarded script are logged there.
     #[cold]
-    fn log_slow_call(&mut self, command: u16, microseconds: u64) {
-        let Some(job) = &self.scripts.job else { return };
-        let client = job.caller.client().and_then(|client| self.clients.get(client));
-        let arguments = self.scripts.runtime.engine().arguments();
-        let args = Vec::from_iter(arguments.iter());
-        self.stats.log(Kind::Slow, client, (self.registry.by_id(command), &args), microseconds, self.now);
+    fn log_notable_call(&mut self, command: u16, microseconds: u64, reply_bytes: usize) {
+        const MAX_RETURNED_CALLS: usize = 128;
+        let Some(job) = &mut self.scripts.job else { return };
+        let args = self.scripts.runtime.engine().arguments().iter().map(<[u8]>::to_vec).collect();
+        let mut due = Some(LoggedCall { command, args, microseconds, reply_bytes });
+        if let Caller::Batch(_, batch) = &mut job.caller {
+            batch.calls.extend(due.take());
+            due = if batch.calls.len() > MAX_RETURNED_CALLS { batch.calls.pop_front() } else { None };
+        }
+        let client = job.caller.client();
+        due.into_iter().for_each(|call| self.log_call_of(client, &call));
+    }
+
+    pub(crate) fn log_call_of(&mut self, client: Option<ClientRef>, call: &LoggedCall) {
+        let client = client.and_then(|client| self.clients.get(client));
+        let line = (self.registry.by_id(call.command), &borrowed(&call.args)[..]);
+        self.stats.log_call(client, line, call.microseconds, call.reply_bytes, self.now);
     }
 
     /// Adds a forwarded or suspended script to the slow log if it was slow. The normal dispatch path does not time these scripts.
