@@ -64,6 +64,7 @@ install_for() {
       install_nextest
       ;;
     valkey) install_pip ;;
+    instructions) command -v valgrind >/dev/null || apt_install valgrind ;;
     order*)
       install_pip
       scripts/check/newer-servers >/dev/null
