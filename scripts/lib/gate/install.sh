@@ -64,6 +64,7 @@ install_for() {
       install_nextest
       ;;
     valkey) install_pip ;;
+    api) scripts/check/api --install ;;
     instructions) command -v valgrind >/dev/null || apt_install valgrind ;;
     order*)
       install_pip
