@@ -7,7 +7,7 @@ use blocks::Blocks;
 use coreslot_base::simulation::Threshold;
 use coreslot_contract::settings::Settings;
 use coreslot_replication::lineage::Origin;
-use coreslot_storage::load::{Loaded, Plan};
+use coreslot_storage::load::{ExtraFacts, Loaded, Plan, ShardLoader, Splitter};
 pub(super) use pool::Pool;
 use std::fs::File;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub(super) fn load_file(
     plan: &Plan,
     settings: &Settings,
     mut progress: impl FnMut(u64) -> Result<(), String>,
-) -> Result<(Loaded, u64), String> {
+) -> Result<(Snapshot, u64), String> {
     let size = if settings.key_load_delay == 0 { Threshold::LoadPiece.get() } else { DELAYED_READ_BYTES };
     let mut blocks = Blocks::start(file, size, plan.cores).map_err(|error| error.to_string())?;
     let (mut pool, mut reported) = (Pool::start(plan, settings)?, Instant::now());
@@ -36,14 +36,29 @@ pub(super) fn load_file(
             progress(end)?;
         }
         if is_complete || block.is_empty() {
-            return pool.finish().map(|loaded| (loaded, end));
+            return pool.finish().map(|snapshot| (snapshot, end));
         }
     }
 }
 
-/// Returns what a snapshot says about its origin.
-pub(crate) fn origin(Loaded { facts, keys, .. }: &Loaded) -> Origin {
-    Origin::new(facts.lineage.as_deref(), facts.replication_id.as_deref(), facts.replication_offset, *keys)
+/// A loaded snapshot with all its metadata.
+pub(crate) struct Snapshot {
+    pub loaded: Loaded,
+    pub extra: ExtraFacts,
+}
+
+impl Snapshot {
+    pub fn finish(splitter: Splitter, shards: impl IntoIterator<Item = ShardLoader>) -> Result<Snapshot, String> {
+        let extra = splitter.extra_facts();
+        let loaded = splitter.finish(shards).map_err(|error| error.to_string())?;
+        Ok(Snapshot { loaded, extra })
+    }
+
+    /// Returns what the snapshot says about its origin.
+    pub fn origin(&self) -> Origin {
+        let Loaded { facts, keys, .. } = &self.loaded;
+        Origin::new(self.extra.lineage.as_deref(), facts.replication_id.as_deref(), facts.replication_offset, *keys)
+    }
 }
 
 /// Returns the total delay for `keys` keys, at `delay` µs per key. A negative `delay` means 1 µs per `-delay` keys.

@@ -15,7 +15,7 @@
 use super::aof::received::ReceivedBase;
 use super::bulk_file::{BulkFile, Policy};
 use super::folder;
-use super::load::{Pool, load_file, origin};
+use super::load::{Pool, Snapshot, load_file};
 use super::progress::ProgressLog;
 use bytes::Bytes;
 use coreslot_base::lock::lock;
@@ -24,7 +24,7 @@ use coreslot_contract::settings::Settings;
 use coreslot_cores::unpinned;
 use coreslot_cores::wake::Waker;
 use coreslot_replication::lineage::Origin;
-use coreslot_storage::load::{Loaded, Plan, Splitter};
+use coreslot_storage::load::{ExtraFacts, Loaded, Plan, Splitter};
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Seek};
@@ -68,10 +68,12 @@ pub struct SnapshotLoader {
 }
 
 /// What the bus core and the loader thread exchange besides bytes and events.
+#[derive(Default)]
 struct Shared {
     base_path: Option<PathBuf>,
     base: Option<ReceivedBase>,
     origin: Option<Origin>,
+    extra: ExtraFacts,
 }
 
 impl SnapshotLoader {
@@ -99,7 +101,7 @@ impl SnapshotLoader {
         let (bytes, incoming) = sync_channel::<Bytes>(Threshold::LoadQueue.get());
         let (outgoing, events) = channel();
         let unfinished = spool.as_ref().map(|spool| spool.unfinished.clone());
-        let shared = Arc::new(Mutex::new(Shared { base_path: base_path.clone(), base: None, origin: None }));
+        let shared = Arc::new(Mutex::new(Shared { base_path: base_path.clone(), ..Shared::default() }));
         let wanted = Arc::downgrade(&shared);
         let spool_file = spool.map(|spool| SpoolFile::create(spool, wanted.clone())).transpose()?;
         unpinned::spawn("loader", move || {
@@ -123,7 +125,12 @@ impl SnapshotLoader {
                 (None, Some(path)) => load_and_store(incoming, &plan, &settings, path, &wanted).map(|it| (it, false)),
                 (None, None) => load(incoming, &plan, &settings, |_| Ok(())).map(|loaded| (loaded, false)),
             };
-            notify(result.map_or_else(Event::Failed, |(loaded, saved)| Event::Loaded(Box::new(loaded), saved)));
+            notify(result.map_or_else(Event::Failed, |(snapshot, saved)| {
+                if let Some(shared) = wanted.upgrade() {
+                    lock(&shared).extra = snapshot.extra;
+                }
+                Event::Loaded(Box::new(snapshot.loaded), saved)
+            }));
         })?;
         Ok(SnapshotLoader { bytes: Some(bytes), waiting: VecDeque::new(), ended: false, unfinished, events, shared })
     }
@@ -156,6 +163,11 @@ impl SnapshotLoader {
     /// Takes the origin of a snapshot that replaces some data, after [`Event::Kept`].
     pub(crate) fn take_origin(&self) -> Option<Origin> {
         lock(&self.shared).origin.take()
+    }
+
+    /// Takes the rest of the snapshot's metadata, after [`Event::Loaded`].
+    pub(crate) fn take_extra_facts(&self) -> ExtraFacts {
+        std::mem::take(&mut lock(&self.shared).extra)
     }
 
     /// Takes the file for the AOF, after [`Event::Loaded`].
@@ -205,7 +217,7 @@ fn load(
     plan: &Plan,
     settings: &Settings,
     mut store: impl FnMut(&[u8]) -> io::Result<()>,
-) -> Result<Loaded, String> {
+) -> Result<Snapshot, String> {
     let mut pool = Pool::start(plan, settings)?;
     for block in blocks {
         store(&block).map_err(unwritable)?;
@@ -223,7 +235,7 @@ fn load_and_store(
     settings: &Settings,
     path: PathBuf,
     wanted: &Weak<Mutex<Shared>>,
-) -> Result<Loaded, String> {
+) -> Result<Snapshot, String> {
     let base = ReceivedBase::at(path);
     let file = File::create(base.path()).map_err(unwritable)?;
     let mut file = BulkFile::new(file.into(), Policy { syncs: true, is_read_soon: false });
@@ -261,7 +273,7 @@ impl SpoolFile {
         plan: &Plan,
         settings: &Settings,
         notify: &impl Fn(Event),
-    ) -> Result<(Loaded, bool), String> {
+    ) -> Result<(Snapshot, bool), String> {
         // Always verify the checksum, because the old data may be deleted only if the snapshot is intact.
         let strict = Settings { rdb_checksum: true, ..settings.clone() };
         let (loaded, size) = if self.spool.is_node_empty && settings.key_load_delay == 0 {
@@ -273,8 +285,9 @@ impl SpoolFile {
             let mut splitter = Splitter::new(plan, &strict);
             let size = self.store(incoming, true, |block| splitter.push(block).1.map_err(|error| error.to_string()))?;
             let keys = splitter.records();
-            let verified = splitter.finish([]).map_err(|error| error.to_string())?;
-            lock(&*self.wanted.upgrade().ok_or(CANCELLED)?).origin = Some(origin(&Loaded { keys, ..verified }));
+            let mut verified = Snapshot::finish(splitter, [])?;
+            verified.loaded.keys = keys;
+            lock(&*self.wanted.upgrade().ok_or(CANCELLED)?).origin = Some(verified.origin());
             (None, size)
         };
         notify(Event::Kept);

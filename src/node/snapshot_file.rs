@@ -5,11 +5,12 @@
 
 use crate::bulk_file::{BulkFile, Policy};
 use crate::folder;
-use crate::load::load_file;
 pub use crate::load::microseconds;
+use crate::load::{Snapshot, load_file};
 use coreslot_contract::settings::Settings;
 use coreslot_cores::unpinned;
 use coreslot_cores::wake::Waker;
+use coreslot_replication::lineage::Lineage;
 use coreslot_storage::key::KeyHasher;
 use coreslot_storage::load::{Loaded, Plan};
 use coreslot_storage::rdb::checksum::Checksum;
@@ -18,8 +19,8 @@ use coreslot_storage::rdb::write;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, OnceLock};
 
 /// The format of the output file.
 #[derive(Clone, Copy)]
@@ -207,7 +208,17 @@ pub fn load_from(
     settings: &Settings,
     progress: impl Fn(u64),
 ) -> Result<(Loaded, u64), String> {
-    load_file(file, &plan, settings, |bytes| {
+    load_snapshot(file, &plan, settings, progress).map(|(snapshot, end)| (snapshot.loaded, end))
+}
+
+/// Like [`load_from`], but returns all the metadata.
+pub(crate) fn load_snapshot(
+    file: &File,
+    plan: &Plan,
+    settings: &Settings,
+    progress: impl Fn(u64),
+) -> Result<(Snapshot, u64), String> {
+    load_file(file, plan, settings, |bytes| {
         progress(bytes);
         Ok(())
     })
@@ -244,7 +255,10 @@ pub enum Read {
 }
 
 /// A file that is being loaded.
-pub struct SnapshotReader(Receiver<Read>);
+pub struct SnapshotReader {
+    events: Receiver<Read>,
+    lineage: Arc<OnceLock<Lineage>>,
+}
 
 impl SnapshotReader {
     /// Starts loading `path` according to `plan`. Signals `waker` for each event.
@@ -253,32 +267,42 @@ impl SnapshotReader {
     /// If a thread cannot be spawned.
     pub fn start(path: PathBuf, plan: Plan, settings: Arc<Settings>, waker: Waker) -> io::Result<SnapshotReader> {
         let (outgoing, events) = channel();
+        let lineage = Arc::new(OnceLock::new());
+        let reader = SnapshotReader { events, lineage: lineage.clone() };
         unpinned::spawn("loader", move || {
             let notify = |event| {
                 // This only fails during shutdown.
                 let _ = outgoing.send(event);
                 waker.ring();
             };
-            notify(read(&path, plan, &settings, &notify));
+            notify(read(&path, plan, &settings, &lineage, &notify));
         })?;
-        Ok(SnapshotReader(events))
+        Ok(reader)
     }
 
     /// Returns the next event, if any.
     pub fn event(&self) -> Option<Read> {
-        self.0.try_recv().ok()
+        self.events.try_recv().ok()
+    }
+
+    /// Returns the lineage of the loaded data, after [`Read::All`].
+    pub(crate) fn lineage(&self) -> Option<&Lineage> {
+        self.lineage.get()
     }
 }
 
-fn read(path: &Path, plan: Plan, settings: &Settings, notify: &impl Fn(Read)) -> Read {
-    let mut file = match File::open(path) {
+fn read(path: &Path, plan: Plan, settings: &Settings, lineage: &OnceLock<Lineage>, notify: &impl Fn(Read)) -> Read {
+    let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Read::All(None),
         Err(error) => return Read::Failed(error.to_string()),
     };
     notify(Read::Total(file.metadata().map_or(0, |found| found.len())));
-    match load_from(&mut file, plan, settings, |bytes| notify(Read::Progress(bytes))) {
-        Ok((loaded, _)) => Read::All(Some(Box::new(loaded))),
+    match load_snapshot(&file, &plan, settings, |bytes| notify(Read::Progress(bytes))) {
+        Ok((snapshot, _)) => {
+            lineage.get_or_init(|| snapshot.origin().into_lineage());
+            Read::All(Some(Box::new(snapshot.loaded)))
+        }
         Err(error) => Read::Failed(error),
     }
 }

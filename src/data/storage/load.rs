@@ -94,11 +94,15 @@ pub struct Facts {
     pub imports: Option<String>,
     /// Whether the snapshot was written by a replica that had missed writes from its primary.
     pub diverged: bool,
+}
+
+/// Further auxiliary fields. [`Facts`] and [`Loaded`] are exhaustive, so they cannot gain fields.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct ExtraFacts {
     /// The migrating and importing slots of a Valkey primary.
-    #[doc(hidden)]
     pub open_slots: String,
     /// The replication histories in which the data was written.
-    #[doc(hidden)]
     pub lineage: Option<String>,
 }
 
@@ -150,7 +154,7 @@ impl Loader {
 }
 
 impl Facts {
-    fn set_aux_field(&mut self, name: &[u8], value: &[u8]) {
+    fn set_aux_field(&mut self, name: &[u8], value: &[u8], extra: &mut ExtraFacts) {
         let Ok(value) = std::str::from_utf8(value) else { return };
         match name.to_ascii_lowercase().as_slice() {
             b"redis-ver" => self.version = Some(value.into()),
@@ -158,8 +162,8 @@ impl Facts {
             b"repl-id" if value.len() == 40 => self.replication_id = Some(value.into()),
             b"repl-offset" => self.replication_offset = value.parse().ok(),
             b"repl-diverged" => self.diverged = value == "1",
-            b"repl-lineage" => self.lineage = Some(value.into()),
-            b"cluster-slot-states" => self.open_slots = value.into(),
+            b"repl-lineage" => extra.lineage = Some(value.into()),
+            b"cluster-slot-states" => extra.open_slots = value.into(),
             b"slot-imports" => self.imports = Some(value.into()),
             b"repl-stream-db" => self.replication_db = value.parse().ok(),
             _ => {}

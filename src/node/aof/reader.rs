@@ -5,7 +5,7 @@
 
 use super::directory::{Directory, Names};
 use super::scan::{Fault, Scan};
-use crate::snapshot_file::load_from;
+use crate::snapshot_file::load_snapshot;
 use coreslot_base::ids::Db;
 use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
@@ -23,8 +23,8 @@ use coreslot_storage::rdb::write;
 use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 /// The capacity of the event channel.
@@ -43,9 +43,6 @@ pub enum Event {
     /// The last replication offset that the AOF file records. Commands may follow that record, so the actual offset can be
     /// higher.
     Offset(u64),
-    /// The lineage of the loaded data.
-    #[doc(hidden)]
-    Lineage(Lineage),
     /// There is nothing to load.
     Missing,
     /// Reading has finished. Carries the current state of the directory.
@@ -73,7 +70,10 @@ pub struct Request {
 }
 
 /// The bus core's handle to the reader thread.
-pub struct LogReader(Receiver<Event>);
+pub struct LogReader {
+    events: Receiver<Event>,
+    lineage: Arc<OnceLock<Lineage>>,
+}
 
 impl LogReader {
     /// Starts the reader thread, which signals `waker` for each event.
@@ -82,20 +82,27 @@ impl LogReader {
     /// If a thread cannot be spawned.
     pub fn start(request: Request, waker: Waker) -> io::Result<LogReader> {
         let (events, incoming) = sync_channel(EVENT_CAPACITY);
+        let lineage = Arc::new(OnceLock::new());
+        let reader = LogReader { events: incoming, lineage: lineage.clone() };
         unpinned::spawn("loader", move || {
             let notifier = Notifier { events, waker };
-            let last = match read(request, &notifier) {
+            let last = match read(request, &lineage, &notifier) {
                 Ok(directory) => Event::End(Box::new(directory)),
                 Err(reason) => Event::Failed(reason),
             };
             notifier.event(last);
         })?;
-        Ok(LogReader(incoming))
+        Ok(reader)
+    }
+
+    /// Returns the lineage of the loaded data, after [`Event::End`].
+    pub(crate) fn lineage(&self) -> Option<&Lineage> {
+        self.lineage.get()
     }
 
     /// Returns the next event, if any.
     pub fn event(&self) -> Option<Event> {
-        match self.0.try_recv() {
+        match self.events.try_recv() {
             Ok(event) => Some(event),
             Err(TryRecvError::Empty) => None,
             Err(TryRecvError::Disconnected) => Some(Event::Failed("the loader's thread died".to_owned())),
@@ -117,7 +124,7 @@ impl Notifier {
     }
 }
 
-fn read(request: Request, notifier: &Notifier) -> Result<Directory, String> {
+fn read(request: Request, lineage: &OnceLock<Lineage>, notifier: &Notifier) -> Result<Directory, String> {
     let opened = Directory::open(request.names.clone())?;
     let directory = opened.legacy()?.unwrap_or_else(|| opened.clone());
     let parts = directory.parts();
@@ -134,7 +141,7 @@ fn read(request: Request, notifier: &Notifier) -> Result<Directory, String> {
         log::info!("DB loaded from {kind} file {name}: {:.3} seconds", started.elapsed().as_secs_f64());
     }
     file.ensure_base()?;
-    notifier.event(Event::Lineage(file.lineage.finish()));
+    lineage.get_or_init(|| file.lineage.finish());
     Ok(opened)
 }
 
@@ -237,10 +244,10 @@ impl LogFile<'_> {
         let plan = Plan { keep_expired: true, ..self.request.plan.clone() };
         let (notifier, before) = (self.notifier, self.before);
         let progress = |bytes| notifier.event(Event::Progress(before + bytes));
-        let (loaded, end) = load_from(file, plan, &self.request.settings, progress)?;
-        self.lineage = Replay::new(crate::load::origin(&loaded).into_lineage());
+        let (snapshot, end) = load_snapshot(file, &plan, &self.request.settings, progress)?;
+        self.lineage = Replay::new(snapshot.origin().into_lineage());
         self.has_base = true;
-        self.notifier.event(Event::Base(Box::new(loaded)));
+        self.notifier.event(Event::Base(Box::new(snapshot.loaded)));
         Ok(end)
     }
 

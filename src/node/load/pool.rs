@@ -1,11 +1,12 @@
 //! Runs a [load](coreslot_storage::load) with one thread per data core. The caller's thread splits the stream.
 
+use super::Snapshot;
 use super::microseconds;
 use bytes::Bytes;
 use coreslot_base::simulation::Threshold;
 use coreslot_contract::settings::Settings;
 use coreslot_cores::unpinned;
-use coreslot_storage::load::{Batch, Loaded, Plan, ShardLoader, Splitter};
+use coreslot_storage::load::{Batch, Plan, ShardLoader, Splitter};
 use coreslot_storage::rdb::Error;
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -80,11 +81,11 @@ impl Pool {
     }
 
     /// Waits for the workers to finish, and returns the loaded data.
-    pub fn finish(mut self) -> Result<Loaded, String> {
+    pub fn finish(mut self) -> Result<Snapshot, String> {
         self.wait_while(Pool::is_busy)?;
         let receivers = Vec::from_iter(self.workers.into_iter().map(|worker| worker.shard));
         let shards = receivers.iter().map(Receiver::recv).collect::<Result<Vec<_>, _>>().or(Err(THREAD_DIED))?;
-        self.splitter.finish(shards).map_err(|error| error.to_string())
+        Snapshot::finish(self.splitter, shards)
     }
 
     fn is_busy(&self) -> bool {

@@ -5,7 +5,7 @@
 use super::batch::Batch;
 use super::carry::Carry;
 use super::shard::ShardLoader;
-use super::{Loaded, Plan, parser};
+use super::{ExtraFacts, Loaded, Plan, parser};
 use crate::rdb::Error;
 use crate::rdb::head::Head;
 use crate::rdb::input::{Fault, Input};
@@ -42,6 +42,7 @@ pub struct Splitter {
     records: u64,
     /// The loaded data that is not specific to a core.
     loaded: Loaded,
+    extra: ExtraFacts,
 }
 
 impl Splitter {
@@ -61,6 +62,7 @@ impl Splitter {
             covered: u64::MAX,
             records: 0,
             loaded: Loaded::default(),
+            extra: ExtraFacts::default(),
         }
     }
 
@@ -80,6 +82,12 @@ impl Splitter {
     /// Returns the number of records so far.
     pub fn records(&self) -> u64 {
         self.records
+    }
+
+    /// Returns the metadata so far that [`Loaded`] does not hold.
+    #[doc(hidden)]
+    pub fn extra_facts(&self) -> ExtraFacts {
+        self.extra.clone()
     }
 
     /// Combines the results of `shards`, which must be in core order.
@@ -176,7 +184,7 @@ impl Splitter {
     fn record(&mut self, item: Item) {
         match item {
             Item::Aux(name, body) if name == b"lua" => self.loaded.scripts.push(body.into()),
-            Item::Aux(name, value) => self.loaded.facts.set_aux_field(&name, &value),
+            Item::Aux(name, value) => self.loaded.facts.set_aux_field(&name, &value, &mut self.extra),
             Item::Function(source) => self.loaded.functions.push(source),
             // Skipped keys are counted by `ShardLoader`, because some are found to be unsupported only when their value is
             // decoded.

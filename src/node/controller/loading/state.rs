@@ -334,6 +334,11 @@ impl LoadState {
             if let Some(directory) = load.ended.take_if(|_| load.queue.is_empty() && load.in_flight.is_empty()) {
                 let seconds = clock::monotonic_ns().saturating_sub(load.began_ns) as f64 / 1e9;
                 self.has_log = directory.as_ref().is_some_and(|directory| !directory.is_empty());
+                let lineage = match &load.source {
+                    Source::Log(reader) => reader.lineage(),
+                    Source::Snapshot(reader) => reader.lineage(),
+                };
+                self.lineage = lineage.cloned().unwrap_or_default();
                 self.load = None;
                 return Some(LoadStep::Finish(directory, seconds));
             }
@@ -359,11 +364,7 @@ impl LoadState {
                 reader::Event::Offset(offset) => self.log_offset = Some(offset),
                 reader::Event::Frame(frame) => load.queue.push(frame),
                 reader::Event::End(directory) => load.ended = Some(Some(directory)),
-                reader::Event::Base(loaded) => {
-                    self.lineage = crate::load::origin(&loaded).into_lineage();
-                    return Some(LoadStep::Install(loaded));
-                }
-                reader::Event::Lineage(lineage) => self.lineage = lineage,
+                reader::Event::Base(loaded) => return Some(LoadStep::Install(loaded)),
                 reader::Event::Missing if self.reload.is_none() => load.ended = Some(None),
                 reader::Event::Missing => return Some(LoadStep::Fail("there is no snapshot file".into())),
                 reader::Event::Failed(reason) => return Some(LoadStep::Fail(reason)),

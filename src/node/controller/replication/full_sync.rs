@@ -4,6 +4,7 @@ use crate::aof::received::ReceivedBase;
 use crate::config::{Config, key};
 use crate::controller::rdb::state::has_save_points;
 use crate::controller::{FanOut, RdbState, Then, snapshot_path};
+use crate::load::Snapshot;
 use crate::loader::{Event, SnapshotLoader, Spool};
 use coreslot_base::ids::{Db, QueryId};
 use coreslot_cores::bus::driver::Outgoing;
@@ -73,10 +74,11 @@ impl FullSync {
         self.loader.as_mut()
     }
 
-    pub fn end_load(&mut self, loaded: Option<(Box<Loaded>, bool)>) {
+    pub(crate) fn end_load(&mut self, loaded: Option<(Snapshot, bool)>) {
         let base = self.loader.take().and_then(|loader| loader.take_base());
-        if let Some((loaded, is_saved)) = loaded {
-            let lineage = crate::load::origin(&loaded).into_lineage();
+        if let Some((snapshot, is_saved)) = loaded {
+            let lineage = snapshot.origin().into_lineage();
+            let loaded = Box::new(snapshot.loaded);
             let files = Files { is_saved, base, has_skipped: loaded.skipped > 0, lineage };
             self.loaded = Some((loaded, files));
         }

@@ -8,6 +8,7 @@
 
 use super::full_sync;
 use crate::controller::{Controller, Then, now};
+use crate::load::Snapshot;
 use crate::loader::Event;
 use coreslot_base::ids::QueryId;
 use coreslot_cores::bus::driver::Outgoing;
@@ -34,9 +35,11 @@ impl Controller {
             }
             Some(Event::Loaded(loaded, saved)) => {
                 log::info!("MASTER <-> REPLICA sync: {} keys loaded", loaded.keys);
-                let origin = crate::load::origin(&loaded);
-                self.load_open_slots(&loaded.facts.open_slots, outgoing);
-                self.full_sync.end_load(Some((loaded, saved)));
+                let extra = self.full_sync.loader().map(|loader| loader.take_extra_facts()).unwrap_or_default();
+                let snapshot = Snapshot { loaded: *loaded, extra };
+                let origin = snapshot.origin();
+                self.load_open_slots(&snapshot.extra.open_slots, outgoing);
+                self.full_sync.end_load(Some((snapshot, saved)));
                 self.replace_data_after_rollback(Some(origin), outgoing);
             }
             Some(Event::Failed(reason)) => {
