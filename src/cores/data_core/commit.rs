@@ -9,6 +9,7 @@ use super::DataCore;
 use crate::clock;
 use coreslot_base::ids::ClientRef;
 use coreslot_base::limits;
+use coreslot_contract::replica_info::FOR_SLOTS;
 use coreslot_plane::message::{Message, Notice};
 use coreslot_replication::commit::{ConfirmRequest, Effort};
 
@@ -40,6 +41,9 @@ impl DataCore {
         }
         self.plane.outbox.queue().retain(|(_, message)| {
             let Message::Notice(Notice::Confirm(ticket, policy)) = *message else { return true };
+            if ticket & FOR_SLOTS != 0 {
+                return true;
+            }
             submitter.confirm(ConfirmRequest { core, ticket, policy, made_ms: now_ns / 1_000_000 });
             is_due = true;
             false

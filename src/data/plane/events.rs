@@ -10,7 +10,6 @@ use crate::shard::has_slot;
 use crate::shard_lock::Purpose;
 use bumpalo::Bump;
 use coreslot_base::ids::CoreId;
-use coreslot_contract::replica_info::FOR_SLOTS;
 use coreslot_contract::settings::Settings;
 use coreslot_contract::topology::Topology;
 use coreslot_slot::Slot;
@@ -150,7 +149,6 @@ impl Plane {
             | Notice::WasStopped(_) => {}
             Notice::SnapshotFull(is_full) => self.hold_new_writes(Reason::SnapshotFull, is_full),
             Notice::Routed | Notice::HoldWrites(_) | Notice::FlushedAll | Notice::PauseCron(_) => {}
-            Notice::SlotState(_) | Notice::ConfirmRestores(..) => {}
             Notice::Stop | Notice::CancelWait(_) | Notice::CannotApply(..) => {}
             Notice::SkippedWrite(_) | Notice::EndWait(..) | Notice::Broadcast(_) | Notice::ReplicaInUse => {}
         }
@@ -232,11 +230,7 @@ impl Plane {
             for (ticket, policy) in
                 self.replication.confirmations.end_turn(&mut self.clients, &mut self.output.replies, self.now.mono_ns)
             {
-                let notice = match ticket & FOR_SLOTS {
-                    0 => Notice::Confirm(ticket, policy),
-                    _ => Notice::ConfirmRestores(self.options.core, ticket, policy),
-                };
-                self.outbox.notify(ThreadId::BUS, notice);
+                self.outbox.notify(ThreadId::BUS, Notice::Confirm(ticket, policy));
             }
         }
         self.cross_core.round.end(&mut self.outbox, self.options.core, self.replication.log.is_on())

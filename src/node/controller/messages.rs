@@ -1,16 +1,18 @@
 //! Routes the data cores' messages to the bus core's subsystems.
 
 use super::requester::Requester;
-use super::{Controller, apply_errors};
+use super::{Controller, FOR_SLOTS, apply_errors};
+use coreslot_base::ids::{CoreId, QueryId};
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::unpinned;
-use coreslot_plane::message::query::Answer;
+use coreslot_plane::message::query::{Answer, Query};
 use coreslot_plane::message::{Message, Notice, ThreadId};
 
 impl Controller {
     /// Handles a message from the mesh.
     pub(super) fn route(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing) {
         match message {
+            Message::Ask(QueryId::UNANSWERED, Query::Command(command)) => self.on_slot_state(&command.args, outgoing),
             Message::Ask(id, query) => self.handle_query(Requester { core: from, id }, query, outgoing),
             Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
             Message::Reassign(step) => self.on_halt_step(from, step, outgoing),
@@ -68,8 +70,9 @@ impl Controller {
             Notice::WasStopped(number) => self.on_core_suspended(from, number, outgoing),
             Notice::PauseCron(on) => self.shutdown.defer_signals(on),
             Notice::CannotApply(window, name, error) => self.on_apply_error(window, &name, &error, outgoing),
-            Notice::SlotState(args) => self.on_slot_state(&args, outgoing),
-            Notice::ConfirmRestores(core, ticket, policy) => self.confirm_restores(core, ticket, policy, outgoing),
+            Notice::Confirm(ticket, policy) if ticket & FOR_SLOTS != 0 => {
+                self.confirm_restores(CoreId(from.0 as u8), ticket, policy, outgoing)
+            }
             Notice::SkippedWrite(name) => apply_errors::write_skipped(&name, &mut self.replication),
             Notice::EndWait(client, error) => {
                 self.waits.end(client.0, error, &mut self.replication, outgoing);

@@ -315,7 +315,8 @@ pub enum Notice {
     /// This replica has caught up with its primary as of this monotonic time in milliseconds.
     CaughtUpAt(u64),
     /// Asks the bus core to send `Confirmed` with this ticket number once all writes so far satisfy the policy. The sender's
-    /// driver submits the request to the commit log.
+    /// driver submits the request to the commit log, unless the ticket has the `FOR_SLOTS` bit. That marks replies to
+    /// RESTORE-ASKING, whose keys the bus core makes durable even if the policy does not require it.
     Confirm(u64, AckPolicy),
     /// The result of `Confirm`.
     Confirmed(u64, Result<(), Shortfall>),
@@ -363,10 +364,4 @@ pub enum Notice {
     Revoked(Arc<Waiter>, Denied),
     /// Cancels a blocked command. Carries the reply to send, or `None` if the client already has a reply or has disconnected.
     Cancel(WaiterId, Option<Vec<u8>>),
-    /// Passes a CLUSTER command from the primary's stream to the bus core.
-    #[doc(hidden)]
-    SlotState(Vec<Vec<u8>>),
-    /// Like `Confirm`, for replies to RESTORE-ASKING. Their keys must be durable even if the policy does not require it.
-    #[doc(hidden)]
-    ConfirmRestores(CoreId, u64, AckPolicy),
 }

@@ -61,7 +61,7 @@ pub enum Query {
     /// Like `Ping`, but while a script is running, a data core answers only after it has applied the state changes that it
     /// deferred. The bus core answers once all data cores have answered.
     Barrier,
-    /// A command the bus core executes.
+    /// A command the bus core executes. With `QueryId::UNANSWERED`, it is a CLUSTER command from the primary's stream.
     Command(Box<BusCommand>),
 }
 
@@ -128,6 +128,23 @@ pub struct BusCommand {
     /// A monotonic time in nanoseconds by which all of the client's answered commands had completed. `u64::MAX` means the current
     /// time. Used by WAIT and WAITAOF.
     pub answered_ns: u64,
+}
+
+impl BusCommand {
+    /// Wraps a command from the primary's stream, which has no client.
+    pub(crate) fn replicated(args: Vec<Vec<u8>>) -> BusCommand {
+        BusCommand {
+            args,
+            followers: Vec::new(),
+            proto: Proto::Resp2,
+            client: ClientId(0),
+            local: false,
+            reached: String::new(),
+            tls: false,
+            keys: None,
+            answered_ns: u64::MAX,
+        }
+    }
 }
 
 /// The answer to a query.

@@ -9,6 +9,7 @@ use crate::commands::{function, slots};
 use crate::executor::{self, Modes, Path};
 use crate::holds::Reason;
 use crate::message::push::{RoundId, RoundPosition, Source};
+use crate::message::query::{BusCommand, Query};
 use crate::message::replication::ApplyBatch;
 use crate::message::{Message, Notice, ThreadId};
 use crate::request::{Command, Outcome, Request, Run, owned};
@@ -16,7 +17,7 @@ use crate::scripts::job::{Call, Caller, Ended};
 use crate::scripts::runtime::Attempt;
 use crate::write_log::Unit;
 use bumpalo::Bump;
-use coreslot_base::ids::Db;
+use coreslot_base::ids::{Db, QueryId};
 use coreslot_base::notify::Class;
 use coreslot_base::user_data;
 use coreslot_command::foreign::{self, Foreign};
@@ -374,9 +375,10 @@ impl Plane {
                 self.all_cores().into_iter().for_each(|core| self.drop_slots(core, &slots));
                 return Ok(());
             }
-            // The notice precedes the batch's completion, so the control plane knows every step that this node has acknowledged.
+            // The query precedes the batch's completion, so the control plane knows every step that this node has acknowledged.
             "cluster|setslot" | "cluster|syncslots" => {
-                self.outbox.notify(ThreadId::BUS, Notice::SlotState(owned(args)));
+                let query = Query::Command(Box::new(BusCommand::replicated(owned(args))));
+                self.outbox.send(ThreadId::BUS, Message::Ask(QueryId::UNANSWERED, query));
                 return Ok(());
             }
             // Redis propagated these until 6.2. They are not logged, because this node logs the effects of scripts.
