@@ -106,6 +106,21 @@ impl<P> LockRequests<P> {
         self.pending.get(&id).map(|request| (&request.cores[..], &request.purpose))
     }
 
+    #[doc(hidden)]
+    #[deprecated = "change a purpose in the `merge` argument of take_unsent"]
+    pub fn purpose_mut(&mut self, id: BorrowId) -> Option<&mut P> {
+        self.pending.get_mut(&id).map(|request| &mut request.purpose)
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "pass all shards to start"]
+    pub fn widen_last(&mut self, matches: impl FnOnce(&P) -> bool, more: impl FnOnce(u128) -> u128) {
+        let request = self.unsent.last().and_then(|(id, _)| self.pending.get_mut(id));
+        let Some(request) = request.filter(|request| matches(&request.purpose)) else { return };
+        let bits = bits_of(&request.cores);
+        request.cores = cores_in(bits | more(bits)).collect();
+    }
+
     /// Returns the purposes of all pending requests.
     pub fn purposes(&self) -> impl Iterator<Item = &P> {
         self.pending.values().map(|request| &request.purpose)
