@@ -424,6 +424,9 @@ pub const MAX_DATABASES: usize = 16384;
 #[deprecated = "not enforced"]
 pub const MAX_ARGS: usize = 1024 * 1024;
 #[doc(hidden)]
+#[deprecated = "not enforced"]
+pub const LOCKED_PIPELINE_NS: u64 = 2_000_000;
+#[doc(hidden)]
 #[deprecated = "renamed to MAX_PROMOTION_DRAIN"]
 pub const LAST_WORDS: usize = MAX_PROMOTION_DRAIN;
 #[doc(hidden)]

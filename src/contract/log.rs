@@ -171,6 +171,14 @@ pub struct LogEnd {
     pub stamp: u64,
 }
 
+#[doc(hidden)]
+#[deprecated = "batches are no longer numbered: use LogEnd"]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogMark {
+    pub core: CoreId,
+    pub number: u64,
+}
+
 /// Records in `parts` that commands were appended to the batch, up to byte offset `end`. Extends the last part if it has the
 /// same database and destinations.
 #[inline]

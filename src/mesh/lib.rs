@@ -56,6 +56,8 @@
 mod inbox;
 pub mod intake;
 pub mod parker;
+#[deprecated = "use the mesh's ports, or intake::Intake"]
+pub mod queue;
 pub mod shared_stats;
 pub mod sleepers;
 mod stamps;

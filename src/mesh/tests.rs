@@ -323,3 +323,20 @@ fn a_cut_is_ahead_if_it_has_a_new_active_flush() {
         assert_eq!(receiver.cut().is_ahead_of(&second), !has_message);
     });
 }
+
+#[test]
+#[allow(deprecated)]
+fn the_queue_adapter_is_bounded_and_delivers_flushed_messages_in_order() {
+    model(|| {
+        let (mut sender, mut receiver) = queue::queue(2);
+        assert_eq!([1, 2, 3].map(|message| sender.push(message)), [Ok(()), Ok(()), Err(3)]);
+        assert!(!receiver.has_messages());
+        assert!(sender.flush());
+        assert_eq!(receiver.peek(), Some(&1));
+        assert!(!sender.has_room(1));
+        assert_eq!(receiver.pop(), Some(1));
+        assert_eq!(sender.push(3), Ok(()));
+        drop(sender);
+        assert_eq!([receiver.pop(), receiver.pop(), receiver.pop()], [Some(2), Some(3), None]);
+    });
+}
