@@ -221,7 +221,7 @@ impl Plane {
             Ok(Some(guard)) => guard,
             Err(error) => return self.refuse(at, request, error),
         };
-        self.clients[at].moves_keys |= moves_key;
+        self.clients[at].hops.flags.moves_keys |= moves_key;
         self.replication.confirmations.guard(&mut self.clients[at], &self.output.replies, guard);
         let flow = self.dispatch_admitted(at, request, command);
         if matches!(flow, Flow::Retry(_)) {

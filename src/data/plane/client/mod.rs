@@ -68,10 +68,6 @@ pub struct Client {
     pub front: u32,
     /// Replies that are withheld until their `ack-policy` is satisfied.
     pub withheld: Option<Box<Withheld>>,
-    /// Whether a reply to RESTORE-ASKING awaits confirmation.
-    pub(crate) moves_keys: bool,
-    /// Whether the first part of a reply may have been sent, so that nothing may be inserted before the rest.
-    pub(crate) may_have_partial_reply: bool,
     /// Its most recent hops (commands forwarded to the core that owns their keys).
     pub hops: Hops,
     /// The core that most of its commands go to.
@@ -124,6 +120,17 @@ pub struct Hops {
     pub turn: u64,
     /// Whether one of them is a transaction.
     pub(crate) has_exec: bool,
+    /// Not reset by a hop. They are here because [`Client`] is exhaustive, and cannot gain fields.
+    pub(crate) flags: ReplyFlags,
+}
+
+/// The state of a client's outstanding replies.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ReplyFlags {
+    /// Whether a reply to RESTORE-ASKING awaits confirmation.
+    pub moves_keys: bool,
+    /// Whether the first part of a reply may have been sent, so that nothing may be inserted before the rest.
+    pub may_have_partial_reply: bool,
 }
 
 impl Hops {
@@ -169,9 +176,7 @@ impl Client {
             queue: VecDeque::new(),
             front: 0,
             withheld: None,
-            moves_keys: false,
-            may_have_partial_reply: false,
-            hops: Hops { last: u32::MAX, core: None, turn: 0, has_exec: false },
+            hops: Hops { last: u32::MAX, core: None, turn: 0, has_exec: false, flags: ReplyFlags::default() },
             affinity: Affinity::default(),
             stall: None,
             waiting: None,

@@ -113,7 +113,7 @@ impl Plane {
     fn save_after_flushall(&mut self, at: ClientSlot) -> bool {
         let in_script = at == SCRIPT_CLIENT;
         let caller = if in_script { self.scripts.caller(&mut self.clients) } else { self.clients.at_mut(at) };
-        caller.into_iter().for_each(|client| client.may_have_partial_reply |= client.is_in_exec());
+        caller.into_iter().for_each(|client| client.hops.flags.may_have_partial_reply |= client.is_in_exec());
         let pending_reply = if in_script {
             self.scripts.caller(&mut self.clients).map(|client| (client.reference, client.delay_replies()))
         } else {

@@ -341,8 +341,8 @@ impl Invalidations {
     /// Sends a copy of an invalidation ahead of the replies that the invalidation itself has to follow.
     fn write_early_copy(&mut self, to: &mut Recipients<'_>, target: ClientRef, key: &Arc<[u8]>) {
         let client = &mut to.clients[target.index];
-        client.may_have_partial_reply &= client.awaits_reply();
-        if self.sizes.len() == 1 || !is_caching(client) || client.may_have_partial_reply {
+        client.hops.flags.may_have_partial_reply &= client.awaits_reply();
+        if self.sizes.len() == 1 || !is_caching(client) || client.hops.flags.may_have_partial_reply {
             return;
         }
         let message = || encode(Proto::Resp3, &[b"invalidate"], Some(vec![key.clone()]));

@@ -330,7 +330,7 @@ impl Plane {
         let tracking = Box::new(Tracking { mode, redirect, no_loop });
         self.push.invalidations.set_tracking(&mut self.clients[at], Some(tracking));
         self.replication.confirmations.mark_used();
-        self.clients[at].may_have_partial_reply |= self.transacting(at);
+        self.clients[at].hops.flags.may_have_partial_reply |= self.transacting(at);
         self.memory.trackers.started(self.clients[at].reference);
         if !broadcasts {
             return self.ok(at);

@@ -126,7 +126,7 @@ impl Confirmations {
         for reference in due {
             let Some(client) = clients.get_mut(reference) else { continue };
             let Some(mut withheld) = client.withheld.take() else { continue };
-            let kind = if client.moves_keys { FOR_SLOTS } else { 0 };
+            let kind = if client.hops.flags.moves_keys { FOR_SLOTS } else { 0 };
             match client.is_in_exec() {
                 true => self.due.push(reference),
                 false => withheld.seal(|policy| self.ticket_for(reference, policy, kind, earlier, now_ns)),
@@ -137,7 +137,7 @@ impl Confirmations {
                 out.bytes.extend_from_slice(&bytes);
             }
             client.withheld = Some(withheld).filter(|withheld| !withheld.is_empty());
-            client.moves_keys &= client.withheld.is_some() || !client.queue.is_empty();
+            client.hops.flags.moves_keys &= client.withheld.is_some() || !client.queue.is_empty();
         }
         let now_us = now_ns / 1000;
         let (since_us, waits) = std::mem::replace(&mut self.previous_turn, (now_us, self.waiting as u64));
