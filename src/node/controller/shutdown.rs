@@ -116,7 +116,8 @@ impl Controller {
             ShutdownStep::CloseAof => {
                 self.rdb.cancel_exit();
                 self.shutdown.enter(Stage::ClosingAof);
-                self.cores.ask_all(&Query::Barrier, Then::CloseAof, outgoing);
+                // A barrier would wait for the changes that an endless script has deferred.
+                self.cores.ask_all(&Query::Ping, Then::CloseAof, outgoing);
             }
             ShutdownStep::Exit => self.exit_now(),
             ShutdownStep::Cancel => {

@@ -123,6 +123,21 @@ fn an_administrator_gets_replies_while_a_script_blocks_the_log() {
 }
 
 #[test]
+fn a_shutdown_does_not_wait_for_a_change_that_a_script_defers() {
+    let mut node = start(&["--appendonly", "yes", "--busy-reply-threshold", "0"]);
+    let [mut caller, mut changer, mut reader] = clients(&node);
+    caller.send(&encode(&["EVAL", "redis.call('incr', KEYS[1]) while true do end", "1", "k"]));
+    eventually("the script runs", || {
+        reader.begin("GET k");
+        !reader.is_readable_within(Duration::from_millis(500)) || reader.reply().is_empty()
+    });
+    changer.begin("ACL SETUSER other on");
+    assert!(!changer.is_readable_within(Duration::from_millis(200)));
+    node.connect().begin("SHUTDOWN NOSAVE");
+    assert!(node.wait().success());
+}
+
+#[test]
 fn a_large_fast_command_enters_the_slow_log_on_every_path() {
     let nodes = [(); 2].map(|()| start(&["--slowlog-log-slower-than", "1000"]));
     nodes[1].follow(&nodes[0]);
