@@ -14,6 +14,7 @@
 use crate::Plane;
 use crate::client::session::{ReplyMode, Session};
 use crate::client::{Client, MeasuredMemory, NO_SEGMENT};
+use crate::holds::UNTIL_RELOADED;
 use crate::message::client_filter::ClientFilter;
 use crate::message::{Ends, Notice, ThreadId};
 use crate::output::Action;
@@ -95,21 +96,25 @@ impl Plane {
         self.scripts.leave_debugger(self.clients[at].reference);
         let client = &mut self.clients[at];
         client.ended = true;
+        self.clients[at].hops.flags.has_left_in_pause |= self.has_visible_pause();
         self.drop_if_paused(at);
         self.finish_before_new_writes(at);
         if self.may_close(at) { self.close(at) } else { self.output.closing.push(self.clients[at].reference) }
     }
 
-    /// Returns whether a client waits for a pause that Redis has too: CLIENT PAUSE, a failover, a shutdown or a slot handover.
+    /// Returns whether there is a pause that Redis has too: CLIENT PAUSE, a failover, a shutdown or a slot handover.
+    fn has_visible_pause(&self) -> bool {
+        self.holds.node_pauses().any(|hold| hold.until != UNTIL_RELOADED)
+    }
+
+    /// Returns whether a client waits for such a pause.
     pub(crate) fn is_paused(&self, at: ClientSlot) -> bool {
-        self.clients[at].stall == Some(StallReason::Pause)
-            && self.holds.node_pauses().next().is_some()
-            && !self.holds.pauses_input()
+        self.clients[at].stall == Some(StallReason::Pause) && self.has_visible_pause() && !self.holds.pauses_input()
     }
 
     /// Drops the remaining commands of a paused client that has disconnected.
     pub(crate) fn drop_if_paused(&mut self, at: ClientSlot) {
-        if self.clients[at].ended && self.is_paused(at) {
+        if self.clients[at].hops.flags.has_left_in_pause && self.is_paused(at) {
             self.close_after_reply(at);
         }
     }

@@ -12,6 +12,10 @@ use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;
 use std::sync::Arc;
 
+/// The deadline of a [`Reason::Failover`] hold that only a reload needs.
+#[doc(hidden)]
+pub const UNTIL_RELOADED: u64 = u64::MAX - 1;
+
 /// Why commands are held. Each reason has at most one hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {

@@ -17,7 +17,6 @@ pub(super) mod state;
 use super::{Controller, Handled, Holder, Reload, Requester, Then, interrupted_imports, now};
 use crate::aof::directory::Directory;
 use crate::config::key;
-use crate::controller::pause::INDEFINITELY;
 use crate::controller::rdb::state::NO_DATA_YET;
 use crate::controller::rdb::state::Purpose;
 use crate::log::last_words;
@@ -27,6 +26,7 @@ use coreslot_contract::audit::{self, Event};
 use coreslot_contract::settings::Fsync;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::clock;
+use coreslot_plane::holds::UNTIL_RELOADED;
 use coreslot_plane::message::Notice;
 use coreslot_plane::message::query::{Query, StoreQuery};
 use coreslot_slot::Slot;
@@ -44,7 +44,7 @@ impl Controller {
         self.schedule_slot_deletions(outgoing);
         // The reload needs every shard, so a requesting transaction must release its locks.
         outgoing.notify(requester.core, Notice::ReleaseLocks(requester.id));
-        self.pause.set(Holder::Reload, INDEFINITELY, &mut self.cores, outgoing);
+        self.pause.set(Holder::Reload, Some(UNTIL_RELOADED), &mut self.cores, outgoing);
         Ok(())
     }
 

@@ -91,14 +91,14 @@ fn clients_with_pending_replies_get_them_after_a_half_close() {
         let states = [
             (Vec::from("GET big\r\n"), big),
             (Vec::from("GET big\r\nQUIT\r\n"), big + 5),
-            (Vec::from("SET a 1\r\n"), 5),
-            (flooded("SET a 1\r\n"), 9),
+            // As in Valkey, paused commands are dropped.
+            (Vec::from("GET big\r\nSET a 1\r\n"), big),
+            (flooded("SET a 1\r\n"), 0),
         ];
         let clients = states.map(|(input, length)| (connect_and_send(&node, &input), length));
         await_sleep(&mut admin);
         let half_closed = clients.map(|(streams, length)| (disconnect(streams), length));
         await_sleep(&mut admin);
-        admin.run("CLIENT UNPAUSE");
         for (mut stream, length) in half_closed {
             assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), length);
         }

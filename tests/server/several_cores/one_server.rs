@@ -48,6 +48,19 @@ fn a_pause_drops_the_commands_of_clients_that_give_up() {
 }
 
 #[test]
+fn a_reload_answers_a_client_that_half_closes() {
+    let node = start(&["--enable-debug-command", "yes", "--rdb-key-save-delay", "300000"]);
+    let [mut admin, mut client, _] = clients(&node);
+    admin.run_all("SET k 1");
+    admin.begin("DEBUG RELOAD");
+    admin.is_readable_within(Duration::from_millis(100));
+    client.begin("INCR k");
+    client.half_close();
+    let reply = client.reply();
+    assert!(reply == ":2\r\n" || reply.starts_with(b"-LOADING"), "{reply:?}");
+}
+
+#[test]
 fn a_client_that_gives_up_behind_a_script_does_not_overwrite_later_writes() {
     let node = start(&["--busy-reply-threshold", "0"]);
     let [blocked, free] = [key_of(0, "k"), key_of(1, "k")];

@@ -131,6 +131,8 @@ pub(crate) struct ReplyFlags {
     pub moves_keys: bool,
     /// Whether the first part of a reply may have been sent, so that nothing may be inserted before the rest.
     pub may_have_partial_reply: bool,
+    /// Whether its input ended during a pause, so that it gets no replies to paused commands.
+    pub has_left_in_pause: bool,
 }
 
 impl Hops {
