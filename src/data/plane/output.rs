@@ -296,13 +296,16 @@ impl Out {
         }
     }
 
+    pub(crate) fn neutral_bytes(&self, client: ClientRef) -> usize {
+        self.neutral.iter().filter(|(other, _)| *other == client).map(|(_, size)| size).sum()
+    }
+
     /// Returns whether a closed segment has only neutral replies, or only BUSY errors from other cores.
     #[doc(hidden)]
     pub fn is_neutral(&self, segment: &Segment) -> bool {
         let bytes = &self.bytes[segment.start..segment.end];
-        let marked: usize =
-            self.neutral.iter().filter(|(client, _)| *client == segment.client).map(|(_, size)| size).sum();
-        marked == bytes.len() || bytes.split_inclusive(|byte| *byte == b'\n').all(|line| line.starts_with(b"-BUSY "))
+        self.neutral_bytes(segment.client) == bytes.len()
+            || bytes.split_inclusive(|byte| *byte == b'\n').all(|line| line.starts_with(b"-BUSY "))
     }
 
     /// Takes the replies so far.

@@ -36,6 +36,9 @@ pub struct Withheld {
     sealed_bytes: usize,
     /// The last fence that has completed.
     passed: u64,
+    /// Push messages that go before all replies, except the first `pinned` bytes.
+    early: Vec<u8>,
+    pinned: usize,
 }
 
 impl Withheld {
@@ -71,10 +74,16 @@ impl Withheld {
         self.passed = fence;
     }
 
-    /// Inserts a push message before all replies.
-    pub(crate) fn push_front(&mut self, bytes: Vec<u8>) {
-        self.sealed_bytes += bytes.len();
-        self.sealed.push_front(ReplyGroup { bytes, ..ReplyGroup::default() });
+    /// Inserts a push message before the replies.
+    pub(crate) fn push_front(&mut self, message: &[u8]) {
+        if self.pinned < usize::MAX / 2 {
+            self.early.extend_from_slice(message);
+        }
+    }
+
+    /// Keeps inserted messages behind the replies so far, of which `preceding_bytes` have not been added yet.
+    pub(crate) fn pin(&mut self, preceding_bytes: usize) {
+        self.pinned = self.bytes() + preceding_bytes;
     }
 
     /// Appends replies.
@@ -109,6 +118,11 @@ impl Withheld {
         let Some(group) = self.sealed.iter_mut().find(|group| group.ticket == Some(ticket)) else { return 0 };
         group.ticket = None;
         let Err(shortfall) = verdict else { return 0 };
+        if self.pinned > 0 {
+            // The errors will move the end of the pinned replies.
+            self.pinned = usize::MAX;
+            self.early.clear();
+        }
         let (original, mut next) = (std::mem::take(&mut group.bytes), 0);
         let mut reply = Reply::new(&mut group.bytes, Proto::Resp2);
         for (at, guard) in &group.guards {
@@ -125,8 +139,13 @@ impl Withheld {
 
     /// Removes and returns the oldest sealed group of replies, unless it still awaits confirmation.
     pub fn release(&mut self) -> Option<Vec<u8>> {
-        let group = self.sealed.pop_front_if(|group| group.ticket.is_none() && group.fence <= self.passed)?;
+        let mut group = self.sealed.pop_front_if(|group| group.ticket.is_none() && group.fence <= self.passed)?;
         self.sealed_bytes -= group.bytes.len();
+        let at = self.pinned;
+        self.pinned = at.saturating_sub(group.bytes.len());
+        if at <= group.bytes.len() && !self.early.is_empty() {
+            group.bytes.splice(at..at, self.early.drain(..));
+        }
         Some(group.bytes)
     }
 }

@@ -71,6 +71,8 @@ fn echo(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn hello(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    // No invalidation may overtake a change of protocol.
+    plane.clients[at].hops.flags.may_have_partial_reply |= plane.clients[at].session.tracking.is_some();
     let mut proto = plane.proto(at);
     if let Some(version) = request.args.get(1) {
         proto = match number::parse_i64(version) {

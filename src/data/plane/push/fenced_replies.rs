@@ -1,19 +1,20 @@
 //! Withholds and releases the replies that wait for a [fence](super::fence).
 
 use super::fence::is_caching;
+use super::invalidation::encode;
 use crate::Plane;
 use crate::message::Message;
 use crate::message::query::{Answer, Query, StoreQuery};
 use coreslot_base::ids::QueryId;
+use coreslot_resp::Proto;
 use std::sync::Arc;
 
 impl Plane {
-    /// Runs at the end of a turn. Nothing waits while a script is busy, because its core cannot answer.
+    /// Runs at the end of a turn. A core with a busy script cannot answer, so the waiting clients then lose their whole cache.
     #[inline(never)]
     pub(crate) fn fence_replies(&mut self) {
-        let is_busy = self.scripts.is_busy();
         let tracking = &mut self.push.invalidations;
-        let needed = tracking.fences.needed().filter(|_| !is_busy);
+        let needed = tracking.fences.needed();
         for segment in &self.output.replies.segments {
             let Some(client) = self.clients.get_mut(segment.client).filter(|it| it.session.tracking.is_some()) else {
                 continue;
@@ -29,7 +30,16 @@ impl Plane {
             fence.into_iter().for_each(|writes| tracking.fences.want(writes));
         }
         tracking.end_turn();
-        self.replication.confirmations.pass_fence(if is_busy { u64::MAX } else { tracking.fences.covered() });
+        self.replication.confirmations.pass_fence(tracking.fences.covered(), |_| {});
+        if self.scripts.is_busy() {
+            self.replication.confirmations.pass_fence(u64::MAX, |client| {
+                let client =
+                    self.clients.get_mut(client).filter(|it| is_caching(it) && !it.hops.flags.may_have_partial_reply);
+                if let Some(withheld) = client.and_then(|it| it.withheld.as_mut()) {
+                    withheld.push_front(&encode(Proto::Resp3, &[b"invalidate"], None));
+                }
+            });
+        }
         if tracking.fences.start(self.options.cores) {
             self.send_fence();
         }

@@ -347,15 +347,16 @@ impl Invalidations {
         }
         let message = || encode(Proto::Resp3, &[b"invalidate"], Some(vec![key.clone()]));
         if client.withheld.is_some() || self.fences.needed().is_some() && self.has_replies(client, to.out) {
-            client.withheld.get_or_insert_default().push_front(message());
+            client.withheld.get_or_insert_default().push_front(&message());
         } else if self.in_flight.has_other_keys(client, key) && !self.in_flight.is_unrelated(client, key) {
             to.out.push_ahead(client, &message());
         }
     }
 
-    /// Returns whether the client's output of this turn has more than invalidations.
+    /// Returns whether the client's output of this turn has more than invalidations and neutral replies.
     pub(super) fn has_replies(&self, client: &Client, out: &Out) -> bool {
-        out.bytes_of(client) > self.written.get(&client.reference).copied().unwrap_or(0)
+        out.bytes_of(client)
+            > out.neutral_bytes(client.reference) + self.written.get(&client.reference).copied().unwrap_or(0)
     }
 
     pub(super) fn end_turn(&mut self) {
@@ -371,7 +372,7 @@ impl Invalidations {
     }
 }
 
-fn encode(proto: Proto, head: &[&[u8]], keys: Keys) -> Vec<u8> {
+pub(super) fn encode(proto: Proto, head: &[&[u8]], keys: Keys) -> Vec<u8> {
     let mut message = Vec::with_capacity(128);
     let mut reply = Reply::new(&mut message, proto);
     reply.push(head.len() + 1);

@@ -333,7 +333,14 @@ impl Plane {
         self.clients[at].hops.flags.may_have_partial_reply |= self.transacting(at);
         self.memory.trackers.started(self.clients[at].reference);
         if !broadcasts {
-            return self.ok(at);
+            self.reply(at).ok();
+            let client = &mut self.clients[at];
+            // The client expects no invalidation before this reply.
+            let written = self.output.replies.bytes_of(client);
+            if self.options.cores > 1 && (written > 0 || client.withheld.is_some()) {
+                client.withheld.get_or_insert_default().pin(written);
+            }
+            return Ok(Flow::Done);
         }
         let prefixes = self.push.invalidations.own_prefixes(&self.clients);
         let core = self.core();

@@ -70,9 +70,10 @@ impl Confirmations {
     }
 
     /// Releases the replies that wait for fences up to `passed`.
-    pub(crate) fn pass_fence(&mut self, passed: u64) {
+    pub(crate) fn pass_fence(&mut self, passed: u64, mut on_release: impl FnMut(ClientRef)) {
         while let Some((fence, client)) = self.fenced.pop_front_if(|(fence, _)| *fence <= passed) {
             self.passed = fence;
+            on_release(client);
             self.due.push(client);
         }
     }

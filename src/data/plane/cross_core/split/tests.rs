@@ -162,3 +162,16 @@ fn a_caching_client_sees_no_part_of_a_write_before_its_invalidations() {
         assert!(seen.rsplit(":0").next().unwrap().contains("invalidate *1 $1 a"), "seed {seed}: {seen}");
     }
 }
+
+#[test]
+fn no_invalidation_precedes_the_start_of_tracking() {
+    for seed in 0..50 {
+        let (mut node, writer) = start(seed);
+        let reader = node.connect(2);
+        run(&mut node, writer, "CLIENT TRACKING on; MSET a 0 c 0");
+        node.send(reader, b"PING\r\nHELLO 3\r\nCLIENT TRACKING on\r\nGET a\r\n");
+        node.send(writer, b"MSET a 1 c 1\r\n");
+        let seen = replies(&mut node, reader);
+        assert!(seen.starts_with("+PONG %") && seen.find("+OK") < seen.find('>'), "seed {seed}: {seen}");
+    }
+}
