@@ -139,6 +139,7 @@ impl Plane {
             self.release_held(bump);
         }
         self.apply_after_pause();
+        self.deliver_released();
         self.drive_proxy(bump, |relay| relay.tick());
         self.cross_core.migrations.close_idle(self.now.unix_ms);
         let is_full = self.stores.at(self.options.core).is_some_and(|store| store.is_nearly_full());

@@ -167,9 +167,16 @@ fn held_messages_stay_below_the_output_limit() {
     // Core 1 does not run, so the round stays open.
     node.send(writer, &lines(&["SET a 1", "SET b 1"]));
     let publish = encode(&format!("PUBLISH c {}", "x".repeat(10_000)));
-    let delivered = [(); 4].map(|()| {
-        node.send(publisher, &publish);
-        replies(&node.take_replies(subscriber)).len()
+    for (input, accepted) in [(publish.repeat(7), 7), (publish, 0)] {
+        node.send(publisher, &input);
+        assert_eq!(replies(&node.take_replies(publisher)).len(), accepted);
+    }
+    assert_eq!(node.take_replies(subscriber), b"");
+    let delivered = [(); 3].map(|()| {
+        node.settle();
+        let count = replies(&node.take_replies(subscriber)).len();
+        node.pass(100);
+        count
     });
-    assert_eq!(delivered, [0, 0, 4, 1]);
+    assert_eq!(delivered, [5, 3, 2]);
 }

@@ -7,6 +7,10 @@ use crate::message::push::{RoundId, Source};
 use coreslot_base::ids::{ClientRef, ClientSlot};
 use coreslot_contract::publications::{Publications, Published};
 use coreslot_storage::origin::Origin;
+use std::collections::VecDeque;
+
+/// The most ticks over which a burst of released messages is spread.
+const MAX_BURST_TICKS: usize = 10;
 
 enum Item {
     Message(Publications),
@@ -21,11 +25,24 @@ enum Item {
 #[derive(Default)]
 pub(crate) struct Inbox {
     order: MessageOrder<Item>,
+    /// Items in their final order, which were too many to deliver at once, and the bytes to deliver per tick.
+    released: VecDeque<Item>,
+    step_bytes: usize,
     /// The clients whose `Item::Barrier` was released in this turn. They may change their subscriptions without waiting again.
     passed: Vec<ClientRef>,
 }
 
+impl Item {
+    fn bytes(&self) -> usize {
+        if let Item::Message(one) = self { one.as_bytes().len() } else { 0 }
+    }
+}
+
 impl Inbox {
+    fn must_hold(&self, source: &Source) -> bool {
+        self.order.must_hold(source) || !self.released.is_empty()
+    }
+
     #[inline]
     pub(crate) fn end_turn(&mut self) {
         self.passed.clear();
@@ -36,7 +53,7 @@ impl Plane {
     /// Delivers a message to this core's subscribers, or holds it if other messages may have to be delivered first.
     pub(crate) fn receive_message(&mut self, source: &Source, published: Published<'_>) {
         let Published { sharded, channel, message } = published;
-        if self.push.inbox.order.must_hold(source) {
+        if self.push.inbox.must_hold(source) {
             self.hold_item(*source, Item::Message(Publications::from_iter([published])), channel.len() + message.len());
         } else {
             self.deliver_message(channel, message, sharded);
@@ -59,7 +76,29 @@ impl Plane {
 
     /// Handles the end of a round: delivers the messages that no longer need to be held.
     pub(crate) fn round_ended(&mut self, round: RoundId) {
-        self.push.inbox.order.end_round(round).into_iter().for_each(|item| self.deliver_item(item));
+        let items = self.push.inbox.order.end_round(round);
+        let inbox = &mut self.push.inbox;
+        let was_idle = inbox.released.is_empty();
+        inbox.step_bytes += items.iter().map(Item::bytes).sum::<usize>() / MAX_BURST_TICKS;
+        inbox.released.extend(items);
+        if was_idle {
+            self.deliver_released();
+        }
+    }
+
+    /// Delivers as many released items as a subscriber can take at once. Also called on every tick.
+    pub(crate) fn deliver_released(&mut self) {
+        let mut room = self.max_held_bytes().max(self.push.inbox.step_bytes).max(1);
+        while room > 0
+            && let Some(item) = self.push.inbox.released.pop_front()
+        {
+            room = room.saturating_sub(item.bytes());
+            self.deliver_item(item);
+        }
+        if self.push.inbox.released.is_empty() {
+            self.push.inbox.released = VecDeque::new();
+            self.push.inbox.step_bytes = 0;
+        }
     }
 
     /// Ensures that earlier messages are delivered before a client's subscriptions change. Returns whether the client must wait
@@ -76,7 +115,7 @@ impl Plane {
         if client.has_hops() {
             return true;
         }
-        let waits = inbox.order.must_hold(&Source::default()) && !inbox.passed.contains(&client.reference);
+        let waits = inbox.must_hold(&Source::default()) && !inbox.passed.contains(&client.reference);
         if waits {
             let barrier = Item::Barrier(client.reference, client.delay_replies());
             self.hold_item(Source::default(), barrier, 0);
@@ -85,18 +124,25 @@ impl Plane {
     }
 
     fn hold_item(&mut self, source: Source, item: Item, bytes: usize) {
-        self.push.inbox.order.push(source, item, bytes);
+        let inbox = &mut self.push.inbox;
+        if inbox.order.must_hold(&source) {
+            inbox.order.push(source, item, bytes)
+        } else {
+            inbox.released.push_back(item)
+        }
         self.throttle.schedule_update();
     }
 
     /// Returns whether so many messages wait for a round that publishers have to wait too.
     pub(crate) fn holds_too_many_messages(&self) -> bool {
-        // Held messages are released in one burst, which must stay below a subscriber's output limit.
-        let limit = match self.settings.output_limit_pubsub.hard as usize {
+        self.push.inbox.order.bytes() > self.max_held_bytes() || !self.push.inbox.released.is_empty()
+    }
+
+    fn max_held_bytes(&self) -> usize {
+        match self.settings.output_limit_pubsub.hard as usize {
             0 => MAX_BYTES,
             hard => MAX_BYTES.min(hard / 4),
-        };
-        self.push.inbox.order.bytes() > limit
+        }
     }
 
     fn deliver_item(&mut self, item: Item) {
