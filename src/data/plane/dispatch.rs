@@ -75,7 +75,7 @@ impl Plane {
             && !self.cross_core.lock.is_contended()
             && let Some(command) = self.admit_plain(at, request)
         {
-            return self.keyed(at, request, command);
+            return self.keyed::<true>(at, request, command);
         }
         self.dispatch_other(at, request)
     }
@@ -257,7 +257,7 @@ impl Plane {
                 self.span(at, request, self.all_cores())
             }
             Run::Keyed(_) if self.is_import_source(at) => self.span(at, request, self.all_cores()),
-            Run::Keyed(_) => self.keyed(at, request, command),
+            Run::Keyed(_) => self.keyed::<false>(at, request, command),
             Run::Script => {
                 self.note_store();
                 let flow = self.script(at, request, command);
@@ -397,16 +397,16 @@ impl Plane {
         Flow::Done
     }
 
-    /// Executes a keyed command locally, forwards it to the owning cores, or locks the shards it needs.
+    /// Executes a keyed command locally, forwards it to the owning cores, or locks the shards it needs. `PLAIN` means that it is on the fast path.
     #[inline(always)]
-    fn keyed(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
+    fn keyed<const PLAIN: bool>(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let here = self.core();
         if command.single_key > 0
             && let Some(key) = &request.key
             && let Some(core) = self.routes.core(key.slot)
         {
             if core == here && !self.clients[at].has_hops() {
-                return self.execute_within_limits(at, request, command);
+                return self.execute_within_limits::<PLAIN>(at, request, command);
             }
             if self.clients[at].fast_path {
                 return self.hop(at, request, self.clients[at].session.plain_slot_access(command.spec), core);
@@ -424,10 +424,10 @@ impl Plane {
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
             Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, slot_access, here),
-            Route::Local(SlotService::Full) => self.execute_within_limits(at, request, command),
+            Route::Local(SlotService::Full) => self.execute_within_limits::<PLAIN>(at, request, command),
             Route::Local(service) => {
                 match self.check_command(service, self.clients[at].session.db, command, request.args) {
-                    Ok(()) => self.execute_within_limits(at, request, command),
+                    Ok(()) => self.execute_within_limits::<false>(at, request, command),
                     Err(error) => self.refuse(at, request, error),
                 }
             }
@@ -447,16 +447,17 @@ impl Plane {
 
     /// Executes a keyed command unless `maxmemory` rejects it.
     #[inline(always)]
-    fn execute_within_limits(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
+    fn execute_within_limits<const PLAIN: bool>(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        command: &'static Command,
+    ) -> Flow {
         if self.is_oom(command.spec.flags(), &[self.core()]) {
             return self.refuse(at, request, Error::OutOfMemory);
         }
         let now = self.key_time();
-        if self.clients[at].fast_path {
-            self.execute_plain(at, request, command, now)
-        } else {
-            self.execute_for(at, request, now)
-        }
+        if PLAIN { self.execute_plain(at, request, command, now) } else { self.execute_for(at, request, now) }
     }
 
     /// Returns whether a pause applies to this command.

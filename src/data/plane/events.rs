@@ -212,6 +212,7 @@ impl Plane {
     /// Moves this turn's pending messages to the outbox queue. Returns whether they need an ordered flush of the mesh. All cores
     /// receive ordered flushes in the same order.
     #[must_use]
+    #[inline(always)]
     pub fn end_turn(&mut self) -> bool {
         self.update_throttle();
         self.flush_invalidations();

@@ -4,7 +4,6 @@ use super::Plane;
 use crate::client::table::Clients;
 use crate::executor::{Call, Cost, Executed, Executor, Modes, Path};
 use crate::output::Output;
-use crate::push::invalidation::Invalidations;
 use crate::replication::Replication;
 use crate::request::{Command, Flow, Outcome, Request};
 use coreslot_base::ids::ClientSlot;
@@ -46,7 +45,7 @@ impl Plane {
     pub(crate) fn execute_into(&mut self, call: &Call<'_>, out: &mut Vec<u8>) -> Executed {
         let executed = self.executor().run(call, out);
         if executed.has_notices {
-            self.deliver_notices(call.origin);
+            self.deliver_notices(call.origin());
         }
         executed
     }
@@ -63,7 +62,7 @@ impl Plane {
         self.execute_local(at, request, request.admitted(), now, modes, session.multi.is_none())
     }
 
-    /// Executes the command of a local client that is on the fast path.
+    /// Executes the command of a local client in the default state.
     #[inline(always)]
     pub(crate) fn execute_plain(&mut self, at: ClientSlot, request: &Request<'_>, command: &Command, now: u64) -> Flow {
         self.execute_local(at, request, command, now, Modes::default(), true)
@@ -81,6 +80,7 @@ impl Plane {
     ) -> Flow {
         let (executor, clients, output) = self.executor_and_clients();
         let client = &mut clients[at];
+        let reference = client.reference;
         let call = Call {
             command,
             args: request.args,
@@ -88,7 +88,7 @@ impl Plane {
             db: client.session.db,
             now,
             proto: client.session.proto,
-            origin: Some(Origin { core: executor.options.core, client: client.reference }),
+            client: Some((executor.options.core, &reference)),
             path: Path::Local { may_block },
             modes,
             bump: request.bump,
@@ -98,7 +98,7 @@ impl Plane {
             self.finish_timed(at, request, cost);
         }
         if executed.has_notices {
-            self.deliver_notices(call.origin);
+            self.deliver_notices(Some(Origin { core: self.core(), client: self.clients[at].reference }));
         }
         if executed.outcome == Outcome::Blocked
             && let Some(block) = self.effects.block.take()
@@ -128,9 +128,7 @@ impl Plane {
     /// Delivers a command's invalidations and keyspace events. This must follow its reply.
     #[inline(never)]
     pub(crate) fn deliver_notices(&mut self, origin: Option<Origin>) {
-        if self.push.invalidations.has_pending() {
-            self.with_tracking(Invalidations::notify_local_readers);
-        }
+        self.collect_invalidations(origin);
         let events = std::mem::take(&mut self.effects.events);
         self.announce(events, origin);
     }
@@ -138,12 +136,17 @@ impl Plane {
     /// Ends a group of client `at`'s requests that share one clock reading. A command that is alone in its group can enter the slow log.
     #[inline]
     pub(crate) fn record_time(&mut self, at: ClientSlot, requests: &[Request<'_>]) {
-        if requests.is_empty() {
-            return;
+        if !requests.is_empty() {
+            self.end_requests(at, requests);
         }
-        if let Some(microseconds) = self.count(Some(at), requests).map(|elapsed| elapsed / 1000)
-            && let [request] = requests
+    }
+
+    #[inline(never)]
+    fn end_requests(&mut self, at: ClientSlot, requests: &[Request<'_>]) {
+        if let Some(elapsed) = self.count(Some(at), requests)
+            && let microseconds = elapsed / 1000
             && self.stats.is_slow(microseconds)
+            && let [request] = requests
             && let Some(command) = request.command
         {
             self.stats.log_if_slow(self.clients.at(at), (command, request.args), microseconds, self.now);
@@ -152,7 +155,7 @@ impl Plane {
 
     /// Ends a group of requests, and counts those that the executor has not run. Returns the elapsed nanoseconds if they all belong to
     /// one command.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn count(&mut self, client: Option<ClientSlot>, requests: &[Request<'_>]) -> Option<u64> {
         for request in requests {
             if let outcome @ (Outcome::Done | Outcome::Failed) = request.outcome.get()
@@ -169,7 +172,7 @@ impl Plane {
             self.stats.count_deferred(&mut self.now);
             return None;
         }
-        let elapsed = self.stats.end_group(&mut self.now, requests.len())?;
+        let elapsed = self.stats.share_time(&mut self.now, requests.len())?;
         if self.options.cores > 1 && !last.is_quick() {
             self.stats.sampler.spend(elapsed, || Some(last.key?.slot));
         }

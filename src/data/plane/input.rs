@@ -250,7 +250,7 @@ impl Plane {
             let requests = self.resolve_batch(input, &batch, bump);
             if !(1..=UNTIMED_ARGUMENTS).contains(&batch.spans.len()) {
                 // Do not charge the parsing of a large or incomplete command to another one.
-                self.stats.end_group(&mut self.now, 0);
+                self.stats.end_group(&mut self.now);
             }
             let flow = self.dispatch_batch(at, requests, &batch, input, &mut used);
             if used >= self.settings.large_requests.from {
@@ -325,7 +325,7 @@ impl Plane {
     /// Dispatches a command outside a batch, stalling the client if needed.
     fn dispatch_alone(&mut self, at: ClientSlot, args: &[&[u8]], bump: &Bump) -> Flow {
         let request = [self.resolve(args, bump)];
-        self.stats.end_group(&mut self.now, 0);
+        self.stats.end_group(&mut self.now);
         let flow = self.dispatch(at, &request[0]);
         match flow {
             Flow::Gone => return flow,

@@ -9,7 +9,7 @@ use coreslot_resp::Error;
 use coreslot_storage::key::Key;
 use std::cell::Cell;
 
-/// A command with more arguments, or with more bytes in its arguments or reply, is timed alone.
+/// A command with more arguments, or with more bytes in an argument or its reply, is timed alone.
 const QUICK_ARGUMENTS: usize = 32;
 pub(crate) const QUICK_BYTES: usize = 16 * 1024;
 
@@ -51,18 +51,15 @@ impl Command {
     /// Returns whether a call is too quick to be timed alone. XADD with options may trim any number of entries.
     #[inline(always)]
     pub(crate) fn is_quick_with(&self, args: &[&[u8]]) -> bool {
-        self.quick
-            && match args {
-                [] | [_] | [_, _] => true,
-                [_, _, value] => value.len() <= QUICK_BYTES,
-                [_, _, one, other] => one.len() + other.len() <= QUICK_BYTES,
-                [_, _, rest @ ..] => {
-                    rest.len() <= QUICK_ARGUMENTS
-                        && (!self.spec.is(flag::WRITE)
-                            || rest.iter().map(|arg| arg.len()).sum::<usize>() <= QUICK_BYTES
-                                && (rest[0] == b"*" || self.spec.full_name() != "xadd"))
-                }
-            }
+        if args.len() <= 3 {
+            return self.quick && args.get(2).is_none_or(|value| value.len() <= QUICK_BYTES);
+        }
+        self.quick && args.len() <= QUICK_ARGUMENTS && (!self.spec.is(flag::WRITE) || self.is_quick_write(&args[2..]))
+    }
+
+    #[inline(never)]
+    fn is_quick_write(&self, rest: &[&[u8]]) -> bool {
+        rest.iter().all(|arg| arg.len() <= QUICK_BYTES) && (rest[0] == b"*" || self.spec.full_name() != "xadd")
     }
 
     /// Returns whether the command runs immediately inside MULTI, instead of being queued.

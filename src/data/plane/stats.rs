@@ -239,32 +239,48 @@ impl Stats {
     #[doc(hidden)]
     pub fn count_deferred(&mut self, now: &mut Now) {
         if self.streak.calls > 0 {
-            self.end_group(now, 0);
+            self.end_group(now);
         }
+    }
+
+    /// Reads the clock, and records the deferred commands, if any.
+    #[inline(never)]
+    pub(crate) fn end_group(&mut self, now: &mut Now) {
+        self.share_time(now, 0);
     }
 
     /// Reads the clock, and divides the elapsed time among the deferred commands, or among `requests` if those are more. Returns that time
     /// in nanoseconds if it all belongs to one command.
-    #[inline(never)]
-    pub(crate) fn end_group(&mut self, now: &mut Now, requests: usize) -> Option<u64> {
+    #[inline(always)]
+    pub(crate) fn share_time(&mut self, now: &mut Now, requests: usize) -> Option<u64> {
         let elapsed = self.lap(now);
-        let mut streak = self.streak;
-        if std::mem::take(&mut self.streak.calls) == 0 {
-            return None;
+        if self.streak.calls == 1 && requests <= 1 && self.deferred.is_empty() {
+            self.mean_deferred_ns = elapsed;
+            self.streak.calls = 0;
+            self.count_streak(Streak { calls: 1, ..self.streak });
+            return Some(elapsed);
         }
-        let shares = self.deferred.iter().fold(streak.calls, |sum, it| sum + it.calls).max(requests as u32);
+        if self.streak.calls > 0 {
+            self.count_streaks(elapsed, requests);
+        }
+        None
+    }
+
+    #[inline(never)]
+    fn count_streaks(&mut self, elapsed: u64, requests: usize) {
+        let shares = self.deferred.iter().fold(self.streak.calls, |sum, it| sum + it.calls).max(requests as u32);
         self.mean_deferred_ns = elapsed / u64::from(shares);
-        loop {
-            if streak.outcome != Outcome::Not {
-                self.count(
-                    streak.command,
-                    streak.calls as usize,
-                    self.mean_deferred_ns,
-                    streak.outcome == Outcome::Failed,
-                );
-            }
-            let Some(earlier) = self.deferred.pop() else { return (shares == 1).then_some(elapsed) };
-            streak = earlier;
+        self.count_streak(self.streak);
+        self.streak.calls = 0;
+        while let Some(streak) = self.deferred.pop() {
+            self.count_streak(streak);
+        }
+    }
+
+    #[inline(always)]
+    fn count_streak(&mut self, Streak { command, outcome, calls }: Streak) {
+        if outcome != Outcome::Not {
+            self.count(command, calls as usize, self.mean_deferred_ns, outcome == Outcome::Failed);
         }
     }
 

@@ -46,7 +46,6 @@ use coreslot_command::spec::flag;
 use coreslot_resp::{Error, Proto, Reply};
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
-use coreslot_storage::origin::Origin;
 use coreslot_storage::waiter::{Grant, Waiter, WaiterId};
 use std::sync::Arc;
 
@@ -184,7 +183,7 @@ impl Plane {
             db: waiter.db,
             now,
             proto,
-            origin: Some(Origin { core: waiter.id.home, client: waiter.id.client }),
+            client: Some((waiter.id.home, &waiter.id.client)),
             path: Path::Woken,
             modes: Modes::default(),
             bump,

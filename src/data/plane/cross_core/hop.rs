@@ -415,7 +415,7 @@ impl Plane {
             db: entry.db,
             now: self.key_time(),
             proto: entry.proto,
-            origin: Some(Origin { core: CoreId(from.0 as u8), client: entry.client }),
+            client: Some((CoreId(from.0 as u8), &entry.client)),
             path: Path::Forwarded { may_block: true },
             modes: if PLAIN { Modes::default() } else { Modes::of_hop(entry) },
             bump,

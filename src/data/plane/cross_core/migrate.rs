@@ -139,7 +139,7 @@ impl Plane {
             }
         }
         self.effects.changed += keys.len() as u64;
-        self.executor().propagate(db, &[vec![&b"DEL"[..]], borrowed(keys)].concat(), None);
+        self.executor().propagate(db, &[vec![&b"DEL"[..]], borrowed(keys)].concat());
         self.deliver_notices(None);
     }
 }

@@ -3,7 +3,7 @@
 use crate::message::hop::HopCommand;
 use crate::request::{Command, Outcome};
 use bumpalo::Bump;
-use coreslot_base::ids::Db;
+use coreslot_base::ids::{ClientRef, CoreId, Db};
 use coreslot_resp::{Error, Proto};
 use coreslot_storage::key::Key;
 use coreslot_storage::origin::Origin;
@@ -18,11 +18,18 @@ pub(crate) struct Call<'c> {
     /// The Unix time in milliseconds that decides what has expired.
     pub now: u64,
     pub proto: Proto,
-    /// The client, if any.
-    pub origin: Option<Origin>,
+    /// The client, if any, and its core.
+    pub client: Option<(CoreId, &'c ClientRef)>,
     pub path: Path<'c>,
     pub modes: Modes,
     pub bump: &'c Bump,
+}
+
+impl Call<'_> {
+    #[inline(always)]
+    pub fn origin(&self) -> Option<Origin> {
+        self.client.map(|(core, &client)| Origin { core, client })
+    }
 }
 
 /// How a command has reached the executor.

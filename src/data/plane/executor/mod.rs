@@ -74,7 +74,10 @@ impl Executor<'_> {
             began_ns.into_iter().for_each(|began_ns| self.stats.note_cost(command, args, began_ns, reply_bytes));
         } else if path.may_block() && self.effects.block.is_some() {
             executed.outcome = Outcome::Blocked;
-        } else if began_ns.is_some() || self.stats.is_long(reply_bytes) || self.effects.attachment.is_some() {
+        } else if began_ns.is_some()
+            || self.stats.is_long(reply_bytes)
+            || path.may_block() && self.effects.attachment.is_some()
+        {
             executed.cost = Some(self.measure((command, args), call.key, path, executed.outcome, reply_bytes));
         } else {
             self.stats.defer(command.id(), executed.outcome);
@@ -125,11 +128,11 @@ impl Executor<'_> {
         match call.path {
             Path::Step => return self.stats.times_each_command().then(self.options.clock),
             Path::Stream { is_step: true, .. } => return None,
-            Path::Woken | Path::Script { .. } => _ = self.stats.end_group(self.now, 0),
+            Path::Woken | Path::Script { .. } => self.stats.end_group(self.now),
             _ if !self.stats.times_each_command() && call.command.is_quick_with(call.args) => return None,
             // Here, only commands have run since the clock was read.
             Path::Local { .. } | Path::Stream { .. } => self.stats.count_deferred(self.now),
-            Path::Forwarded { .. } => _ = self.stats.end_group(self.now, 0),
+            Path::Forwarded { .. } => self.stats.end_group(self.now),
         }
         Some(self.now.mono_ns)
     }
@@ -198,7 +201,8 @@ impl Executor<'_> {
 
     /// Returns whether there may be notices to deliver.
     #[inline(always)]
-    fn record_effects(&mut self, &Call { command, args, db, origin, path, modes, .. }: &Call<'_>) -> bool {
+    fn record_effects(&mut self, call: &Call<'_>) -> bool {
+        let Call { command, args, db, path, modes, .. } = *call;
         match path {
             Path::Script { is_undone: true, .. } => {
                 self.effects.changed = 0;
@@ -211,10 +215,10 @@ impl Executor<'_> {
             }
             _ => {}
         }
-        let has_notices = self.propagate(db, args, origin);
+        let has_notices = self.propagate(db, args);
         if modes.tracks
             && command.spec.is(flag::READONLY)
-            && let Some(reader) = origin
+            && let Some(reader) = call.origin()
         {
             let declared = if let Path::Script { declared, .. } = path { declared } else { &[] };
             self.reborrow()

@@ -30,9 +30,9 @@ impl Executor<'_> {
     /// Propagates a command's effects, and the expirations and evictions that occurred while it ran. Returns whether there may be
     /// invalidations or keyspace events to deliver.
     #[inline(always)]
-    pub fn propagate(&mut self, db: Db, args: &[&[u8]], origin: Option<Origin>) -> bool {
+    pub fn propagate(&mut self, db: Db, args: &[&[u8]]) -> bool {
         if self.stores.has_pending_events() {
-            self.reborrow().propagate_observed(db, args, origin);
+            self.reborrow().propagate_observed(db, args);
             return true;
         }
         self.propagate_changes(db, args, &[]);
@@ -42,8 +42,7 @@ impl Executor<'_> {
     /// The slow path of `propagate`, for tracked, expired or evicted keys.
     #[cold]
     #[inline(never)]
-    fn propagate_observed(mut self, db: Db, args: &[&[u8]], origin: Option<Origin>) {
-        self.invalidations.collect(self.stores, origin);
+    fn propagate_observed(mut self, db: Db, args: &[&[u8]]) {
         let removed = self.stores.take_removed();
         self.propagate_changes(db, args, &removed);
         self.effects.events.splice(..0, removal_events(self.settings, removed));

@@ -143,7 +143,7 @@ impl Plane {
         self.replication.applying = true;
         self.effects.from_valkey = batch.from_valkey;
         self.effects.from_aof = self.role.state().disk.loading;
-        self.stats.end_group(&mut self.now, 0);
+        self.stats.end_group(&mut self.now);
         self.apply_commands(batch);
         self.replication.log.set_place(None);
         self.replication.log.set_joint(None);
@@ -322,7 +322,7 @@ impl Plane {
             db,
             now: 0,
             proto: Proto::Resp2,
-            origin: None,
+            client: None,
             path: Path::Stream { is_step, is_import: self.replication.importing },
             modes: Modes::default(),
             bump: request.bump,

@@ -118,6 +118,7 @@ impl Plane {
         }
         let tracked = self.scripts.job_mut().tracked.take();
         let job = self.scripts.job();
+        let origin = job.origin;
         let call = Call {
             command,
             args: request.args,
@@ -125,7 +126,7 @@ impl Plane {
             db: job.db,
             now: job.began_ms,
             proto,
-            origin: Some(job.origin),
+            client: Some((origin.core, &origin.client)),
             path: Path::Script { declared: tracked.as_deref().unwrap_or_default(), is_undone },
             modes: Modes {
                 tracks: tracked.is_some(),

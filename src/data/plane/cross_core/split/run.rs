@@ -42,7 +42,7 @@ impl PartRun<'_> {
     pub fn run(mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) {
         let (is_quick, start) = (self.is_quick(part, args), self.replies.len());
         if !is_quick {
-            self.plane.stats.end_group(&mut self.plane.now, 0);
+            self.plane.stats.end_group(&mut self.plane.now);
         }
         self.run_steps(part, steps, args);
         steps.replied.resize(part.range().end, 0);
@@ -121,7 +121,7 @@ impl PartRun<'_> {
                 db: self.entry.db,
                 now,
                 proto: self.entry.proto,
-                origin: Some(self.origin),
+                client: Some((self.origin.core, &self.origin.client)),
                 path: if IS_TRANSACTION { Path::Forwarded { may_block: false } } else { Path::Step },
                 modes: Modes::of_hop(self.entry),
                 bump: self.bump,
