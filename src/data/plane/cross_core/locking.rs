@@ -90,8 +90,13 @@ impl Plane {
     /// Returns the time at which work on the locked shards of `cores` checks expiry.
     pub(crate) fn lock_time(&mut self, cores: &[CoreId]) -> u64 {
         self.effects.ttl_base = self.now.unix_ms;
-        let time =
-            cores.iter().filter_map(|core| Some(self.stores.at(*core)?.lock_time)).max().unwrap_or(self.now.unix_ms);
+        let expects_parts = cores.iter().any(|core| self.splits.clock.expects_parts_on(*core));
+        self.advance_stores(cores, if expects_parts { 0 } else { self.now.unix_ms })
+    }
+
+    /// Gives the stores of `cores` one time, which is at least `earliest`, and returns it.
+    fn advance_stores(&mut self, cores: &[CoreId], earliest: u64) -> u64 {
+        let time = cores.iter().filter_map(|core| Some(self.stores.at(*core)?.lock_time)).fold(earliest, u64::max);
         for core in cores {
             self.stores.at(*core).into_iter().for_each(|store| store.lock_time = time);
         }
@@ -191,7 +196,9 @@ impl Plane {
             let work = self.cancel_request(id);
             return self.relock_all(work, bump);
         }
+        let cut_time = self.cross_core.requests.cut_time(id);
         let (cores, (purpose, pass)) = self.cross_core.requests.remove(id).expect("the request is pending");
+        self.advance_stores(&cores, cut_time);
         debug_assert!(cores.iter().all(|core| self.stores.at(*core).is_some()), "all locked stores are here");
         self.cross_core.wakeups.begin_command(&mut self.stores);
         let shards = || LockedShards { cores: cores.clone(), pass: Some(pass) };

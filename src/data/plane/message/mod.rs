@@ -157,6 +157,8 @@ pub struct CatchUp {
     pub(crate) mark: LogEnd,
     /// The point in the mesh's message order up to which the owner must process its messages.
     pub(crate) cut: Cut,
+    /// The Unix time of that point, in milliseconds.
+    pub(crate) time: u64,
 }
 
 /// A listener for a core to accept on.

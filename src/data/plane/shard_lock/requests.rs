@@ -26,6 +26,8 @@ struct Request<P> {
     cuts: Vec<(CoreId, Cut)>,
     /// The number of stores sent back to their owners to catch up.
     catching_up: usize,
+    /// The Unix time of its cut in milliseconds, or 0.
+    cut_time: u64,
     purpose: P,
 }
 
@@ -58,7 +60,8 @@ impl<P> LockRequests<P> {
     pub fn start(&mut self, cores: Vec<CoreId>, purpose: P) -> BorrowId {
         debug_assert!(cores.is_sorted_by(|one, next| one < next), "each shard is requested once");
         self.last.0 += 1;
-        self.pending.insert(self.last, Request { cores, held: 0, cuts: Vec::new(), catching_up: 0, purpose });
+        self.pending
+            .insert(self.last, Request { cores, held: 0, cuts: Vec::new(), catching_up: 0, cut_time: 0, purpose });
         self.last
     }
 
@@ -168,6 +171,14 @@ impl<P> LockRequests<P> {
         let behind = Vec::from_iter(behind.map(|(core, _)| core));
         request.catching_up = behind.len();
         Some((id, behind))
+    }
+
+    pub(crate) fn set_cut_time(&mut self, id: BorrowId, time: u64) {
+        self.pending.get_mut(&id).expect("the request is pending").cut_time = time;
+    }
+
+    pub(crate) fn cut_time(&self, id: BorrowId) -> u64 {
+        self.pending[&id].cut_time
     }
 
     /// Removes a request. Returns the shards granted to it, and its purpose.

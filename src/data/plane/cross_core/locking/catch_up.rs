@@ -33,13 +33,10 @@ impl Plane {
     pub(super) fn catch_up_and_run(&mut self, cut: &Cut, bump: &Bump) {
         let home = self.core();
         while let Some((number, behind)) = self.cross_core.requests.start_catch_up(cut, home) {
-            for core in self.cross_core.requests.get(number).map_or(&[][..], |(cores, _)| cores) {
-                if let Some(store) = self.stores.at(*core) {
-                    store.lock_time = store.lock_time.max(self.splits.clock.cut_time());
-                }
-            }
+            let time = self.splits.clock.cut_time();
+            self.cross_core.requests.set_cut_time(number, time);
             let holds_own = self.cross_core.lock.holder() == Some(Holder::Request(home.into(), number));
-            let is_ready = !holds_own || self.catch_up(cut, bump);
+            let is_ready = !holds_own || self.catch_up(cut, time, bump);
             self.splits.clock.unpin();
             if !is_ready {
                 self.restart_request(number, bump);
@@ -48,7 +45,8 @@ impl Plane {
             for core in &behind {
                 let (store, mark) =
                     (self.stores.take(*core).expect("its shard is locked"), self.replication.log.reached());
-                self.outbox.send(*core, Message::CatchUp(Box::new(CatchUp { number, store, mark, cut: cut.clone() })));
+                self.outbox
+                    .send(*core, Message::CatchUp(Box::new(CatchUp { number, store, mark, cut: cut.clone(), time })));
             }
             if behind.is_empty() {
                 self.run_request(number, bump);
@@ -58,8 +56,8 @@ impl Plane {
 
     /// Runs those of this core's deferred messages that `cut` includes. Returns false if they cannot finish now, in which case
     /// the holder loses the lock. The caller must unpin the clock.
-    fn catch_up(&mut self, cut: &Cut, bump: &Bump) -> bool {
-        self.splits.clock.pin(self.stores.home().lock_time);
+    fn catch_up(&mut self, cut: &Cut, time: u64, bump: &Bump) -> bool {
+        self.splits.clock.pin(time.max(self.stores.home().lock_time));
         let lock = &mut self.cross_core.lock;
         let due = lock.take_deferred(|message| cut.has(message.from.into(), message.stamp));
         if due.is_empty() {
@@ -95,7 +93,7 @@ impl Plane {
         self.sync_store();
         if !self.cross_core.lock.late().is_empty() {
             self.unlock();
-        } else if self.catch_up(&behind.cut, bump) {
+        } else if self.catch_up(&behind.cut, behind.time, bump) {
             self.grant_shard(from, behind.number, None);
             return self.splits.clock.unpin();
         }

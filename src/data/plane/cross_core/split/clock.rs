@@ -5,7 +5,7 @@
 //! their way to a core, it runs each command at the time when that was sent or read. Otherwise it uses the wall clock.
 //! New TTLs always count from the wall clock, so that they do not end early.
 //!
-//! Work under shard locks runs at the time of its cut, which travels with the stores. **Invariant:** that time is no earlier than any
+//! If parts are on their way, work under shard locks runs at the time of its cut. **Invariant:** that time is no earlier than any
 //! command that has run on them, and no later than any part that is yet to run. `scripts/check/order` checks keys with one deadline.
 
 use coreslot_base::ids::CoreId;
@@ -47,8 +47,8 @@ pub(crate) struct KeyClock {
     arrived: VecDeque<u64>,
     /// The time of the last cut.
     cut: u64,
-    /// Whether a locked store is catching up, so that only parts advance the time.
-    is_pinned: bool,
+    /// While a locked store catches up, the time of its cut. Only parts advance the clock beyond it.
+    limit: u64,
 }
 
 impl KeyClock {
@@ -62,12 +62,12 @@ impl KeyClock {
             calibrated: u64::MAX,
             arrived: VecDeque::new(),
             cut: 0,
-            is_pinned: false,
+            limit: u64::MAX,
         }
     }
 
     fn expects_parts(&self) -> bool {
-        self.shared.expected.get(self.core.index() * STRIDE) > 0
+        self.expects_parts_on(self.core)
     }
 
     #[inline(always)]
@@ -90,11 +90,11 @@ impl KeyClock {
 
     #[cold]
     fn advance(&mut self, now_ms: u64, stamp: u64) {
+        let now_ms = now_ms.min(self.limit).max(self.reached);
         self.reached = match self.expects_parts() {
-            _ if self.is_pinned => self.reached,
             true => {
                 let oldest = self.arrived.front().map_or(stamp, |first| stamp.min(*first));
-                self.time_of(oldest).min(self.fenced).max(self.reached)
+                self.time_of(oldest).min(self.fenced).min(self.limit).max(self.reached)
             }
             false => now_ms,
         };
@@ -125,14 +125,18 @@ impl KeyClock {
         self.cut
     }
 
-    /// Stops the clock at the time of a lock, until `unpin`.
+    /// Keeps the clock from passing the time of a cut, until `unpin`.
     pub fn pin(&mut self, time: u64) {
-        self.reached = time;
-        self.is_pinned = true;
+        self.reached = self.reached.min(time);
+        self.limit = time;
     }
 
     pub fn unpin(&mut self) {
-        self.is_pinned = false;
+        self.limit = u64::MAX;
+    }
+
+    pub fn expects_parts_on(&self, core: CoreId) -> bool {
+        self.shared.expected.get(core.index() * STRIDE) > 0
     }
 
     /// Advances to the time at which a lock holder has used the store.

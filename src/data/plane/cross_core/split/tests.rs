@@ -61,6 +61,21 @@ fn a_late_core_does_not_expire_a_key_before_its_part() {
 }
 
 #[test]
+fn a_lock_does_not_expire_a_key_before_a_part() {
+    for seed in 0..200 {
+        let mut node = Node::new(3, seed, Settings::default());
+        let [reader, locker] = [0, 1].map(|core| node.connect(core));
+        run(&mut node, reader, "SET a 1 PX 100; SET b 1 PX 100");
+        node.send(locker, b"LCS a c\r\n");
+        (0..node.draw(12)).for_each(|_| _ = node.turn());
+        node.send(reader, b"EXISTS a b\r\n");
+        node.whole_turn(0);
+        node.pass(200);
+        assert_eq!(replies(&mut node, reader), ":2 ", "seed {seed}");
+    }
+}
+
+#[test]
 fn new_ttls_count_from_the_wall_clock_while_expiry_waits() {
     let mut node = Node::new(3, 1, Settings::default());
     let client = node.connect(0);
