@@ -33,13 +33,16 @@ impl KeysInFlight {
         self.0.remove(&client);
     }
 
-    /// Returns whether the client's next reply is that of a hop, and a later write may show in a reply that has other keys.
+    /// Returns whether the client's next reply is that of a hop, and some hop in flight may not use `key`.
     pub(super) fn has_other_keys(&mut self, client: &Client, key: &[u8]) -> bool {
         let Some(pending) = self.0.get_mut(&client.reference) else { return false };
         drop_answered(pending, client);
         let hash = Some(xxh3_64(key));
         pending.front().is_some_and(|(number, _)| *number == client.front)
-            && pending.iter().any(|(_, used)| *used != hash)
+            && pending
+                .make_contiguous()
+                .chunk_by(|one, next| one.0 == next.0)
+                .any(|keys| keys.iter().all(|(_, used)| *used != hash))
     }
 
     /// Returns whether the client has hops in flight and none of them uses `key`. Checking hops is enough, because every keyed
