@@ -140,8 +140,12 @@ impl Plane {
             self.output.unwanted.clear();
         }
         let caching = client.session.advance_caching(request.command);
+        if client.session.tracking.is_some() {
+            self.push.invalidations.begin_command(client, request, &self.output.replies);
+        }
         let flow = self.dispatch_in_order(at, request);
         if matches!(flow, Flow::Retry(_)) {
+            self.push.invalidations.retract_command(&self.clients[at]);
             if let Some((current, before)) = self.clients[at].session.caching().zip(caching) {
                 *current = before;
             }

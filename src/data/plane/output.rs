@@ -268,6 +268,31 @@ impl Out {
         client.withheld.get_or_insert_default().guard(preceding_bytes, guard);
     }
 
+    /// Leaves a gap behind the client's last reply, which uses `keys`.
+    pub(crate) fn leave_gap(&self, client: &mut Client, keys: Vec<u64>) {
+        let preceding_bytes = self.bytes_of(client);
+        if !client.queue.is_empty() {
+            let number =
+                client.push_pending(PendingReply::Guard(Guard { policy: Default::default(), is_write: false }));
+            client.withheld.get_or_insert_default().gaps().open(keys, Some(number));
+        } else if preceding_bytes + client.withheld_bytes() > 0 {
+            let withheld = client.withheld.get_or_insert_default();
+            withheld.gaps().open(keys, None);
+            withheld.place_gap(preceding_bytes);
+        }
+    }
+
+    #[inline(never)]
+    fn dequeue_guard(&self, client: &mut Client, guard: Guard) {
+        let preceding_bytes = self.bytes_of(client);
+        let withheld = client.withheld.get_or_insert_default();
+        if withheld.gaps().dequeue(client.front) {
+            withheld.place_gap(preceding_bytes)
+        } else {
+            withheld.guard(preceding_bytes, guard)
+        }
+    }
+
     /// Finalizes the segments and merges their spill buffers.
     pub fn close(&mut self) {
         self.end_segment();
@@ -355,7 +380,7 @@ impl Out {
                         self.spare.push(std::mem::take(bytes));
                     }
                 }
-                Some(&mut PendingReply::Guard(guard)) => self.guard(client, guard),
+                Some(&mut PendingReply::Guard(guard)) => self.dequeue_guard(client, guard),
                 _ => break,
             }
         }

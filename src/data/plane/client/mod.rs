@@ -6,6 +6,7 @@
 pub mod awaited;
 pub mod backlog;
 mod describe;
+mod gaps;
 pub mod long_argument;
 pub mod session;
 pub mod subscriptions;
@@ -44,7 +45,7 @@ pub enum PendingReply {
     /// Like `Waiting`, but the reply is discarded.
     Unwanted,
     /// Marks the next reply as needing *confirmation* before it is sent: the fsync or the replica acknowledgements that its
-    /// `ack-policy` requires.
+    /// `ack-policy` requires. It also stands for a gap (`gaps.rs`).
     Guard(Guard),
 }
 
@@ -262,7 +263,7 @@ impl Client {
         self.push_pending(PendingReply::Unwanted)
     }
 
-    fn push_pending(&mut self, entry: PendingReply) -> u32 {
+    pub(crate) fn push_pending(&mut self, entry: PendingReply) -> u32 {
         self.queue.push_back(entry);
         self.front.wrapping_add(self.queue.len() as u32 - 1)
     }

@@ -1,6 +1,7 @@
 //! Withholds a client's replies until their `ack-policy` is confirmed (by an fsync or by replicas). Later replies queue behind
 //! them.
 
+use super::gaps::Gaps;
 use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
 use coreslot_resp::frame::first_length;
 use coreslot_resp::{Error, Proto, Reply};
@@ -25,6 +26,8 @@ struct ReplyGroup {
     ticket: Option<u64>,
     /// The fence that it waits for (`push/fence.rs`).
     fence: u64,
+    /// The offsets of its gaps.
+    gaps: Vec<usize>,
 }
 
 /// A FIFO queue of withheld replies.
@@ -39,6 +42,7 @@ pub struct Withheld {
     /// Push messages that go before all replies, except the first `pinned` bytes.
     early: Vec<u8>,
     pinned: usize,
+    gaps: Gaps,
 }
 
 impl Withheld {
@@ -49,7 +53,19 @@ impl Withheld {
 
     /// Returns whether there are no withheld replies and no guards for future replies.
     pub fn is_empty(&self) -> bool {
-        self.bytes() == 0 && self.open.guards.is_empty()
+        self.bytes() == 0 && self.open.guards.is_empty() && self.gaps.is_empty()
+    }
+
+    pub(crate) fn gaps(&mut self) -> &mut Gaps {
+        &mut self.gaps
+    }
+
+    /// Puts the next gap behind the replies so far, of which `preceding_bytes` have not been added yet.
+    pub(crate) fn place_gap(&mut self, preceding_bytes: usize) {
+        match (self.open.bytes.len() + preceding_bytes, self.sealed.back_mut()) {
+            (0, Some(last)) => last.gaps.push(last.bytes.len()),
+            (offset, _) => self.open.gaps.push(offset),
+        }
     }
 
     /// Marks the next reply as needing confirmation. `preceding_bytes` is the size of the earlier replies that have not been
@@ -94,10 +110,10 @@ impl Withheld {
     /// Closes the current group of replies, which must not end in a partial reply. If any of them needs confirmation, calls
     /// `request_confirmation` with their combined policy to get a ticket (a request ID). Error replies need no confirmation.
     pub fn seal(&mut self, request_confirmation: impl FnOnce(AckPolicy) -> u64) {
-        if self.open.bytes.is_empty() {
+        if self.open.bytes.is_empty() && self.open.gaps.is_empty() {
             return;
         }
-        let ReplyGroup { bytes, mut guards, fence, .. } = std::mem::take(&mut self.open);
+        let ReplyGroup { bytes, mut guards, fence, gaps, .. } = std::mem::take(&mut self.open);
         guards.retain_mut(|(at, guard)| {
             while bytes.get(*at) == Some(&b'>') {
                 *at += first_length(&bytes[*at..]);
@@ -110,7 +126,7 @@ impl Withheld {
         });
         let ticket = guards.iter().map(|(_, guard)| guard.policy).reduce(AckPolicy::and).map(request_confirmation);
         self.sealed_bytes += bytes.len();
-        self.sealed.push_back(ReplyGroup { bytes, guards, ticket, fence });
+        self.sealed.push_back(ReplyGroup { bytes, guards, ticket, fence, gaps });
     }
 
     /// Applies a confirmation result. Returns the number of replies replaced by errors.
@@ -125,13 +141,18 @@ impl Withheld {
         }
         let (original, mut next) = (std::mem::take(&mut group.bytes), 0);
         let mut reply = Reply::new(&mut group.bytes, Proto::Resp2);
+        let mut gaps = group.gaps.iter_mut().peekable();
         for (at, guard) in &group.guards {
             let Some(before) = original.get(next..*at) else { continue };
             let what = if guard.is_write { "The write was made here" } else { "The value was read here" };
+            while let Some(gap) = gaps.next_if(|gap| **gap <= *at) {
+                *gap = reply.position() + gap.saturating_sub(next);
+            }
             reply.raw(before);
             reply.error(&Error::new(format!("UNCONFIRMED {what} but is not confirmed: {shortfall}")));
             next = at + first_length(&original[*at..]);
         }
+        gaps.for_each(|gap| *gap = reply.position() + gap.saturating_sub(next));
         reply.raw(&original[next..]);
         self.sealed_bytes = self.sealed_bytes + group.bytes.len() - original.len();
         group.guards.len()
@@ -139,13 +160,25 @@ impl Withheld {
 
     /// Removes and returns the oldest sealed group of replies, unless it still awaits confirmation.
     pub fn release(&mut self) -> Option<Vec<u8>> {
-        let mut group = self.sealed.pop_front_if(|group| group.ticket.is_none() && group.fence <= self.passed)?;
+        let group = self.sealed.pop_front_if(|group| group.ticket.is_none() && group.fence <= self.passed)?;
         self.sealed_bytes -= group.bytes.len();
         let at = self.pinned;
         self.pinned = at.saturating_sub(group.bytes.len());
-        if at <= group.bytes.len() && !self.early.is_empty() {
-            group.bytes.splice(at..at, self.early.drain(..));
-        }
-        Some(group.bytes)
+        let mut messages = Vec::from_iter(group.gaps.iter().map(|gap| (*gap, self.gaps.close())));
+        messages.extend((at <= group.bytes.len()).then(|| (at, std::mem::take(&mut self.early))));
+        messages.retain(|(_, message)| !message.is_empty());
+        Some(if messages.is_empty() { group.bytes } else { with_messages(&group.bytes, messages) })
     }
+}
+
+fn with_messages(replies: &[u8], mut messages: Vec<(usize, Vec<u8>)>) -> Vec<u8> {
+    messages.sort_by_key(|(offset, _)| *offset);
+    let mut bytes = Vec::with_capacity(replies.len());
+    let mut next = 0;
+    for (offset, message) in messages {
+        bytes.extend_from_slice(&replies[std::mem::replace(&mut next, offset)..offset]);
+        bytes.extend(message);
+    }
+    bytes.extend_from_slice(&replies[next..]);
+    bytes
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum number of keys recorded per client. Further commands are assumed to use any key.
-const MAX_KEYS: usize = 256;
+pub(super) const MAX_KEYS: usize = 256;
 
 /// For each client, the keys of its hops in flight, as pairs of reply number and key hash, in reply order. A hash of `None` means
 /// that the command may use any key.

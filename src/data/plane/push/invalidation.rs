@@ -10,7 +10,7 @@
 //!
 //! An invalidation is sent after the pending replies to commands that use its key, because the client would otherwise cache a
 //! stale value. It is sent before the other pending replies. Those may reflect writes made after the key changed, and the client
-//! must not see such a write while it still caches the key's old value. If both apply, it is sent twice.
+//! must not see such a write while it still caches the key's old value. If both apply, it is sent more than once.
 
 use crate::client::Client;
 use crate::client::table::Clients;
@@ -19,8 +19,8 @@ use crate::message::Notice;
 use crate::message::push::{ChangedKey, Invalidation};
 use crate::output::Out;
 use crate::push::fence::{Fences, is_caching};
-use crate::push::in_flight::KeysInFlight;
-use crate::request::StallReason;
+use crate::push::in_flight::{KeysInFlight, MAX_KEYS};
+use crate::request::{Request, Run, StallReason};
 use coreslot_base::ids::{ClientRef, CoreId};
 use coreslot_base::limits;
 use coreslot_base::simulation::RarePath;
@@ -29,9 +29,13 @@ use coreslot_storage::origin::Origin;
 use coreslot_storage::store::{Cause, Change, Prefixes, Stores};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
+
+/// Stands for the hashes of the keys that a script has not declared.
+const ANY_KEY: u64 = 0;
 
 /// The keys of one message. `None` means all keys.
 pub type Keys = Option<Vec<Arc<[u8]>>>;
@@ -92,6 +96,8 @@ pub struct Invalidations {
     /// The client of the running script.
     script_caller: Option<ClientRef>,
     in_flight: KeysInFlight,
+    /// The key hashes of each caching client's last command or transaction, which no gap follows yet.
+    last_keys: BTreeMap<ClientRef, Vec<u64>>,
     pub(crate) fences: Fences,
     /// The bytes of invalidations in each client's output of this turn.
     written: BTreeMap<ClientRef, usize>,
@@ -119,6 +125,7 @@ impl Invalidations {
             self.clients.remove(&client.reference)
         };
         self.in_flight.remove(client.reference);
+        self.last_keys.remove(&client.reference);
         self.written.remove(&client.reference);
         self.fences.set_tracking(!self.clients.is_empty());
         let previous = std::mem::replace(&mut client.session.tracking, tracking);
@@ -201,6 +208,30 @@ impl Invalidations {
         self.in_flight.add(client, keys);
     }
 
+    /// Called before each command of a tracking client is dispatched.
+    pub(crate) fn begin_command(&mut self, client: &mut Client, request: &Request<'_>, out: &Out) {
+        if self.sizes.len() == 1 || !is_caching(client) {
+            return;
+        }
+        let keys = self.last_keys.entry(client.reference).or_default();
+        if client.session.multi.is_none() && !keys.is_empty() {
+            out.leave_gap(client, std::mem::take(keys));
+        }
+        let is_answered =
+            !client.session.reply_mode.is_silent() && client.session.multi.as_ref().is_none_or(|multi| !multi.broken);
+        if let Some(command) = request.command.filter(|it| is_answered && it.spec.arity_fits(request.args.len())) {
+            keys.extend(command.spec.keys_in(request.args).iter().map(|key| xxh3_64(key)));
+            keys.extend(matches!(command.run, Run::Script).then_some(ANY_KEY));
+        }
+    }
+
+    /// Called if that command has to be dispatched again.
+    pub(crate) fn retract_command(&mut self, client: &Client) {
+        if client.session.multi.is_none() {
+            self.last_keys.remove(&client.reference);
+        }
+    }
+
     pub(crate) fn set_script_caller(&mut self, client: Option<ClientRef>) {
         self.script_caller = client;
     }
@@ -267,6 +298,7 @@ impl Invalidations {
                 true if redirect.is_none() && is_blocked(&to.clients[client.index]) => {
                     self.held.push((*client, keys, false))
                 }
+                true if self.insert_own(&mut to.clients[client.index], key) => {}
                 true => self.notify(to, *client, keys),
                 false => {
                     self.write_early_copy(to, *client, key);
@@ -338,7 +370,23 @@ impl Invalidations {
         if overtakes { to.out.push_ahead(client, &message) } else { to.out.push_message(client, &message) }
     }
 
-    /// Sends a copy of an invalidation ahead of the replies that the invalidation itself has to follow.
+    /// Tries to put the invalidation of a client's own write before the replies to its later commands on other keys.
+    fn insert_own(&self, client: &mut Client, key: &Arc<[u8]>) -> bool {
+        let hashes = [xxh3_64(key), ANY_KEY];
+        let is_last = self
+            .last_keys
+            .get(&client.reference)
+            .is_some_and(|last| last.len() > MAX_KEYS || hashes.iter().any(|it| last.contains(it)));
+        !is_last
+            && is_caching(client)
+            && client.withheld.as_mut().is_some_and(|withheld| {
+                withheld
+                    .gaps()
+                    .insert_after_last(hashes, &encode(Proto::Resp3, &[b"invalidate"], Some(vec![key.clone()])))
+            })
+    }
+
+    /// Sends copies of an invalidation ahead of the replies that the invalidation itself has to follow.
     fn write_early_copy(&mut self, to: &mut Recipients<'_>, target: ClientRef, key: &Arc<[u8]>) {
         let client = &mut to.clients[target.index];
         client.hops.flags.may_have_partial_reply &= client.awaits_reply();
@@ -347,7 +395,9 @@ impl Invalidations {
         }
         let message = || encode(Proto::Resp3, &[b"invalidate"], Some(vec![key.clone()]));
         if client.withheld.is_some() || self.fences.needed().is_some() && self.has_replies(client, to.out) {
-            client.withheld.get_or_insert_default().push_front(&message());
+            let withheld = client.withheld.get_or_insert_default();
+            withheld.push_front(&message());
+            withheld.gaps().insert_after_each(xxh3_64(key), &message());
         } else if self.in_flight.has_other_keys(client, key) && !self.in_flight.is_unrelated(client, key) {
             to.out.push_ahead(client, &message());
         }

@@ -190,3 +190,22 @@ fn no_invalidation_precedes_the_start_of_tracking() {
         assert!(seen.starts_with("+PONG %") && seen.find("+OK") < seen.find('>'), "seed {seed}: {seen}");
     }
 }
+
+#[test]
+fn an_invalidation_goes_between_the_replies_of_a_pipeline() {
+    let mut stale_reads = 0;
+    for seed in 0..600 {
+        let (mut node, writer) = start(seed);
+        let reader = node.connect(seed as usize % 3);
+        run(&mut node, writer, "SET a old");
+        run(&mut node, reader, "HELLO 3; CLIENT TRACKING on");
+        node.post(writer, b"MSET a 1 c new\r\n".to_vec(), false);
+        (0..node.draw(4)).for_each(|_| _ = node.turn());
+        let seen = run(&mut node, reader, "GET a; GET c; PING");
+        if let Some((between, _)) = seen.split_once("old").and_then(|(_, rest)| rest.split_once("new")) {
+            assert!(between.contains("invalidate *1 $1 a"), "seed {seed}: {seen}");
+            stale_reads += 1;
+        }
+    }
+    assert!(stale_reads > 0);
+}
