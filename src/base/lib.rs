@@ -4,6 +4,8 @@
 mod before_main;
 pub mod bytes;
 pub mod certificate;
+#[doc(hidden)]
+pub mod chain;
 pub mod checksum;
 pub mod chunks;
 #[doc(hidden)]
@@ -19,6 +21,8 @@ pub mod heap;
 pub mod ids;
 pub mod limits;
 pub mod lock;
+#[doc(hidden)]
+pub mod long_arguments;
 pub mod notify;
 pub mod number;
 pub mod pages;

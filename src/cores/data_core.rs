@@ -211,7 +211,7 @@ impl DataCore {
             self.plane.run_end_of_turn_work(&self.bump);
         }
         self.plane.measure_changed_clients();
-        if self.plane.has_long_work() && !self.plane.output.replies.bytes.is_empty() {
+        if self.plane.has_long_work() && !self.plane.output.replies.segments.is_empty() {
             // Send the replies before the next long step of background work, because the previous step has already delayed
             // these clients.
             self.send_in_mid_turn()?;
@@ -478,6 +478,9 @@ impl DataCore {
         }
         if self.plane.has_busy_script() {
             self.pass_busy_script();
+        }
+        if now / 1_000_000_000 != self.next_tick_ns / 1_000_000_000 {
+            self.trim_buffers();
         }
         self.plane.publish_waits(self.reply_gate.oldest_ns(), self.next_tick_ns);
         self.plane.stats.counters.mesh_bytes = self.port.memory() as u64;

@@ -29,12 +29,13 @@ pub struct Sockets {
     /// The slots of the sockets closed in this turn. They become reusable once the closes have been submitted to the kernel.
     closed: Vec<u32>,
     limit: u32,
+    sending: usize,
 }
 
 impl Sockets {
     /// Creates a table for up to `limit` sockets.
     pub fn new(limit: u32) -> Sockets {
-        Sockets { states: Vec::new(), free: Vec::new(), closed: Vec::new(), limit }
+        Sockets { states: Vec::new(), free: Vec::new(), closed: Vec::new(), limit, sending: 0 }
     }
 
     /// Takes a free slot, if there is one.
@@ -119,6 +120,11 @@ impl Sockets {
         }
     }
 
+    /// Returns the number of owned sends in flight.
+    pub(crate) fn sending(&self) -> usize {
+        self.sending
+    }
+
     /// Returns whether an owned send is in flight.
     pub fn is_sending(&mut self, socket: Socket) -> bool {
         self.state(socket).is_some_and(|state| state.sending)
@@ -132,7 +138,7 @@ impl Sockets {
     /// Starts an asynchronous send that owns `bytes`.
     pub fn send_owned(&mut self, ring: &mut Ring, socket: Socket, bytes: impl Into<Parcel>) {
         if let Some(state) = self.state(socket) {
-            state.sending = true;
+            self.sending += usize::from(!std::mem::replace(&mut state.sending, true));
             ring.send_owned(socket, bytes);
         }
     }
@@ -140,7 +146,7 @@ impl Sockets {
     /// Handles the completion of an owned send.
     pub fn sent(&mut self, ring: &mut Ring, socket: Socket) {
         if let Some(state) = self.state(socket) {
-            state.sending = false;
+            self.sending -= usize::from(std::mem::take(&mut state.sending));
             self.finish_close(ring, socket);
         }
     }

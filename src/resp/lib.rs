@@ -5,6 +5,8 @@ pub mod double;
 pub mod error;
 pub mod frame;
 pub mod inline;
+#[doc(hidden)]
+pub mod overflow;
 pub mod parse;
 pub mod quote;
 pub mod reply;

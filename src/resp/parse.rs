@@ -99,6 +99,14 @@ impl ParseState {
         self.partial.as_ref().map_or(0, |partial| size_of_val(&partial.spans[..]))
     }
 
+    /// Continues as if the argument being received were empty, and began at offset `start`.
+    #[doc(hidden)]
+    pub fn skip_argument(&mut self, start: usize) {
+        if let Some(partial) = &mut self.partial {
+            partial.cursor = Cursor { at: start, body: Some(0), ..partial.cursor };
+        }
+    }
+
     /// Returns the span of the argument being received, if it is large.
     pub fn large_argument(&self) -> Option<Span> {
         match self.partial.as_deref()?.cursor {

@@ -4,7 +4,10 @@
 //! double, null), and the writer chooses the RESP2 or RESP3 encoding.
 
 use super::Error;
+use crate::overflow::Overflow;
+use coreslot_base::chain::{Chain, chunk_size};
 use coreslot_base::double;
+use std::sync::Arc;
 
 /// The protocol version a connection speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -27,12 +30,30 @@ impl Proto {
 pub struct Reply<'b> {
     out: &'b mut Vec<u8>,
     proto: Proto,
+    /// Where a long reply goes, and the reply's offset in `out`.
+    overflow: Option<(&'b mut Overflow, usize)>,
 }
 
 impl<'b> Reply<'b> {
     /// Creates a writer that appends to `out`.
     pub fn new(out: &'b mut Vec<u8>, proto: Proto) -> Self {
-        Reply { out, proto }
+        Reply { out, proto, overflow: None }
+    }
+
+    /// Creates a writer of one reply, which moves to `overflow` if it is long.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn with_overflow(out: &'b mut Vec<u8>, proto: Proto, overflow: &'b mut Overflow) -> Self {
+        debug_assert!(overflow.is_empty(), "each long reply is taken");
+        Reply { overflow: Some((overflow, out.len())), out, proto }
+    }
+
+    /// If the reply has overflowed, moves the rest of it too. Returns it and its position.
+    #[inline]
+    fn overflowed(&mut self) -> Option<(&mut Chain, usize)> {
+        let (overflow, start) = self.overflow.as_mut().filter(|(overflow, _)| !overflow.is_empty())?;
+        overflow.flush(self.out, *start);
+        Some((&mut overflow.chain, *start))
     }
 
     /// The protocol version replies are written in.
@@ -42,18 +63,72 @@ impl<'b> Reply<'b> {
 
     /// Returns the write position. Pass it to [`truncate`](Reply::truncate) to discard a partial reply.
     pub fn position(&self) -> usize {
-        self.out.len()
+        self.out.len() + self.overflow.as_ref().map_or(0, |(overflow, _)| overflow.len())
     }
 
     /// Discards everything after `position`.
     pub fn truncate(&mut self, position: usize) {
-        self.out.truncate(position);
+        match self.overflowed() {
+            Some((chain, start)) => _ = chain.split_off(position - start),
+            None => self.out.truncate(position),
+        }
     }
 
     /// Writes bytes that are already RESP-encoded.
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
+        if bytes.len() > self.out.capacity().wrapping_sub(self.out.len()) {
+            return self.grow(bytes);
+        }
         self.out.extend_from_slice(bytes);
+    }
+
+    /// Like `raw`. Passing the bytes by value keeps them in a register.
+    #[inline(always)]
+    fn few<const N: usize>(&mut self, bytes: [u8; N]) {
+        #[cold]
+        #[inline(never)]
+        fn grow<const N: usize>(reply: &mut Reply<'_>, bytes: [u8; N]) {
+            reply.grow(&bytes)
+        }
+        if N > self.out.capacity().wrapping_sub(self.out.len()) {
+            grow(self, bytes)
+        } else {
+            self.out.extend_from_slice(&bytes)
+        }
+    }
+
+    /// Writes bytes that do not fit. Checking the reply's size only here costs short replies nothing.
+    #[cold]
+    #[inline(never)]
+    fn grow(&mut self, bytes: &[u8]) {
+        if let Some((overflow, start)) = &mut self.overflow
+            && self.out.len() - *start + bytes.len() > chunk_size()
+        {
+            overflow.flush(self.out, *start);
+            if bytes.len() > chunk_size() / 4 {
+                overflow.expect(bytes.len());
+                return bytes.chunks(chunk_size()).for_each(|chunk| overflow.chain.extend(chunk));
+            }
+        }
+        // Otherwise the buffer could grow to fit a string exactly, and then double for the CRLF.
+        self.out.reserve(bytes.len() + 2);
+        self.out.extend_from_slice(bytes);
+    }
+
+    /// Writes a bulk string, by reference if possible.
+    #[doc(hidden)]
+    #[cold]
+    pub fn shared_bulk(&mut self, string: Arc<Vec<u8>>) {
+        self.bulk_head(string.len());
+        match &mut self.overflow {
+            Some((overflow, start)) => {
+                overflow.flush(self.out, *start);
+                overflow.chain.push(string.into());
+            }
+            None => self.raw(&string),
+        }
+        self.raw(b"\r\n");
     }
 
     /// Writes `+OK`.
@@ -65,7 +140,7 @@ impl<'b> Reply<'b> {
     /// Writes a simple string. `text` must not contain CR or LF.
     #[inline]
     pub fn simple(&mut self, text: &str) {
-        self.out.push(b'+');
+        self.raw(b"+");
         self.raw(text.as_bytes());
         self.raw(b"\r\n");
     }
@@ -75,8 +150,8 @@ impl<'b> Reply<'b> {
         self.out.push(b'-');
         let start = self.out.len();
         match error {
-            Error::Bytes(bytes) => self.raw(bytes),
-            other => self.raw(other.to_string().as_bytes()),
+            Error::Bytes(bytes) => self.out.extend_from_slice(bytes),
+            other => self.out.extend_from_slice(other.to_string().as_bytes()),
         }
         for byte in &mut self.out[start..] {
             if matches!(*byte, b'\r' | b'\n') {
@@ -95,11 +170,6 @@ impl<'b> Reply<'b> {
     /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if bytes.len() >= 100 {
-            // Reserve the whole reply at once. Otherwise the buffer could grow to fit the string exactly,
-            // then double for the CRLF.
-            self.out.reserve(bytes.len() + 32);
-        }
         self.prefixed(b'$', bytes.len() as i64);
         self.raw(bytes);
         self.raw(b"\r\n");
@@ -185,7 +255,7 @@ impl<'b> Reply<'b> {
         let text = buffer.format(value);
         match self.proto {
             Proto::Resp3 => {
-                self.out.push(b',');
+                self.raw(b",");
                 self.raw(text);
                 self.raw(b"\r\n");
             }
@@ -210,6 +280,12 @@ impl<'b> Reply<'b> {
     pub fn insert_at(&mut self, position: usize, write: impl FnOnce(&mut Self)) {
         let end = self.position();
         write(self);
+        if let Some((chain, start)) = self.overflowed() {
+            let written = chain.split_off(end - start);
+            let rest = chain.split_off(position - start);
+            chain.append(written);
+            return chain.append(rest);
+        }
         let written = self.position() - end;
         self.out[position..].rotate_right(written);
     }
@@ -219,15 +295,15 @@ impl<'b> Reply<'b> {
     fn prefixed(&mut self, kind: u8, value: i64) {
         let digit = |number: i64| b'0' + number as u8;
         match value {
-            0..10 => self.raw(&[kind, digit(value), b'\r', b'\n']),
-            10..100 => self.raw(&[kind, digit(value / 10), digit(value % 10), b'\r', b'\n']),
+            0..10 => self.few([kind, digit(value), b'\r', b'\n']),
+            10..100 => self.few([kind, digit(value / 10), digit(value % 10), b'\r', b'\n']),
             _ => self.prefixed_long(kind, value),
         }
     }
 
     #[inline(never)]
     fn prefixed_long(&mut self, kind: u8, value: i64) {
-        self.out.push(kind);
+        self.few([kind]);
         self.raw(itoa::Buffer::new().format(value).as_bytes());
         self.raw(b"\r\n");
     }

@@ -1,7 +1,8 @@
 //! The output of one turn: ranges of a shared buffer, interleaved with long strings that are not copied into it.
 
 use super::Socket;
-use coreslot_base::parcel::{Parcel, interleave};
+use coreslot_base::chain::Chain;
+use coreslot_base::parcel::Parcel;
 use std::io::IoSlice;
 
 /// The replies of one turn, and their destination sockets.
@@ -50,8 +51,15 @@ impl SendBuffer {
 
     /// Returns the remainder of send `index` after its first `sent` bytes.
     pub fn rest_of(&self, index: usize, mut sent: usize) -> Vec<Parcel> {
-        let strings = self.strings_of(index).iter().map(|string| (string.offset, string.bytes.clone()));
-        let mut parts = interleave(self.own_bytes(index), strings);
+        let own = self.own_bytes(index);
+        let mut chain = Chain::default();
+        let mut start = 0;
+        for string in self.strings_of(index) {
+            chain.extend(&own[std::mem::replace(&mut start, string.offset)..string.offset]);
+            chain.push(string.bytes.clone());
+        }
+        chain.extend(&own[start..]);
+        let mut parts = Vec::from(chain.into_parcels());
         parts.iter_mut().for_each(|part| sent -= part.take_front(sent).len());
         parts
     }

@@ -3,15 +3,34 @@
 
 use super::DataCore;
 use crate::sockets::{client_of, socket_of};
+use coreslot_base::chain::{Chain, chunk_size};
 use coreslot_base::ids::ClientRef;
 use coreslot_base::limits;
+use coreslot_base::parcel::interleave;
 use coreslot_base::simulation::Threshold;
-use coreslot_plane::output::{Attachments, Segment};
+use coreslot_plane::output::Segment;
 use coreslot_ring::{Completion, PlannedSend, Socket, Wait};
 use std::io;
 use std::ops::Range;
 
+/// The most buffers of a chain that one vectored send takes.
+const MAX_BUFFERS: usize = libc::UIO_MAXIOV as usize / 2 - 1;
+/// The bytes that the sends in flight of a core may copy or encrypt together. Each may take at least one TLS record.
+const COPIED_IN_FLIGHT: usize = 1 << 20;
+const TLS_RECORD: usize = 16 * 1024;
+/// The capacity that each reused buffer keeps when it is trimmed.
+const KEPT_BYTES: usize = 64 * 1024;
+
 impl DataCore {
+    /// Returns the memory of past bursts. Called about once a second.
+    pub(super) fn trim_buffers(&mut self) {
+        self.plane.trim_buffers(KEPT_BYTES);
+        self.send_buffer.clear(KEPT_BYTES);
+        if self.bump.allocated_bytes() > KEPT_BYTES {
+            self.bump = bumpalo::Bump::new();
+        }
+    }
+
     /// Sends all releasable replies, then waits according to `wait`. Completions are queued for the next turn.
     pub(super) fn flush(&mut self, mut wait: Wait) -> io::Result<()> {
         let awaited = self.awaited();
@@ -117,13 +136,13 @@ impl DataCore {
                 client.answered_ns = self.logged_by;
                 self.plane.stats.record_replies(client, now_ns);
                 client.session.activity.active = self.plane.now.unix_ms;
-                let has_parcels = attached > 0 || client.backlog.parcels.is_some();
+                let has_parcels = attached > 0 || client.backlog.needs_parcels(length);
                 if is_truncated || self.plane.enforce_output_limit(segment.client.index, length) {
                     self.plane.output.truncated.insert(segment.client);
                     continue;
                 }
                 if has_parcels {
-                    self.send_with_strings(segment, &mut attachments, attached);
+                    self.send_long(segment, attachments.take_chain(segment.client));
                     continue;
                 }
             } else if is_truncated || attached > 0 {
@@ -138,24 +157,31 @@ impl DataCore {
         self.plane.output.replies.segments.clear();
     }
 
-    /// Sends a segment for a client that has attachments (long strings sent by reference). If the socket is idle and the
-    /// attachments are small enough, the segment joins this turn's sends. Otherwise it goes through the client's backlog.
-    /// `attached` is the size of the new attachments in bytes.
-    fn send_with_strings(&mut self, segment: &Segment, attachments: &mut Attachments, attached: usize) {
+    /// Sends a chain and the segment that follows it. If the socket is idle and they are small enough, they join this turn's sends.
+    /// Otherwise they go through the client's backlog.
+    fn send_long(&mut self, segment: &Segment, mut chain: Chain) {
         let Segment { client, start, end } = *segment;
+        if chain.is_cut() {
+            self.plane.output.truncated.insert(client);
+            return self.plane.evict_client(client.index);
+        }
         let (socket, backlog_is_empty) = (socket_of(client), self.plane.clients[client.index].backlog.bytes() == 0);
         let is_free = backlog_is_empty && self.sockets.is_usable(socket) && !self.sockets.is_sending(socket);
-        if is_free && !self.secure.has(socket) && attached <= Threshold::AttachedFrom.scale(limits::ATTACHED_AT_ONCE) {
-            let strings = attachments.take(client, end - start);
+        let fits = is_free
+            && chain.len() <= Threshold::AttachedFrom.scale(limits::ATTACHED_AT_ONCE)
+            && chain.buffers() <= MAX_BUFFERS;
+        if fits && !self.secure.has(socket) {
+            let strings = chain.into_parcels().into_iter().map(|parcel| (0, parcel));
             return self.send_buffer.push_with_strings(PlannedSend { socket, start, end }, strings);
         }
-        let parts = attachments.take_parts(client, &self.send_buffer.bytes[start..end]);
-        if is_free && attached <= Threshold::AttachedFrom.scale(limits::ATTACHMENT_PIECE) {
+        chain.extend(&self.send_buffer.bytes[start..end]);
+        if fits && chain.len() <= chunk_size() + TLS_RECORD && self.send_buffer.bytes.len() < 2 * limits::FLUSH_OUTPUT {
             let start = self.send_buffer.bytes.len();
+            let parts = interleave(b"", chain.into_parcels().into_iter().map(|parcel| (0, parcel)));
             self.secure.seal_parcels(socket, &parts, &mut self.send_buffer.bytes);
             return self.plan_send(socket, start..self.send_buffer.bytes.len());
         }
-        self.plane.clients[client.index].backlog.add_parcels(parts);
+        self.plane.clients[client.index].backlog.add_chain(chain);
         self.plane.memory.clients.mark_changed(client);
         self.send_rest(socket);
     }
@@ -217,7 +243,9 @@ impl DataCore {
             return;
         }
         let bytes = if client.backlog.unsent.is_empty() {
-            let Some(piece) = client.backlog.take_piece() else { return };
+            let max_copied = (COPIED_IN_FLIGHT / (self.sockets.sending() + 1)).max(TLS_RECORD).min(chunk_size());
+            let max_shared = if self.secure.has(socket) { max_copied } else { chunk_size() };
+            let Some(piece) = client.backlog.take_up_to(max_shared, max_copied) else { return };
             self.secure.seal_parcel(socket, piece)
         } else {
             const MAX_SEND: usize = 1 << 30;

@@ -252,10 +252,11 @@ pub struct Effects {
     pub events: Vec<Event>,
     /// Set if the command has blocked instead of replying.
     pub block: Option<Block>,
-    /// The body of a long string reply, shared instead of copied. The reply buffer holds only its header. Used only if
-    /// `may_block` is set, because the reply then goes directly to a client, and no script has to parse it.
+    /// Always `None`.
+    #[deprecated = "the reply writer shares long strings"]
     pub attachment: Option<Arc<Vec<u8>>>,
-    /// The buffer of a long argument of this command. A store may keep the buffer as a value instead of copying it.
+    /// Ignored.
+    #[deprecated = "the stores know the long arguments"]
     pub long_argument: Option<Arc<Vec<u8>>>,
     /// The commands to replicate instead of the original. If empty, the original is replicated unchanged.
     pub rewritten: Rewritten,

@@ -99,7 +99,13 @@ impl Plane {
         self.clients[at].hops.flags.has_left_in_pause |= self.has_visible_pause();
         self.drop_if_paused(at);
         self.finish_before_new_writes(at);
-        if self.may_close(at) { self.close(at) } else { self.output.closing.push(self.clients[at].reference) }
+        // The driver knows whether the socket has taken the last replies.
+        let has_replies = self.clients[at].answered_at() == u64::MAX && !self.may_wait_forever(at);
+        if !has_replies && self.may_close(at) {
+            self.close(at)
+        } else {
+            self.output.closing.push(self.clients[at].reference)
+        }
     }
 
     /// Returns whether there is a pause that Redis has too: CLIENT PAUSE, a failover, a shutdown or a slot handover.
@@ -176,6 +182,14 @@ impl Plane {
             self.close(at);
         }
         exceeds
+    }
+
+    /// Closes a client for `maxmemory-clients`.
+    #[doc(hidden)]
+    pub fn evict_client(&mut self, at: ClientSlot) {
+        log::info!("Evicting client: {}", self.clients[at].describe_for_log(self.now.unix_ms));
+        self.stats.counters.evicted_clients += 1;
+        self.close(at);
     }
 
     /// Installs new ACL users. Closes a client if its user was deleted, or if its user has lost access to a channel that the

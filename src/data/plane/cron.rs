@@ -261,7 +261,7 @@ impl Plane {
 
     /// Checks each client's idle time, limits and memory usage at least once a second.
     fn check_clients(&mut self) {
-        /// An idle client gives up its reply queue after this time.
+        /// An idle client gives up its buffers after this time.
         const IDLE_MS: u64 = 1000;
         let now = self.now.unix_ms;
         let timeout = self.settings.timeout * 1000;
@@ -270,6 +270,9 @@ impl Plane {
             let client = &mut self.clients[reference.index];
             if client.queue.is_empty() && now.abs_diff(client.session.activity.active) > IDLE_MS {
                 client.queue.shrink_to_fit();
+                if client.input.is_empty() {
+                    client.input = Vec::new();
+                }
             }
             let may_time_out = timeout > 0 && !client.session.is_listening() && !client.awaits_reply();
             if may_time_out && now.saturating_sub(client.session.activity.active) > timeout + self.cron.withheld_ms {

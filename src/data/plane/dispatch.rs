@@ -10,6 +10,7 @@ use crate::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler,
 use crate::wakeups;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientRef, ClientSlot, Db};
+use coreslot_base::limits;
 use coreslot_command::route::{Route, SlotService};
 use coreslot_command::spec::flag;
 use coreslot_resp::{Error, parse};
@@ -338,6 +339,9 @@ impl Plane {
             let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
             self.stats.log_if_large(self.clients.at(at), (request.admitted(), request.args), bytes, self.now);
             self.mark_if_neutral(at, bytes);
+            if bytes > limits::FLUSH_OUTPUT {
+                self.bound_output(at);
+            }
         }
         self.serve_ready(request.bump);
         flow
@@ -364,6 +368,9 @@ impl Plane {
         if flow != Flow::Wait {
             let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
             self.mark_if_neutral(at, bytes);
+            if bytes > limits::FLUSH_OUTPUT {
+                self.bound_output(at);
+            }
             self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
         }
         flow

@@ -6,19 +6,23 @@ use crate::executor::{Call, Cost, Executed, Executor, Modes, Path};
 use crate::output::Output;
 use crate::replication::Replication;
 use crate::request::{Command, Flow, Outcome, Request};
+use coreslot_base::chain::chunk_size;
 use coreslot_base::ids::ClientSlot;
 use coreslot_storage::origin::Origin;
 
 impl Plane {
     #[inline(always)]
     fn executor_and_clients(&mut self) -> (Executor<'_>, &mut Clients, &mut Output) {
-        let Plane { stores, effects, replication, outbox, stats, now, settings, options, role, holds, .. } = self;
+        let Plane {
+            stores, effects, overflow, replication, outbox, stats, now, settings, options, role, holds, ..
+        } = self;
         let Replication { log, local_ttls, applying, .. } = replication;
         let invalidations = &mut self.push.invalidations;
         let wakeups = &mut self.cross_core.wakeups;
         let executor = Executor {
             stores,
             effects,
+            overflow,
             log,
             local_ttls,
             applying,
@@ -58,6 +62,7 @@ impl Plane {
             tracks: session.tracks_reads(),
             no_touch: session.library().no_touch,
             sees_expired: self.is_import_source(at),
+            reply_limit: self.clients[at].own_reply_limit(&self.settings),
         };
         self.execute_local(at, request, request.admitted(), now, modes, session.multi.is_none())
     }
@@ -110,13 +115,23 @@ impl Plane {
         Flow::Done
     }
 
-    /// Completes a reply that shares a long string, and writes the command logs.
+    /// Applies the client's limit to a reply that several commands, or one without keys, are building.
+    #[inline(always)]
+    pub(crate) fn bound_output(&mut self, at: ClientSlot) {
+        if self.output.replies.size() > chunk_size()
+            && let Some(client) = self.clients.at_mut(at)
+        {
+            self.output.replies.bound(client, client.reply_limit(&self.settings));
+        }
+    }
+
+    /// Outputs a long reply, and writes the command logs.
     #[inline(never)]
     fn finish_timed(&mut self, at: ClientSlot, request: &Request<'_>, cost: Cost) {
         request.outcome.set(Outcome::Later);
         let client = &mut self.clients[at];
-        if let Some(string) = self.effects.attachment.take().filter(|_| !client.session.reply_mode.is_silent()) {
-            self.output.replies.attach(client, string);
+        if !self.overflow.is_empty() {
+            self.output.replies.append_reply(client, self.overflow.take());
         }
         let line = (request.admitted(), request.args);
         if self.stats.is_slow(cost.microseconds) {

@@ -110,6 +110,10 @@ pub struct Input {
 }
 
 impl Input {
+    pub(super) fn trim(&mut self) {
+        self.batch = None;
+    }
+
     /// Detects an HTTP request, which indicates cross-protocol scripting. Warns at most once a minute.
     pub(super) fn detect_http(&mut self, name: &[u8], now_ms: u64) -> bool {
         let is_http = name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:");
@@ -301,12 +305,11 @@ impl Plane {
                 return Some(0);
             }
         };
-        let argument = |span: &Span| if *span == long.place { &long.bytes[..] } else { span.of(input) };
-        let args: Vec<&[u8]> = spans.iter().map(argument).collect();
-        self.clients[at].reading.bytes = input.len() + long.bytes.len();
-        self.effects.long_argument = Some(long.bytes.clone());
+        let (args, buffers) = long.resolve(input, &spans);
+        self.clients[at].reading.bytes = input.len() + long.total();
+        self.stores.arguments = buffers;
         let flow = self.dispatch_alone(at, &args, bump);
-        self.effects.long_argument = None;
+        self.stores.arguments = Default::default();
         if flow != Flow::Gone {
             self.clients[at].reading.bytes = 0;
         }

@@ -93,6 +93,7 @@ use coreslot_command::route::Routes;
 use coreslot_contract::node_state::{NodeState, PausedClients};
 use coreslot_contract::settings::Settings;
 use coreslot_contract::topology::Topology;
+use coreslot_resp::overflow::Overflow;
 use coreslot_resp::{Proto, Reply};
 use coreslot_slot::owner::OwnerMap;
 use coreslot_storage::key::KeyHasher;
@@ -165,6 +166,8 @@ pub struct Plane {
     random: Xoshiro256PlusPlus,
     /// Effects of the command that is being executed.
     effects: Effects,
+    /// Its reply, if that is long.
+    overflow: Overflow,
     /// This turn's replies and driver actions.
     pub output: Output,
     /// This turn's messages to other threads.
@@ -218,6 +221,7 @@ impl Plane {
             throttle: throttle::Throttle::default(),
             random: Xoshiro256PlusPlus::seed_from_u64(options.seed),
             effects: Effects::default(),
+            overflow: Overflow::default(),
             output: Output::default(),
             outbox: Outbox::new(options.core, options.cores),
             access: Access::new(options.common.denial_numbers.clone()),
@@ -291,6 +295,15 @@ impl Plane {
         self.respond(at, |reply| reply.ok())
     }
 
+    /// Shrinks each reused buffer to about `keep` bytes.
+    #[doc(hidden)]
+    pub fn trim_buffers(&mut self, keep: usize) {
+        self.output.replies.bytes.shrink_to(keep);
+        self.output.unwanted = Vec::new();
+        self.input.trim();
+        self.outbox.trim(keep);
+    }
+
     /// Returns the protocol version of client `at`.
     pub fn proto(&self, at: ClientSlot) -> Proto {
         self.clients[at].session.proto
@@ -340,6 +353,7 @@ impl Plane {
         self.update_confirmation_check();
         let (&NodeState { log, replica, waits, .. }, settings) = (&**self.role.state(), &self.settings);
         self.role.configure(settings);
+        self.overflow.replace_limit(client::reply_limit(settings, false, false));
         self.access.configure(settings);
         self.stats.configure(settings, self.now);
         self.memory.clients.configure(settings);

@@ -2,10 +2,13 @@
 //! after the commands that were forwarded before it. The exception is tracking invalidations, which precede everything else in
 //! the turn.
 
-use crate::message::hop::HopBatch;
+use crate::message::hop::{HopBatch, MAX_RETAINED_BYTES};
 use crate::message::{Message, Notice, ThreadId};
 use coreslot_base::gate::Gate;
 use coreslot_base::ids::CoreId;
+
+/// The capacity that all spare batches of a core share, for each kind of buffer.
+const SPARE_BYTES: usize = 2 << 20;
 
 /// The messages and hop batches of the current turn.
 #[derive(Default)]
@@ -20,6 +23,8 @@ pub struct Outbox {
     opened: Vec<CoreId>,
     #[expect(clippy::vec_box, reason = "the boxes are reused")]
     spare: Vec<Box<HopBatch>>,
+    /// One batch's share of `SPARE_BYTES`.
+    keep: usize,
     /// The number of batches sent that have not returned.
     in_flight: usize,
     is_last_short: bool,
@@ -36,12 +41,20 @@ fn new_batch() -> Box<HopBatch> {
 impl Outbox {
     /// Creates the empty outbox of one of `cores` data cores.
     pub fn new(core: CoreId, cores: usize) -> Outbox {
-        Outbox { core, batches: (0..cores).map(|_| None).collect(), ..Outbox::default() }
+        let mut outbox = Outbox { core, ..Outbox::default() };
+        outbox.set_cores(cores);
+        outbox
     }
 
     /// Sets the number of data cores.
     pub fn set_cores(&mut self, cores: usize) {
         self.batches.resize_with(cores, || None);
+        self.keep = MAX_RETAINED_BYTES.min(SPARE_BYTES / (2 * cores.max(1)));
+    }
+
+    /// Drops the spare batches that exceed `room` bytes in total.
+    pub(crate) fn trim(&mut self, mut room: usize) {
+        self.spare.retain(|batch| room.checked_sub(batch.capacity()).inspect(|rest| room = *rest).is_some());
     }
 
     /// Sends all open batches and then `message`, which may depend on the commands in those batches.
@@ -141,7 +154,7 @@ impl Outbox {
     pub fn recycle(&mut self, mut batch: Box<HopBatch>) {
         (self.in_flight, batch.pass) = (self.in_flight - 1, None);
         if self.spare.len() < 2 * self.batches.len() {
-            batch.reset();
+            batch.reset_to(self.keep);
             self.spare.push(batch);
         }
     }

@@ -1,7 +1,11 @@
 //! The output of a turn: replies, and socket operations for the driver (the data core's event loop).
 //!
-//! Each client's replies form one segment of a shared buffer. Long strings are attached by reference. While a client waits for a
+//! Each client's replies form one segment of a shared buffer. Long output is attached by reference. While a client waits for a
 //! reply, such as from another core, its later replies go to its own *reply queue* instead.
+
+mod long;
+
+pub use long::Attachments;
 
 use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
@@ -9,9 +13,8 @@ use crate::client::PendingReply;
 use coreslot_base::hash::HashSet;
 use coreslot_base::ids::ClientRef;
 use coreslot_base::limits;
-use coreslot_base::parcel::{Parcel, interleave};
+
 use coreslot_resp::Reply;
-use std::sync::Arc;
 
 /// How many buffers are kept for the replies that arrive before their turn, and the largest capacity of one.
 const SPARE_BUFFERS: usize = 256;
@@ -62,7 +65,7 @@ pub struct Out {
     pub segments: Vec<Segment>,
     /// The index of the segment being written, which extends to the end of `bytes`.
     open: Option<u32>,
-    /// Long strings that belong to segments but are not copied into `bytes`.
+    /// Long output, which precedes the segments.
     pub attachments: Attachments,
     /// The *spill* buffers, by segment index. Each holds output that has yet to be appended to its segment.
     spills: Vec<Vec<u8>>,
@@ -72,36 +75,6 @@ pub struct Out {
     spare: Vec<Vec<u8>>,
     /// The sizes of the *neutral* replies: those that neither show nor acknowledge a write.
     neutral: Vec<(ClientRef, usize)>,
-}
-
-/// Strings that are sent as part of a reply without being copied. Each is stored with its recipient and its offset in the
-/// recipient's segment.
-#[derive(Default)]
-pub struct Attachments {
-    strings: Vec<(ClientRef, usize, Arc<Vec<u8>>)>,
-    /// Total size of `strings`.
-    bytes: usize,
-}
-
-impl Attachments {
-    /// Returns the size of a client's attachments.
-    #[inline]
-    pub fn bytes_of(&self, client: ClientRef) -> usize {
-        self.strings.iter().filter(|(recipient, ..)| *recipient == client).map(|(.., string)| string.len()).sum()
-    }
-
-    /// Takes a client's attachments and their offsets. `length` is the size of the client's segment, or 0 if the segment was
-    /// discarded.
-    pub fn take(&mut self, client: ClientRef, length: usize) -> impl Iterator<Item = (usize, Parcel)> {
-        let taken = self.strings.extract_if(.., move |(recipient, ..)| *recipient == client);
-        let counted = taken.inspect(|(.., string)| self.bytes -= string.len());
-        counted.filter(move |(_, index, _)| *index <= length).map(|(_, index, string)| (index, string.into()))
-    }
-
-    /// Takes a client's attachments and interleaves them with its segment `bytes`.
-    pub fn take_parts(&mut self, client: ClientRef, bytes: &[u8]) -> Vec<Parcel> {
-        interleave(bytes, self.take(client, bytes.len()))
-    }
 }
 
 impl Out {
@@ -229,25 +202,6 @@ impl Out {
         }
     }
 
-    /// Completes a bulk reply whose header has already been written. Copies `string` only if the client has queued replies.
-    #[cold]
-    pub fn attach(&mut self, client: &mut Client, string: Arc<Vec<u8>>) {
-        if !client.queue.is_empty() {
-            let tail = client.tail();
-            tail.extend_from_slice(&string);
-            return tail.extend_from_slice(b"\r\n");
-        }
-        self.attach_in_place(client, string);
-    }
-
-    /// Attaches `string` after the bulk header that ends the client's segment.
-    pub fn attach_in_place(&mut self, client: &mut Client, string: Arc<Vec<u8>>) {
-        self.open(client);
-        self.attachments.bytes += string.len();
-        self.attachments.strings.push((client.reference, self.length_of(client), string));
-        self.bytes.extend_from_slice(b"\r\n");
-    }
-
     /// Returns the size of a client's replies, including attachments.
     pub fn bytes_of(&self, client: &Client) -> usize {
         self.length_of(client) + self.attachments.bytes_of(client.reference)
@@ -329,6 +283,9 @@ impl Out {
     #[doc(hidden)]
     pub fn is_neutral(&self, segment: &Segment) -> bool {
         let bytes = &self.bytes[segment.start..segment.end];
+        if self.attachments.bytes_of(segment.client) > 0 {
+            return false;
+        }
         self.neutral_bytes(segment.client) == bytes.len()
             || bytes.split_inclusive(|byte| *byte == b'\n').all(|line| line.starts_with(b"-BUSY "))
     }
@@ -374,9 +331,15 @@ impl Out {
             client.queue.pop_front();
             client.front = client.front.wrapping_add(1);
             match client.queue.front_mut() {
+                Some(PendingReply::Ready(bytes))
+                    if bytes.capacity() > SPARE_BYTES || client.backlog.parcels.is_some() =>
+                {
+                    let bytes = std::mem::take(bytes);
+                    self.dequeue_long(client, bytes);
+                }
                 Some(PendingReply::Ready(bytes)) => {
                     self.bytes.append(bytes);
-                    if bytes.capacity() <= SPARE_BYTES && self.spare.len() < SPARE_BUFFERS {
+                    if self.spare.len() < SPARE_BUFFERS {
                         self.spare.push(std::mem::take(bytes));
                     }
                 }

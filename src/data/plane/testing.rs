@@ -425,8 +425,13 @@ impl Node {
                 client.segment = NO_SEGMENT;
                 let connection = Connection { core, client: segment.client };
                 let replies = self.replies.get_mut(&connection).expect("a connection of this node");
-                let parts = out.attachments.take_parts(segment.client, &out.bytes[segment.start..segment.end]);
-                parts.iter().for_each(|part| replies.extend_from_slice(part));
+                let chain = out.attachments.take_chain(segment.client);
+                if chain.is_cut() {
+                    plane.close(segment.client.index);
+                    continue;
+                }
+                replies.extend(chain.into_vec());
+                replies.extend_from_slice(&out.bytes[segment.start..segment.end]);
             }
         }
         for client in std::mem::take(&mut plane.output.closing) {

@@ -5,16 +5,16 @@ use crate::exec::Exec;
 use crate::expiry_args::{Base, Expiry, deadline};
 use coreslot_base::notify::Class;
 use coreslot_base::simulation::Threshold;
-use coreslot_resp::Error;
+use coreslot_resp::{Error, Reply};
 use coreslot_storage::key::Key;
-use coreslot_storage::store::Deadline;
+use coreslot_storage::store::{Deadline, Handle, Store};
 
 /// `GET key`
 pub fn get(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply_value(exec, &exec.key(args[1]))
 }
 
-/// Replies with a key's string, or with null. This must be the command's whole reply.
+/// Replies with a key's string, or with null.
 #[inline(always)]
 pub(super) fn reply_value(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<(), Error> {
     reply_value_if(exec, key, || Ok(())).map(drop)
@@ -35,16 +35,20 @@ fn reply_value_if<T>(
     };
     let Some(value) = store.string(entry) else { return Err(Error::WrongType) };
     let checked = check()?;
+    write_string(&mut exec.reply, store, entry, value);
+    Ok(Some(checked))
+}
+
+/// Writes `value`, which is the string of `entry`. A long one is not copied.
+#[inline(always)]
+pub(super) fn write_string(reply: &mut Reply<'_>, store: &Store, entry: Handle, value: &[u8]) {
     if value.len() >= Threshold::AttachedFrom.get()
-        && exec.may_block
         && let Some(shared) = store.share_string(entry)
     {
-        exec.reply.bulk_head(value.len());
-        exec.effects.attachment = Some(shared);
+        reply.shared_bulk(shared);
     } else {
-        exec.reply.bulk(value);
+        reply.bulk(value);
     }
-    Ok(Some(checked))
 }
 
 /// `GETSET key value`

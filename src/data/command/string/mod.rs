@@ -113,10 +113,8 @@ fn write(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, e
 #[inline]
 fn store(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, event: &'static str) {
     let (db, now) = (exec.db, exec.now);
-    match &exec.effects.long_argument {
-        Some(long) if std::ptr::eq(&long[..], value) => {
-            exec.stores.of(key.slot).set_object(db, key, Object::String(long.clone()), deadline, now)
-        }
+    match exec.stores.arguments.buffer_of(value).cloned() {
+        Some(long) => exec.stores.of(key.slot).set_object(db, key, Object::String(long), deadline, now),
         _ => exec.store(key.slot).set_string(db, key, value, deadline, now),
     };
     exec.changed(1);

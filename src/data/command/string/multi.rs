@@ -36,7 +36,10 @@ fn get_one(exec: &mut Exec<'_>, key: &Key<'_>) {
     let store = exec.stores.of(key.slot);
     match store.find(exec.db, key, exec.now) {
         // A key of another type yields null instead of an error.
-        Some(entry) => exec.reply.bulk_or_null(store.string(entry)),
+        Some(entry) => match store.string(entry) {
+            Some(value) => super::get::write_string(&mut exec.reply, store, entry, value),
+            None => exec.reply.null(),
+        },
         None => {
             exec.reply.null();
             missed(exec, key);

@@ -5,6 +5,7 @@
 //! receives directly into it. No other input arrives for the client until the buffer is returned.
 
 use coreslot_base::limits;
+use coreslot_base::long_arguments::LongArguments;
 use coreslot_resp::parse::{Span, worth_reserving};
 use std::sync::Arc;
 
@@ -17,6 +18,9 @@ pub struct LongArgument {
     lent: usize,
     /// The position of the argument's placeholder in the client's input buffer.
     pub place: Span,
+    /// The command's earlier long arguments, and their total size.
+    earlier: Vec<(Span, Arc<Vec<u8>>)>,
+    earlier_bytes: usize,
 }
 
 impl LongArgument {
@@ -28,9 +32,39 @@ impl LongArgument {
         input.truncate(argument.start - digits - 2);
         input.extend_from_slice(b"0\r\n");
         let place = Span { start: input.len(), len: 0 };
-        let mut long = LongArgument { bytes: Arc::default(), length: argument.len, lent: 0, place };
+        let mut long = LongArgument {
+            bytes: Arc::default(),
+            length: argument.len,
+            lent: 0,
+            place,
+            earlier: Vec::new(),
+            earlier_bytes: 0,
+        };
         input.extend_from_slice(long.fill(initial));
         long
+    }
+
+    /// Takes over from the previous long argument of the same command, which is complete.
+    pub(crate) fn follow(&mut self, previous: LongArgument) {
+        self.earlier_bytes = previous.total();
+        self.earlier = previous.earlier;
+        self.earlier.push((previous.place, previous.bytes));
+    }
+
+    /// Returns the bytes received for all long arguments of the command.
+    pub(crate) fn total(&self) -> usize {
+        self.earlier_bytes + self.received()
+    }
+
+    /// Returns all arguments of the complete command, and the buffers of the long ones.
+    pub(crate) fn resolve<'a>(&'a self, input: &'a [u8], spans: &[Span]) -> (Vec<&'a [u8]>, LongArguments) {
+        let mut long =
+            self.earlier.iter().map(|(place, bytes)| (place, bytes)).chain([(&self.place, &self.bytes)]).peekable();
+        let mut buffers = LongArguments::default();
+        long.clone().for_each(|(_, bytes)| _ = buffers.insert(bytes));
+        let argument =
+            |span: &Span| long.next_if(|(place, _)| *place == span).map_or(span.of(input), |(_, bytes)| bytes);
+        (spans.iter().map(argument).collect(), buffers)
     }
 
     /// Appends as much of `bytes` as the argument still needs, and returns the rest.

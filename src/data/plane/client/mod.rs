@@ -57,7 +57,7 @@ pub struct Client {
     pub session: Session,
     /// Received bytes not yet executed.
     pub input: Vec<u8>,
-    /// A long argument of the first command in `input`, held in its own buffer.
+    /// The long arguments of the first command in `input`, held in their own buffers.
     pub long_argument: Option<Box<LongArgument>>,
     /// Its read state.
     pub reading: Reading,
@@ -204,12 +204,12 @@ impl Client {
 
     /// Recomputes `fast_path`. Call this after any session change that could affect it.
     pub fn refresh_fast_path(&mut self) {
-        self.fast_path = self.session.is_plain() && !self.session.ends.is_proxied;
+        self.fast_path = self.session.is_plain() && !self.session.ends.is_proxied && !self.session.no_evict;
     }
 
     /// Returns the size of the buffered input.
     pub fn input_bytes(&self) -> usize {
-        self.input.len() + self.long_argument.as_ref().map_or(0, |long| long.received())
+        self.input.len() + self.long_argument.as_ref().map_or(0, |long| long.total())
     }
 
     /// Saves unexecuted `bytes` in the input buffer, which must be empty. If they end in an incomplete long argument, that
@@ -224,8 +224,7 @@ impl Client {
         self.begin_long_argument(argument, received);
     }
 
-    /// If `input` ends in an incomplete long argument, moves that argument to its own buffer. Only one argument per command is
-    /// moved.
+    /// If `input` ends in an incomplete long argument, moves that argument to its own buffer.
     pub fn cut_out_long_argument(&mut self) {
         if let Some(argument) = self.find_long_argument() {
             let received = self.input.split_off(argument.start);
@@ -234,12 +233,14 @@ impl Client {
     }
 
     fn find_long_argument(&self) -> Option<Span> {
-        self.parse.large_argument().filter(|_| self.long_argument.is_none() && !self.session.closing)
+        self.parse.large_argument().filter(|_| !self.session.closing)
     }
 
     fn begin_long_argument(&mut self, argument: Span, received: &[u8]) {
-        self.long_argument = Some(Box::new(LongArgument::cut_out(&mut self.input, argument, received)));
-        self.parse = ParseState::default();
+        let mut long = Box::new(LongArgument::cut_out(&mut self.input, argument, received));
+        self.long_argument.take().into_iter().for_each(|previous| long.follow(*previous));
+        self.parse.skip_argument(long.place.start);
+        self.long_argument = Some(long);
     }
 
     /// Returns an upper bound on the completion time (monotonic ns) of the commands that the client has received replies to.
@@ -347,7 +348,7 @@ impl Client {
     pub fn output_bytes(&self) -> usize {
         let queued: usize =
             self.queue.iter().map(|entry| if let PendingReply::Ready(bytes) = entry { bytes.len() } else { 0 }).sum();
-        self.backlog.bytes() + queued + self.withheld_bytes()
+        self.backlog.bytes() + self.backlog.queued_bytes() + queued + self.withheld_bytes()
     }
 
     /// Returns the size of the replies that are withheld until their `ack-policy` is satisfied.
@@ -402,6 +403,17 @@ impl Client {
         over_hard || too_long
     }
 
+    /// Returns the size above which one reply closes this client.
+    pub(crate) fn reply_limit(&self, settings: &Settings) -> usize {
+        reply_limit(settings, self.session.is_listening(), self.session.no_evict)
+    }
+
+    /// Returns that limit, unless it is that of all ordinary clients.
+    #[inline]
+    pub(crate) fn own_reply_limit(&self, settings: &Settings) -> Option<usize> {
+        (!self.fast_path && (self.session.is_listening() || self.session.no_evict)).then(|| self.reply_limit(settings))
+    }
+
     /// Returns whether the client is blocked in WAIT or WAITAOF.
     pub fn waits_for_replicas(&self) -> bool {
         let command = self.session.activity.executing.map(|command| command.spec.full_name());
@@ -446,6 +458,13 @@ impl Client {
     pub fn transaction(&mut self) -> &mut Transaction {
         self.session.multi.as_deref_mut().expect("the client has a transaction")
     }
+}
+
+/// Returns the lower of the hard output limit and `maxmemory-clients`.
+pub(crate) fn reply_limit(settings: &Settings, is_listening: bool, no_evict: bool) -> usize {
+    let class = if is_listening { settings.output_limit_pubsub } else { settings.output_limit_normal };
+    let limits = [class.hard, if no_evict { 0 } else { settings.maxmemory_clients }];
+    limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX) as usize
 }
 
 /// A client's last measured memory usage.

@@ -5,6 +5,7 @@ use crate::request::Command;
 use crate::write_log::Unit;
 use bumpalo::Bump;
 use coreslot_base::ids::{CoreId, Db};
+use coreslot_base::long_arguments::LongArguments;
 use coreslot_command::acl::User;
 use coreslot_command::spec::flag;
 use coreslot_resp::Error;
@@ -62,6 +63,19 @@ impl Transaction {
     /// Queues a command, and merges `flags` into the transaction's flags. Fails if the transaction would exceed `limit` bytes.
     #[inline]
     pub fn push(&mut self, command: &'static Command, args: &[&[u8]], flags: u32, limit: usize) -> Result<(), Error> {
+        self.push_from(command, args, &LongArguments::default(), flags, limit)
+    }
+
+    /// Like `push`, and keeps the arguments that are in `source` by reference.
+    #[inline]
+    pub(crate) fn push_from(
+        &mut self,
+        command: &'static Command,
+        args: &[&[u8]],
+        source: &LongArguments,
+        flags: u32,
+        limit: usize,
+    ) -> Result<(), Error> {
         self.bytes += args.iter().map(|arg| arg.len() + 24).sum::<usize>();
         if self.bytes > limit {
             return Err(Error::new("ERR transaction exceeds client-query-buffer-limit"));
@@ -70,7 +84,7 @@ impl Transaction {
         const PERMISSIVE_FLAGS: u32 = flag::STALE | flag::LOADING;
         let before = if self.commands.is_empty() { PERMISSIVE_FLAGS } else { self.flags };
         self.flags = (before | flags) & !PERMISSIVE_FLAGS | before & flags & PERMISSIVE_FLAGS;
-        self.commands.push(command, args);
+        self.commands.push_from(command, args, source);
         Ok(())
     }
 
@@ -113,6 +127,7 @@ impl WriteChecks {
 #[derive(Default)]
 pub struct Queue {
     bytes: Vec<u8>,
+    long: LongArguments,
     /// Where each argument lies in `bytes`.
     args: Vec<Range<usize>>,
     /// Each command with its range in `args`.
@@ -137,6 +152,14 @@ impl Queue {
 
     /// Adds a command.
     pub fn push(&mut self, command: &'static Command, args: &[&[u8]]) {
+        self.push_from(command, args, &LongArguments::default());
+    }
+
+    pub(crate) fn long_arguments(&self) -> LongArguments {
+        self.long.clone()
+    }
+
+    fn push_from(&mut self, command: &'static Command, args: &[&[u8]], source: &LongArguments) {
         if self.commands.capacity() == 0 {
             // These capacities suffice for most transactions.
             (self.bytes, self.args) = (Vec::with_capacity(512), Vec::with_capacity(32));
@@ -144,15 +167,30 @@ impl Queue {
         }
         self.commands.push_back((command, self.args.len()..self.args.len() + args.len()));
         for arg in args {
-            self.args.push(self.bytes.len()..self.bytes.len() + arg.len());
-            self.bytes.extend_from_slice(arg);
+            let start = self.long.write(&mut self.bytes, arg, source);
+            self.args.push(start..start + arg.len());
         }
     }
 
     /// Takes the first command, with a copy of its arguments.
     pub fn pop<'b>(&mut self, bump: &'b Bump) -> Option<(&'static Command, &'b [&'b [u8]])> {
+        self.pop_sharing(bump.alloc(LongArguments::default()), bump)
+    }
+
+    /// Like `pop`, but borrows the arguments that are in `long`.
+    pub(crate) fn pop_sharing<'b>(
+        &mut self,
+        long: &'b LongArguments,
+        bump: &'b Bump,
+    ) -> Option<(&'static Command, &'b [&'b [u8]])> {
         let (command, args) = self.commands.pop_front()?;
         let spans = &self.args[args];
+        if !self.long.is_empty() {
+            let args = spans.iter().map(|arg| self.long.read(&self.bytes, arg.start, arg.len()));
+            let keep =
+                |arg| long.buffer_of(arg).map_or_else(|| &*bump.alloc_slice_copy(arg), |buffer| buffer.as_slice());
+            return Some((command, bump.alloc_slice_fill_iter(args.map(keep))));
+        }
         let start = spans.first()?.start;
         let text = &*bump.alloc_slice_copy(&self.bytes[start..spans.last()?.end]);
         Some((command, bump.alloc_slice_fill_iter(spans.iter().map(|arg| &text[arg.start - start..arg.end - start]))))
@@ -160,7 +198,9 @@ impl Queue {
 
     /// Returns all commands with their arguments.
     pub fn iter(&self) -> impl Iterator<Item = (&'static Command, impl ExactSizeIterator<Item = &[u8]>)> {
-        let read = |args: Range<usize>| self.args[args].iter().map(|arg| &self.bytes[arg.clone()]);
+        let read = |args: Range<usize>| {
+            self.args[args].iter().map(|arg| self.long.read(&self.bytes, arg.start, arg.end - arg.start))
+        };
         self.commands.iter().map(move |(command, args)| (*command, read(args.clone())))
     }
 }

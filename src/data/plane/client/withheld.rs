@@ -2,6 +2,7 @@
 //! them.
 
 use super::gaps::Gaps;
+use coreslot_base::chain::Chain;
 use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
 use coreslot_resp::frame::first_length;
 use coreslot_resp::{Error, Proto, Reply};
@@ -19,7 +20,7 @@ pub struct Guard {
 /// Replies that are released together.
 #[derive(Default)]
 struct ReplyGroup {
-    bytes: Vec<u8>,
+    bytes: Chain,
     /// The replies that need confirmation: the offset of each in `bytes`, and its guard.
     guards: Vec<(usize, Guard)>,
     /// The ID of the pending confirmation request, or `None` if this group waits only for earlier groups.
@@ -104,7 +105,11 @@ impl Withheld {
 
     /// Appends replies.
     pub fn add(&mut self, bytes: &[u8]) {
-        self.open.bytes.extend_from_slice(bytes);
+        self.open.bytes.extend(bytes);
+    }
+
+    pub(crate) fn add_chain(&mut self, chain: Chain) {
+        self.open.bytes.append(chain);
     }
 
     /// Closes the current group of replies, which must not end in a partial reply. If any of them needs confirmation, calls
@@ -114,16 +119,21 @@ impl Withheld {
             return;
         }
         let ReplyGroup { bytes, mut guards, fence, gaps, .. } = std::mem::take(&mut self.open);
+        let mut read = bytes.reader();
+        let mut reached = 0;
         guards.retain_mut(|(at, guard)| {
-            while bytes.get(*at) == Some(&b'>') {
-                *at += first_length(&bytes[*at..]);
+            *at = reached.max(*at);
+            while let message @ [b'>', ..] = read(*at) {
+                *at += first_length(message);
             }
+            reached = *at;
             if *at >= bytes.len() {
                 // The guarded command is still in flight, so keep the guard for the next group.
                 self.guard(0, *guard);
             }
-            bytes.get(*at).is_some_and(|kind| *kind != b'-')
+            read(*at).first().is_some_and(|kind| *kind != b'-')
         });
+        drop(read);
         let ticket = guards.iter().map(|(_, guard)| guard.policy).reduce(AckPolicy::and).map(request_confirmation);
         self.sealed_bytes += bytes.len();
         self.sealed.push_back(ReplyGroup { bytes, guards, ticket, fence, gaps });
@@ -139,8 +149,10 @@ impl Withheld {
             self.pinned = usize::MAX;
             self.early.clear();
         }
-        let (original, mut next) = (std::mem::take(&mut group.bytes), 0);
-        let mut reply = Reply::new(&mut group.bytes, Proto::Resp2);
+        let original = std::mem::take(&mut group.bytes).into_vec();
+        let mut next = 0;
+        let mut replaced = Vec::new();
+        let mut reply = Reply::new(&mut replaced, Proto::Resp2);
         let mut gaps = group.gaps.iter_mut().peekable();
         for (at, guard) in &group.guards {
             let Some(before) = original.get(next..*at) else { continue };
@@ -154,31 +166,37 @@ impl Withheld {
         }
         gaps.for_each(|gap| *gap = reply.position() + gap.saturating_sub(next));
         reply.raw(&original[next..]);
+        group.bytes = replaced.into();
         self.sealed_bytes = self.sealed_bytes + group.bytes.len() - original.len();
         group.guards.len()
     }
 
     /// Removes and returns the oldest sealed group of replies, unless it still awaits confirmation.
     pub fn release(&mut self) -> Option<Vec<u8>> {
+        self.release_chain().map(Chain::into_vec)
+    }
+
+    pub(crate) fn release_chain(&mut self) -> Option<Chain> {
         let group = self.sealed.pop_front_if(|group| group.ticket.is_none() && group.fence <= self.passed)?;
         self.sealed_bytes -= group.bytes.len();
         let at = self.pinned;
         self.pinned = at.saturating_sub(group.bytes.len());
         let mut messages = Vec::from_iter(group.gaps.iter().map(|gap| (*gap, self.gaps.close())));
-        messages.extend((at <= group.bytes.len()).then(|| (at, std::mem::take(&mut self.early))));
+        messages
+            .extend((at <= group.bytes.len() && !self.early.is_empty()).then(|| (at, std::mem::take(&mut self.early))));
         messages.retain(|(_, message)| !message.is_empty());
-        Some(if messages.is_empty() { group.bytes } else { with_messages(&group.bytes, messages) })
+        Some(if messages.is_empty() { group.bytes } else { with_messages(group.bytes, messages) })
     }
 }
 
-fn with_messages(replies: &[u8], mut messages: Vec<(usize, Vec<u8>)>) -> Vec<u8> {
+fn with_messages(mut replies: Chain, mut messages: Vec<(usize, Vec<u8>)>) -> Chain {
     messages.sort_by_key(|(offset, _)| *offset);
-    let mut bytes = Vec::with_capacity(replies.len());
+    let mut bytes = Chain::default();
     let mut next = 0;
     for (offset, message) in messages {
-        bytes.extend_from_slice(&replies[std::mem::replace(&mut next, offset)..offset]);
-        bytes.extend(message);
+        replies.move_front(offset - std::mem::replace(&mut next, offset), &mut bytes);
+        bytes.extend(&message);
     }
-    bytes.extend_from_slice(&replies[next..]);
+    bytes.append(replies);
     bytes
 }

@@ -256,6 +256,7 @@ fn client_reply(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Don
 
 fn no_evict(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.clients[at].session.no_evict = either(request.args[2], ["on", "off"]).ok_or(Error::Syntax)?;
+    plane.clients[at].refresh_fast_path();
     plane.memory.clients.mark_changed(plane.clients[at].reference);
     plane.ok(at)
 }

@@ -2,9 +2,8 @@
 
 use crate::client::table::Clients;
 use crate::client::{Client, PendingReply};
-use crate::message::hop::HopBatch;
+use crate::message::hop::{HopBatch, take_chain};
 use crate::output::Out;
-use std::sync::Arc;
 
 impl Out {
     /// Delivers the reply to a blocked command.
@@ -25,8 +24,8 @@ impl Out {
 
     /// Delivers a batch's replies, except those of parts. Returns whether it has parts, or one of its clients may be stalled.
     #[inline]
-    pub(super) fn deliver_batch(&mut self, clients: &mut Clients, batch: &HopBatch) -> bool {
-        if !batch.deferred.is_empty() || !batch.attachments.is_empty() || !batch.is_done() || !batch.parts.is_empty() {
+    pub(super) fn deliver_batch(&mut self, clients: &mut Clients, batch: &mut HopBatch) -> bool {
+        if !batch.deferred.is_empty() || !batch.chains.is_empty() || !batch.is_done() || !batch.parts.is_empty() {
             self.deliver_one_by_one(clients, batch);
             return true;
         }
@@ -64,26 +63,18 @@ impl Out {
         is_stalled
     }
 
-    /// Delivers a bulk header and a long string, without a copy if no earlier reply is pending.
-    fn deliver_string(&mut self, client: &mut Client, number: u32, head: &[u8], string: &Arc<Vec<u8>>) {
-        if number != client.front || !matches!(client.queue.front(), Some(PendingReply::Waiting)) {
-            return self.deliver(client, number, &[head, string, b"\r\n"].concat());
-        }
-        self.open(client);
-        self.bytes.extend_from_slice(head);
-        self.attach_in_place(client, string.clone());
-        self.deliver(client, number, b"");
-    }
-
-    fn deliver_one_by_one(&mut self, clients: &mut Clients, batch: &HopBatch) {
+    fn deliver_one_by_one(&mut self, clients: &mut Clients, batch: &mut HopBatch) {
         let (mut start, mut blocked) = (0, batch.deferred.iter().map(|(index, _)| *index).peekable());
         for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
             let reply = &batch.replies[std::mem::replace(&mut start, *end)..*end];
-            match (blocked.next_if_eq(&index), clients.get_mut(entry.client), batch.attachment_of(index)) {
-                _ if entry.is_part() => {}
-                (None, Some(client), Some(string)) => self.deliver_string(client, entry.number, reply, string),
-                (None, Some(client), None) => self.deliver(client, entry.number, reply),
-                _ => {}
+            if blocked.next_if_eq(&index).is_none()
+                && !entry.is_part()
+                && let Some(client) = clients.get_mut(entry.client)
+            {
+                match take_chain(&mut batch.chains, index) {
+                    Some(chain) => self.deliver_chain(client, entry.number, chain),
+                    None => self.deliver(client, entry.number, reply),
+                }
             }
         }
     }

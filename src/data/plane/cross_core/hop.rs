@@ -87,7 +87,8 @@ impl Plane {
         let batch = self.outbox.batch_for(core, self.access.version(), &self.cross_core.gate);
         batch.flags |= command.spec.flags();
         batch.grants.extend(grant);
-        batch.push(entry, request.args);
+        batch.reply_limits.extend(self.clients[at].own_reply_limit(&self.settings).map(|limit| (entry.client, limit)));
+        batch.push_from(entry, request.args, &self.stores.arguments);
         if is_alone {
             (batch.run_as, batch.flags, batch.may_wake) = (run_as, flag::MAY_REPLICATE, may_wake);
             self.outbox.flush_batch(core);
@@ -270,7 +271,9 @@ impl Plane {
     pub(crate) fn run_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, held: &[CoreId], bump: &Bump) {
         debug_assert!(held.is_empty() || held.len() == self.options.cores, "a batch locks all shards or none");
         debug_assert!(batch.share.is_none() || batch.has_begun, "a share begins in the log before its writes");
+        self.stores.arguments = batch.long_arguments.clone();
         self.run_commands::<false>(from, &mut batch, held, bump);
+        self.stores.arguments = Default::default();
         self.stats.count_deferred(&mut self.now);
         batch.steps.mean_ns = self.stats.mean_deferred_ns();
         self.send_back(from, batch);
@@ -285,14 +288,17 @@ impl Plane {
         }
         let (mut spans, mut room, mut few) = (batch.spans.as_slice(), self.cross_core.max_reply_bytes, [&[][..]; 3]);
         let mut parts = 0;
+        let read = |span: &Span| {
+            if PLAIN { span.of(&batch.bytes) } else { batch.long_arguments.read(&batch.bytes, span.start, span.len) }
+        };
         for entry in &batch.commands {
             let own = spans.split_off(..entry.argc as usize).expect("each argument has a span");
             let args: &[&[u8]] = match few.get_mut(..own.len()) {
                 Some(args) => {
-                    args.iter_mut().zip(own).for_each(|(arg, span)| *arg = span.of(&batch.bytes));
+                    args.iter_mut().zip(own).for_each(|(arg, span)| *arg = read(span));
                     args
                 }
-                None => bump.alloc_slice_fill_iter(own.iter().map(|span| span.of(&batch.bytes))),
+                None => bump.alloc_slice_fill_iter(own.iter().map(read)),
             };
             let command = self.registry.by_id(entry.command);
             if self.replication.log.is_on() {
@@ -302,26 +308,42 @@ impl Plane {
             if batch.round.is_some() && held.is_empty() {
                 self.push.publisher.set_position(batch.position_of(entry));
             }
+            let modes = if PLAIN {
+                Modes::default()
+            } else {
+                Modes::of_hop(entry, batch.reply_limits.get(&entry.client).copied())
+            };
             if !PLAIN && entry.is_part() {
                 let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
                 let (position, has_share, replies) =
                     (batch.position_of(entry), batch.share.is_some(), &mut batch.replies);
-                PartRun { plane: self, entry, origin, position, has_share, replies, bump }.run(
-                    &mut batch.parts[parts],
-                    &mut batch.steps,
-                    args,
-                );
+                let run = PartRun {
+                    plane: self,
+                    entry,
+                    origin,
+                    position,
+                    has_share,
+                    modes,
+                    start: replies.len(),
+                    replies,
+                    long: None,
+                    bump,
+                };
+                if let Some(reply) = run.run(&mut batch.parts[parts], &mut batch.steps, args) {
+                    room = room.saturating_sub(reply.len());
+                    batch.chains.push((batch.ends.len(), *reply));
+                }
                 parts += 1;
             } else if let Some(Executed { cost: Some(cost), .. }) =
-                self.execute_hop::<PLAIN>(from, entry, command, args, &mut batch.replies, bump)
+                self.execute_hop(from, entry, (command, args), modes, &mut batch.replies, bump)
             {
                 batch.is_special = true;
                 batch
                     .slow
                     .extend(self.stats.is_slow(cost.microseconds).then_some((batch.ends.len(), cost.microseconds)));
-                if let Some(string) = self.effects.attachment.take() {
-                    room = room.saturating_sub(string.len());
-                    batch.attachments.push((batch.ends.len(), string));
+                if !self.overflow.is_empty() {
+                    room = room.saturating_sub(self.overflow.len());
+                    batch.chains.push((batch.ends.len(), self.overflow.take()));
                 }
             }
             batch.ends.push(batch.replies.len());
@@ -391,12 +413,12 @@ impl Plane {
     }
 
     #[inline(always)]
-    fn execute_hop<const PLAIN: bool>(
+    fn execute_hop(
         &mut self,
         from: ThreadId,
         entry: &HopCommand,
-        command: &'static Command,
-        args: &[&[u8]],
+        (command, args): (&'static Command, &[&[u8]]),
+        modes: Modes,
         replies: &mut Vec<u8>,
         bump: &Bump,
     ) -> Option<Executed> {
@@ -417,7 +439,7 @@ impl Plane {
             proto: entry.proto,
             client: Some((CoreId(from.0 as u8), &entry.client)),
             path: Path::Forwarded { may_block: true },
-            modes: if PLAIN { Modes::default() } else { Modes::of_hop(entry) },
+            modes,
             bump,
         };
         Some(self.execute_into(&call, replies))
@@ -445,11 +467,11 @@ impl Plane {
     /// Delivers the replies of a returned batch, and resends any unexecuted commands.
     #[inline(never)]
     fn deliver_replies(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.attachments.is_empty();
+        let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.chains.is_empty();
         if !batch.slow.is_empty() || is_large || !batch.calls.is_empty() {
             self.log_hops(&batch, bump);
         }
-        if self.output.replies.deliver_batch(&mut self.clients, &batch) {
+        if self.output.replies.deliver_batch(&mut self.clients, &mut batch) {
             if !batch.parts.is_empty() {
                 split::collect(self, &mut batch, bump);
             }
@@ -487,10 +509,11 @@ impl Plane {
         batch.calls.iter().for_each(|call| self.log_call_of(Some(batch.commands[0].client), call));
         let (mut rest, mut start) = (batch.args(bump), 0);
         let mut slow = batch.slow.iter().peekable();
+        let mut chains = batch.chains.iter().peekable();
         for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
             let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
             let (slow, bytes) = (slow.next_if(|(slow, _)| *slow == index), end - std::mem::replace(&mut start, *end));
-            let bytes = bytes + batch.attachment_of(index).map_or(0, |string| string.len() + 2);
+            let bytes = bytes + chains.next_if(|(long, _)| *long == index).map_or(0, |(_, chain)| chain.len());
             let (client, call) = (self.clients.get(entry.client), (self.registry.by_id(entry.command), args));
             slow.into_iter().for_each(|(_, took)| self.stats.log_if_slow(client, call, *took, self.now));
             self.stats.log_if_large(client.filter(|_| !entry.is_part()), call, bytes, self.now);

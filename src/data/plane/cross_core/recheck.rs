@@ -15,6 +15,7 @@ pub(super) fn admit_batch(plane: &mut Plane, mut batch: Box<HopBatch>, bump: &Bu
     (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share.clone(), batch.stamp);
     (allowed.has_begun, allowed.may_wake, allowed.is_special) = (batch.has_begun, batch.may_wake, true);
     (allowed.shares_time, allowed.steps) = (batch.shares_time, std::mem::take(&mut batch.steps));
+    allowed.reply_limits = std::mem::take(&mut batch.reply_limits);
     let (mut parts, mut rest) = (std::mem::take(&mut batch.parts).into_iter(), batch.args(bump));
     for entry in &batch.commands {
         let (at, args) = (entry.client.index, rest.split_off(..entry.argc as usize).unwrap_or_default());
@@ -24,13 +25,13 @@ pub(super) fn admit_batch(plane: &mut Plane, mut batch: Box<HopBatch>, bump: &Bu
                 .calls(&allowed.steps.list, args)
                 .try_for_each(|(step, args)| admit(plane, entry, step.command, args, bump));
             admitted.unwrap_or_else(|error| part.refuse(error));
-            allowed.push(*entry, args);
+            allowed.push_from(*entry, args, &batch.long_arguments);
             allowed.parts.push(part);
             continue;
         }
         match admit(plane, entry, entry.command, args, bump) {
             Ok(()) => {
-                allowed.push(*entry, args);
+                allowed.push_from(*entry, args, &batch.long_arguments);
                 allowed.grants.extend(plane.acl_grant_if_blocking(entry));
                 if matches!(plane.registry.by_id(entry.command).run, Run::Script) {
                     allowed.run_as = plane.clients[at].run_as(plane.now.unix_ms);

@@ -19,6 +19,7 @@ use arrayvec::ArrayVec;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientSlot, CoreId, Db};
 use coreslot_base::limits;
+use coreslot_base::long_arguments::LongArguments;
 use coreslot_base::number::parse_i64;
 use coreslot_base::simulation::RarePath;
 use coreslot_command::spec::flag;
@@ -179,7 +180,9 @@ impl Plane {
     pub(crate) fn queue_command(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let limit = self.settings.client_query_buffer_limit as usize;
         let flags = self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command);
-        if let Err(error) = self.clients[at].transaction().push(command, request.args, flags, limit) {
+        if let Err(error) =
+            self.clients[at].transaction().push_from(command, request.args, &self.stores.arguments, flags, limit)
+        {
             return self.refuse(at, request, error);
         }
         self.reply(at).simple("QUEUED");
@@ -326,7 +329,10 @@ impl Plane {
             },
             "a transaction continues with its shards locked"
         );
-        let flow = self.execute_transaction(at, began_ms, bump);
+        let long = self.clients[at].transaction().commands.long_arguments();
+        self.stores.arguments = long.clone();
+        let flow = self.execute_transaction(at, began_ms, &long, bump);
+        self.stores.arguments = LongArguments::default();
         self.now.unix_ms = self.stats.unix_time_at(self.now.mono_ns, before);
         let unit = self.replication.log.suspend();
         if let Some(transaction) = &mut self.clients[at].session.multi {
@@ -348,9 +354,11 @@ impl Plane {
     }
 
     /// Executes queued commands until one has to wait. Consecutive `quick` commands are timed together, as in a pipeline.
-    fn execute_transaction(&mut self, at: ClientSlot, began_ms: u64, bump: &Bump) -> Flow {
+    fn execute_transaction(&mut self, at: ClientSlot, began_ms: u64, long: &LongArguments, bump: &Bump) -> Flow {
         let mut untimed = ArrayVec::<Request<'_>, MAX_TIMED_TOGETHER>::new();
-        while let Some((command, args)) = self.clients[at].session.multi.as_mut().and_then(|it| it.commands.pop(bump)) {
+        while let Some((command, args)) =
+            self.clients[at].session.multi.as_mut().and_then(|it| it.commands.pop_sharing(long, bump))
+        {
             let is_alone = !matches!(command.run, Run::Keyed(_)) && (self.stats.times_each_command() || !command.quick);
             if is_alone || untimed.is_full() {
                 self.record_time(at, &untimed);
@@ -384,6 +392,7 @@ impl Plane {
                 Run::Session(handler) | Run::Node(handler) => self.session(at, &request, *handler),
             };
             untimed.push(request);
+            self.bound_output(at);
             if is_alone || flow == Flow::Wait {
                 self.record_time(at, &untimed);
                 untimed.clear();

@@ -51,6 +51,11 @@ pub(crate) enum Path<'c> {
 
 impl Path<'_> {
     #[inline(always)]
+    pub(super) fn may_overflow(self) -> bool {
+        matches!(self, Path::Local { .. } | Path::Forwarded { .. } | Path::Step)
+    }
+
+    #[inline(always)]
     pub(super) fn may_block(self) -> bool {
         matches!(self, Path::Local { may_block: true } | Path::Forwarded { may_block: true } | Path::Woken)
     }
@@ -65,12 +70,14 @@ pub(crate) struct Modes {
     pub no_touch: bool,
     /// CLIENT IMPORT-SOURCE.
     pub sees_expired: bool,
+    /// The size above which the reply is cut, unless it is that of all ordinary clients.
+    pub reply_limit: Option<usize>,
 }
 
 impl Modes {
     #[inline(always)]
-    pub fn of_hop(entry: &HopCommand) -> Modes {
-        Modes { tracks: entry.tracks, no_touch: entry.slot_access.no_touch, sees_expired: false }
+    pub fn of_hop(entry: &HopCommand, reply_limit: Option<usize>) -> Modes {
+        Modes { tracks: entry.tracks, no_touch: entry.slot_access.no_touch, sees_expired: false, reply_limit }
     }
 }
 
@@ -80,7 +87,7 @@ pub(crate) struct Executed {
     pub outcome: Outcome,
     /// Whether invalidations or keyspace events may be waiting for delivery.
     pub has_notices: bool,
-    /// Set if it was timed alone. Only then can it have an attachment, or belong in a command log.
+    /// Set if it was timed alone. Only then can a whole command have overflowed, or belong in a command log.
     pub cost: Option<Cost>,
     /// The error of a command from a stream.
     pub error: Option<Box<Error>>,

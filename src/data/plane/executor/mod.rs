@@ -24,6 +24,7 @@ use crate::{Now, PlaneOptions};
 use coreslot_command::exec::{Effects, Exec, Handler};
 use coreslot_command::spec::flag;
 use coreslot_contract::settings::Settings;
+use coreslot_resp::overflow::Overflow;
 use coreslot_resp::{Error, Reply};
 use coreslot_storage::key::Key;
 use coreslot_storage::store::Stores;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 pub(crate) struct Executor<'p> {
     pub stores: &'p mut Stores,
     pub effects: &'p mut Effects,
+    pub overflow: &'p mut Overflow,
     pub log: &'p mut Log,
     pub local_ttls: &'p mut LocalTtls,
     /// Whether the command, or its script, comes from a stream.
@@ -49,15 +51,17 @@ pub(crate) struct Executor<'p> {
 }
 
 impl Executor<'_> {
-    /// Runs a command, and appends its reply to `out`.
+    /// Runs a command, and appends its reply to `out`. A long reply is left in `overflow` instead, if its path allows that.
     #[inline(always)]
     pub fn run(mut self, call: &Call<'_>, out: &mut Vec<u8>) -> Executed {
         let Call { command, args, path, .. } = *call;
         let began_ns = self.start_timer(call);
         let start = out.len();
         let mut executed = Executed { outcome: Outcome::Done, has_notices: false, cost: None, error: None };
+        let usual_limit = call.modes.reply_limit.map(|limit| self.overflow.replace_limit(limit));
         if let Err(error) = self.call_handler(call, out) {
             out.truncate(start);
+            self.overflow.take();
             Reply::new(out, call.proto).error(&error);
             executed.outcome = Outcome::Failed;
             match path {
@@ -67,17 +71,22 @@ impl Executor<'_> {
             }
         }
         executed.has_notices = self.record_effects(call);
-        let reply_bytes = out.len() - start;
+        let mut reply_bytes = out.len() - start;
+        let has_overflowed = path.may_overflow() && !self.overflow.is_empty();
+        if has_overflowed {
+            self.overflow.flush(out, start);
+            reply_bytes = self.overflow.len();
+        }
+        if let Some(limit) = usual_limit {
+            self.overflow.replace_limit(limit);
+        }
         if let Path::Stream { is_step: true, .. } = path {
             self.stats.defer(command.id(), Outcome::Not);
         } else if let Path::Step = path {
             began_ns.into_iter().for_each(|began_ns| self.stats.note_cost(command, args, began_ns, reply_bytes));
         } else if path.may_block() && self.effects.block.is_some() {
             executed.outcome = Outcome::Blocked;
-        } else if began_ns.is_some()
-            || self.stats.is_long(reply_bytes)
-            || path.may_block() && self.effects.attachment.is_some()
-        {
+        } else if began_ns.is_some() || self.stats.is_long(reply_bytes) || has_overflowed {
             executed.cost = Some(self.measure((command, args), call.key, path, executed.outcome, reply_bytes));
         } else {
             self.stats.defer(command.id(), executed.outcome);
@@ -91,6 +100,7 @@ impl Executor<'_> {
         let Executor {
             stores,
             effects,
+            overflow,
             log,
             local_ttls,
             applying,
@@ -107,6 +117,7 @@ impl Executor<'_> {
         Executor {
             stores,
             effects,
+            overflow,
             log,
             local_ttls,
             applying,
@@ -145,9 +156,8 @@ impl Executor<'_> {
         key: Option<&Key<'_>>,
         path: Path<'_>,
         outcome: Outcome,
-        written: usize,
+        reply_bytes: usize,
     ) -> Cost {
-        let reply_bytes = written + self.effects.attachment.as_ref().map_or(0, |string| string.len() + 2);
         let began_ns = self.now.mono_ns;
         let elapsed = self.stats.count_alone(command.id(), outcome, self.now);
         if self.stats.times_each_command() && !matches!(path, Path::Script { .. } | Path::Stream { .. }) {
@@ -167,7 +177,11 @@ impl Executor<'_> {
             stores: self.stores,
             db: call.db,
             now: call.now,
-            reply: Reply::new(out, call.proto),
+            reply: if call.path.may_overflow() {
+                Reply::with_overflow(out, call.proto, self.overflow)
+            } else {
+                Reply::new(out, call.proto)
+            },
             settings: self.settings,
             hasher: self.options.hasher,
             effects: self.effects,

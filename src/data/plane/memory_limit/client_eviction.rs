@@ -142,9 +142,7 @@ impl Plane {
             if largest_elsewhere(&self.memory.usage) > Some((class(bytes), self.core())) {
                 break;
             }
-            log::info!("Evicting client: {}", self.clients[at].describe_for_log(self.now.unix_ms));
-            self.stats.counters.evicted_clients += 1;
-            self.close(at);
+            self.evict_client(at);
         }
         if self.memory.clients.total() + others.clients > limit
             && let Some(first @ (1.., core)) = largest_elsewhere(&self.memory.usage)

@@ -3,9 +3,11 @@
 use crate::message::part::{Part, Step, Steps};
 use crate::message::push::{Listeners, RoundId, RoundPosition};
 use bumpalo::Bump;
+use coreslot_base::chain::Chain;
 use coreslot_base::hash::HashMap;
 use coreslot_base::ids::{ClientRef, CoreId, Db};
 use coreslot_base::limits;
+use coreslot_base::long_arguments::LongArguments;
 use coreslot_command::acl::User;
 use coreslot_command::exec::TimeoutReply;
 use coreslot_command::route::SlotAccess;
@@ -15,11 +17,11 @@ use coreslot_resp::parse::Span;
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
 use coreslot_storage::waiter::Grant;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 /// The capacity that each buffer of a batch keeps for reuse.
-const MAX_RETAINED_BYTES: usize = 256 * 1024;
+pub(crate) const MAX_RETAINED_BYTES: usize = 256 * 1024;
 
 /// One command of a batch.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +66,8 @@ pub struct HopBatch {
     pub commands: Vec<HopCommand>,
     /// Argument data.
     pub(crate) bytes: Vec<u8>,
-    /// Argument ranges in `bytes`.
+    pub(crate) long_arguments: LongArguments,
+    /// Argument ranges in `bytes` or `long_arguments`.
     pub(crate) spans: Vec<Span>,
     /// The concatenated replies.
     pub replies: Vec<u8>,
@@ -78,7 +81,12 @@ pub struct HopBatch {
     pub grants: HashMap<ClientRef, Grant>,
     /// The commands that blocked, by index.
     pub deferred: Vec<(usize, Waiting)>,
-    /// Long bulk string replies, each with its command's index. `replies` contains only their RESP headers.
+    /// The long replies, by index. They take no room in `replies`.
+    pub(crate) chains: Vec<(usize, Chain)>,
+    /// The reply limits that differ from that of ordinary clients.
+    pub(crate) reply_limits: BTreeMap<ClientRef, usize>,
+    /// Always empty.
+    #[deprecated = "long replies are attached whole"]
     pub attachments: Vec<(usize, Arc<Vec<u8>>)>,
     /// Whether this batch has already returned to its sender once, and now holds only the commands that have not run.
     pub(crate) is_remainder: bool,
@@ -116,16 +124,21 @@ impl HopBatch {
     /// Adds a command.
     #[inline]
     pub fn push(&mut self, command: HopCommand, args: &[&[u8]]) {
-        self.push_args(args);
+        self.push_from(command, args, &LongArguments::default());
+    }
+
+    /// Like `push`, and keeps the arguments that are in `source` by reference.
+    #[inline]
+    pub(crate) fn push_from(&mut self, command: HopCommand, args: &[&[u8]], source: &LongArguments) {
+        self.push_args(args, source);
         self.commands.push(command);
         self.is_special = true;
     }
 
     #[inline]
-    pub(crate) fn push_args(&mut self, args: &[&[u8]]) {
+    pub(crate) fn push_args(&mut self, args: &[&[u8]], source: &LongArguments) {
         for arg in args {
-            self.spans.push(Span { start: self.bytes.len(), len: arg.len() });
-            self.bytes.extend_from_slice(arg);
+            self.spans.push(Span { start: self.long_arguments.write(&mut self.bytes, arg, source), len: arg.len() });
         }
     }
 
@@ -156,7 +169,9 @@ impl HopBatch {
 
     /// Returns the arguments of all commands, in order.
     pub fn args<'a>(&'a self, bump: &'a Bump) -> &'a [&'a [u8]] {
-        bump.alloc_slice_fill_iter(self.spans.iter().map(|span| span.of(&self.bytes)))
+        bump.alloc_slice_fill_iter(
+            self.spans.iter().map(|span| self.long_arguments.read(&self.bytes, span.start, span.len)),
+        )
     }
 
     /// Returns the key by which a command was routed.
@@ -167,30 +182,39 @@ impl HopBatch {
     /// Clears the batch for reuse, retaining bounded capacity.
     #[inline(always)]
     pub fn reset(&mut self) {
+        self.reset_to(MAX_RETAINED_BYTES);
+    }
+
+    #[inline(always)]
+    pub(crate) fn reset_to(&mut self, keep: usize) {
         self.commands.clear();
         self.bytes.clear();
         self.spans.clear();
         self.replies.clear();
         self.ends.clear();
         (self.flags, self.round, self.stamp, self.has_begun) = (0, None, None, false);
-        if self.is_special || self.bytes.capacity().max(self.replies.capacity()) > MAX_RETAINED_BYTES {
-            self.reset_rare_fields();
+        if self.is_special || self.bytes.capacity().max(self.replies.capacity()) > keep {
+            self.reset_rare_fields(keep);
         }
     }
 
     #[inline(never)]
-    fn reset_rare_fields(&mut self) {
+    fn reset_rare_fields(&mut self, keep: usize) {
         self.clear_replies();
-        self.bytes.shrink_to(MAX_RETAINED_BYTES);
-        self.replies.shrink_to(MAX_RETAINED_BYTES);
-        self.spans.shrink_to(MAX_RETAINED_BYTES / size_of::<Span>());
-        self.parts.shrink_to(MAX_RETAINED_BYTES / size_of::<Part>());
-        if self.steps.list.capacity() > MAX_RETAINED_BYTES / size_of::<Step>() {
+        self.bytes.shrink_to(keep);
+        self.replies.shrink_to(keep);
+        self.spans.shrink_to(keep / size_of::<Span>());
+        self.parts.shrink_to(keep / size_of::<Part>());
+        if self.steps.list.capacity() > keep / size_of::<Step>() {
             self.steps = Steps::default();
         }
         self.steps.list.clear();
         self.steps.replied.clear();
         self.grants.clear();
+        self.long_arguments = LongArguments::default();
+        if !self.reply_limits.is_empty() {
+            self.reply_limits.clear();
+        }
         (self.run_as, self.share) = (None, None);
         (self.is_remainder, self.is_special, self.may_wake) = (false, false, false);
     }
@@ -237,16 +261,28 @@ impl HopBatch {
         self.replies.clear();
         self.ends.clear();
         self.deferred.clear();
-        self.attachments.clear();
+        self.chains.clear();
         self.slow.clear();
         self.calls.clear();
     }
 
-    /// Returns the long string that completes the reply to command number `index`.
-    pub(crate) fn attachment_of(&self, index: usize) -> Option<&Arc<Vec<u8>>> {
-        let position = self.attachments.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-        Some(&self.attachments[position].1)
+    /// Returns the capacity of the buffers that grow with the commands.
+    pub(crate) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+            + self.replies.capacity()
+            + self.commands.capacity() * size_of::<HopCommand>()
+            + self.spans.capacity() * size_of::<Span>()
+            + self.steps.list.capacity() * size_of::<Step>()
+            + self.parts.capacity() * size_of::<Part>()
+            + self.chains.capacity() * size_of::<Chain>()
     }
+}
+
+/// Takes the long reply of command number `index`, if it has one.
+#[inline]
+pub(crate) fn take_chain(chains: &mut [(usize, Chain)], index: usize) -> Option<Chain> {
+    let position = chains.binary_search_by_key(&index, |(index, _)| *index).ok()?;
+    Some(std::mem::take(&mut chains[position].1))
 }
 
 /// A command that a forwarded script has called.

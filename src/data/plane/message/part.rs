@@ -3,7 +3,7 @@
 //! Moving cache lines between cores is most of a part's cost, so the types are small, and the owner rarely writes them.
 
 use coreslot_base::ids::Db;
-use coreslot_mesh::shared_stats::Verdict;
+use coreslot_mesh::shared_stats::{Counts, Verdict};
 use coreslot_resp::Error;
 use coreslot_slot::Slot;
 use std::collections::BTreeSet;
@@ -32,6 +32,10 @@ pub(crate) struct Part {
     /// The combined flags of those steps.
     pub flags: u32,
     pub is_transaction: bool,
+    /// Whether the client gets the reply of each step.
+    pub returns_steps: bool,
+    /// The bytes of all parts' long replies, if those have a limit.
+    pub replied: Option<Counts>,
     /// For a write with several parts: whether they all run, and the time from which their TTLs count.
     pub verdict: Option<Verdict>,
     /// Where the sender collects the replies, if there are several parts.

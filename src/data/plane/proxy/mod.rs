@@ -29,6 +29,7 @@ use crate::client::table::Clients;
 use crate::message::stats::ProxyStats;
 use crate::output::Out;
 use crate::push::invalidation::Keys;
+use coreslot_base::chain::chunk_size;
 use coreslot_base::ids::{ClientRef, ClientSlot};
 use coreslot_command::route::Routes;
 use coreslot_contract::settings::ProxySettings;
@@ -137,6 +138,9 @@ impl Relay<'_> {
     }
 
     fn deliver(&mut self, to: ClientRef, number: u32, reply: &[u8]) {
+        if reply.len() > chunk_size() {
+            return self.out.deliver_chain(&mut self.clients[to.index], number, reply.to_vec().into());
+        }
         self.out.deliver(&mut self.clients[to.index], number, reply);
     }
 }

@@ -9,6 +9,8 @@ use coreslot_base::glob::{self, Case};
 use coreslot_base::heap;
 use coreslot_base::ids::{ClientSlot, CoreId};
 use coreslot_base::limits;
+use coreslot_base::parcel::Parcel;
+use coreslot_base::simulation::Threshold;
 use coreslot_contract::publications::Published;
 use coreslot_resp::{Error, Proto, Reply};
 use std::collections::{BTreeSet, HashMap};
@@ -38,17 +40,26 @@ fn confirm(client: &mut Client, out: &mut Out, (kind, verb): (Kind, &str), name:
 
 /// Sends a message to `subscribers`, encoding it once per protocol version. Returns the number of subscribers.
 fn broadcast(subscribers: &BTreeSet<ClientSlot>, clients: &mut Clients, out: &mut Out, parts: &[&[u8]]) -> usize {
-    let mut encoded = [Vec::new(), Vec::new()];
+    let size: usize = parts.iter().map(|part| part.len() + 32).sum();
+    let encode = |proto| {
+        let mut bytes = Vec::with_capacity(size);
+        let mut reply = Reply::new(&mut bytes, proto);
+        reply.push(parts.len());
+        parts.iter().for_each(|part| reply.bulk(part));
+        bytes
+    };
+    let is_shared = size >= Threshold::AttachedFrom.get()
+        || size >= limits::SHARED_FROM && out.size() + size * subscribers.len() > Threshold::FlushOutput.get();
+    let mut copied = [None, None];
+    let mut shared = [None, None];
     for at in subscribers {
         let client = &mut clients[*at];
-        let bytes = &mut encoded[usize::from(client.session.proto == Proto::Resp3)];
-        if bytes.is_empty() {
-            bytes.reserve(parts.iter().map(|part| part.len() + 32).sum());
-            let mut reply = Reply::new(bytes, client.session.proto);
-            reply.push(parts.len());
-            parts.iter().for_each(|part| reply.bulk(part));
+        let proto = client.session.proto;
+        let index = usize::from(proto == Proto::Resp3);
+        match is_shared {
+            true => out.share_message(client, shared[index].get_or_insert_with(|| Parcel::from(encode(proto)))),
+            false => out.push_message(client, copied[index].get_or_insert_with(|| encode(proto))),
         }
-        out.push_message(client, bytes);
     }
     subscribers.len()
 }

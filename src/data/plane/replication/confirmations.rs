@@ -17,6 +17,7 @@ use crate::client::withheld::Guard;
 use crate::client::{Client, NO_SEGMENT, PendingReply};
 use crate::message::stats::AckStats;
 use crate::output::Out;
+use coreslot_base::chain::chunk_size;
 use coreslot_base::hash::HashMap;
 use coreslot_base::ids::ClientRef;
 use coreslot_base::simulation::RarePath;
@@ -133,9 +134,13 @@ impl Confirmations {
                 false => withheld.seal(|policy| self.ticket_for(reference, policy, kind, earlier, now_ns)),
             }
             withheld.pass_fence(self.passed);
-            while let Some(bytes) = withheld.release() {
-                out.open(client);
-                out.bytes.extend_from_slice(&bytes);
+            while let Some(replies) = withheld.release_chain() {
+                if replies.front().len() == replies.len() && replies.len() <= chunk_size() {
+                    out.open(client);
+                    out.bytes.extend_from_slice(replies.front());
+                } else {
+                    out.append_ahead(client, replies);
+                }
             }
             client.withheld = Some(withheld).filter(|withheld| !withheld.is_empty());
             client.hops.flags.moves_keys &= client.withheld.is_some() || !client.queue.is_empty();
@@ -174,13 +179,10 @@ impl Confirmations {
         out.segments.retain(|segment| {
             if let Some(client) = clients.get_mut(segment.client) {
                 if let Some(withheld) = &mut client.withheld {
-                    let bytes = &out.bytes[segment.start..segment.end];
-                    match out.attachments.bytes_of(segment.client) {
-                        0 => withheld.add(bytes),
-                        _ => {
-                            out.attachments.take_parts(segment.client, bytes).iter().for_each(|part| withheld.add(part))
-                        }
+                    if out.attachments.bytes_of(segment.client) > 0 {
+                        withheld.add_chain(out.attachments.take_chain(segment.client));
                     }
+                    withheld.add(&out.bytes[segment.start..segment.end]);
                     (client.segment, client.answered_ns) = (NO_SEGMENT, u64::MAX);
                     self.due.push(segment.client);
                     return false;
@@ -225,6 +227,7 @@ pub fn unguard(client: &mut Client) {
 pub fn discard(client: &Client, out: &mut Out) {
     if client.withheld.is_some() {
         out.close();
+        out.attachments.take_chain(client.reference);
         out.segments.get_mut(client.segment as usize).into_iter().for_each(|segment| segment.end = segment.start);
     }
 }

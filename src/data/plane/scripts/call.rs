@@ -130,6 +130,7 @@ impl Plane {
             path: Path::Script { declared: tracked.as_deref().unwrap_or_default(), is_undone },
             modes: Modes {
                 tracks: tracked.is_some(),
+                reply_limit: None,
                 no_touch: job.slot_access.no_touch,
                 sees_expired: job.caller.client().is_some_and(|client| self.is_import_source(client.index)),
             },

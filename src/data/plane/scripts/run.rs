@@ -28,6 +28,7 @@ use crate::shard_lock::Purpose;
 use crate::stats::Stats;
 use crate::write_log::Unit;
 use bumpalo::Bump;
+use coreslot_base::chain::chunk_size;
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
 use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
@@ -105,7 +106,7 @@ impl Plane {
         request.outcome.set(Outcome::Done);
         let began = self.now;
         let call = Call { caller, args: request.args, command, db, proto, slot_access, run_as, shards, debugging };
-        let (reply, failed) = match self.begin_script(call) {
+        let (mut reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.reply, ended.failed),
             Ok(None) => {
                 // The script has suspended. `finish_script` will add it to the command statistics.
@@ -125,7 +126,7 @@ impl Plane {
         if self.stats.is_notable(reply.len()) {
             self.stats.note_reply(self.clients.at(at), request, reply.len(), began);
         }
-        self.reply(at).raw(&reply);
+        self.write_script_reply(at, &mut reply);
         if !failed {
             self.scripts.runtime.engine().recycle(reply);
         }
@@ -153,7 +154,7 @@ impl Plane {
             if self.role.state().loading { Err(Error::Loading) } else { self.admit_hop(&entry, command, args) };
         if let Err(error) = admitted {
             let reply = self.stats.rejection(entry.command, &error);
-            self.return_script_batch(from, batch, &reply);
+            self.return_script_batch(from, batch, reply);
             return Flow::Done;
         }
         self.read_clocks();
@@ -172,13 +173,26 @@ impl Plane {
         self.stats.sampler.spend(self.now.mono_ns.saturating_sub(began), || Some(entry.slot));
         self.serve_ready(bump);
         if let Caller::Batch(from, batch) = caller {
-            self.return_script_batch(from, batch, &reply);
+            self.return_script_batch(from, batch, reply);
         }
         Flow::Done
     }
 
-    fn return_script_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, reply: &[u8]) {
-        batch.replies.extend_from_slice(reply);
+    #[inline]
+    fn write_script_reply(&mut self, at: ClientSlot, reply: &mut Vec<u8>) {
+        if reply.len() > chunk_size() {
+            self.output.replies.append_reply(&mut self.clients[at], std::mem::take(reply).into());
+        } else {
+            self.reply(at).raw(reply);
+        }
+    }
+
+    fn return_script_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, reply: Vec<u8>) {
+        if reply.len() > chunk_size() {
+            batch.chains.push((0, reply.into()));
+        } else {
+            batch.replies.extend(reply);
+        }
         batch.ends.push(batch.replies.len());
         self.send_back(from, batch);
     }
@@ -427,7 +441,7 @@ impl Plane {
 
     /// Completes a script that was suspended.
     pub(crate) fn finish_script(&mut self, ended: Ended, bump: &Bump) {
-        let Ended { mut job, reply, failed } = ended;
+        let Ended { mut job, mut reply, failed } = ended;
         if self.stores.restore(&mut job.stores) {
             self.sync_store();
         }
@@ -465,9 +479,9 @@ impl Plane {
             return;
         }
         match job.caller {
-            Caller::Batch(from, batch) => self.return_script_batch(from, batch, &reply),
+            Caller::Batch(from, batch) => self.return_script_batch(from, batch, reply),
             Caller::Client(client) if self.clients.get(client).is_some() => {
-                self.reply(client.index).raw(&reply);
+                self.write_script_reply(client.index, &mut reply);
                 if job.session.is_some() {
                     self.close_after_reply(client.index);
                 }

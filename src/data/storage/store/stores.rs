@@ -3,6 +3,7 @@
 use super::{Removed, Store};
 use crate::key::Key;
 use coreslot_base::ids::{CoreId, Db};
+use coreslot_base::long_arguments::LongArguments;
 use coreslot_slot::Slot;
 use coreslot_slot::owner::OwnerMap;
 
@@ -16,6 +17,9 @@ pub struct Stores {
     locked: usize,
     /// Whether this core's own store is in a [`Withdrawn`].
     is_home_withdrawn: bool,
+    /// The long arguments of the running commands, whose buffers can become values.
+    #[doc(hidden)]
+    pub arguments: LongArguments,
 }
 
 /// The stores of a suspended script or transaction. They are inaccessible until [`Stores::restore`] takes them back.
@@ -35,7 +39,7 @@ impl Stores {
     pub fn new(home: CoreId, owners: OwnerMap, cores: usize, store: Store) -> Stores {
         let mut held: Vec<_> = (0..cores).map(|_| None).collect();
         held[home.index()] = Some(Box::new(store));
-        Stores { home, owners, held, locked: 0, is_home_withdrawn: false }
+        Stores { home, owners, held, locked: 0, is_home_withdrawn: false, arguments: LongArguments::default() }
     }
 
     /// Creates the set for a single-core process.

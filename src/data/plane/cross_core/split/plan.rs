@@ -9,7 +9,7 @@ use bumpalo::collections::Vec as BumpVec;
 use coreslot_base::ids::{ClientSlot, CoreId};
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::spec::{Combine, flag};
-use coreslot_mesh::shared_stats::Verdict;
+use coreslot_mesh::shared_stats::{Counts, Verdict};
 use coreslot_slot::Slot;
 
 /// Larger work takes shard locks, which need no copy of each step.
@@ -59,7 +59,9 @@ impl<'a> Plan<'a> {
         let fits = queue.iter().all(|(command, args)| {
             plan.add_queued(plane, at, command, request.bump.alloc_slice_fill_iter(args)).is_some()
         });
+        plane.stores.arguments = queue.long_arguments();
         let flow = (fits && plan.suits_transaction(plane, at)).then(|| plan.send(plane, at, request));
+        plane.stores.arguments = Default::default();
         drop(plan);
         if flow == Some(Flow::Done) {
             request.outcome.set(Outcome::Done);
@@ -149,12 +151,19 @@ impl<'a> Plan<'a> {
                 self.steps.iter().flat_map(|(_, step, args)| plane.registry.by_id(step.command).spec.keys_in(args));
             plane.push.invalidations.forwarded(client, Some(&Vec::from_iter(keys)));
         }
+        let own_limit = client.own_reply_limit(&plane.settings);
+        let returns_steps = matches!(self.combine, None | Some(Combine::Values));
+        let is_limited = own_limit.unwrap_or(plane.overflow.limit()) < usize::MAX;
+        let replied = (is_limited && returns_steps && !self.is_whole()).then(|| Counts::new(1));
         let (session, number) = (&mut client.session, client.hops.last);
         let (verdict, mut lacking) = (self.needs_verdict().then(Verdict::default), self.cores);
         let mut slot_access = if is_transaction { session.exec_slot_access() } else { Default::default() };
         slot_access.no_touch = session.library().no_touch;
-        let gather =
-            if self.is_whole() { 0 } else { plane.splits.gathers.start(request.args, self.combine, self.steps.len()) };
+        let gather = if self.is_whole() {
+            0
+        } else {
+            plane.splits.gathers.start(request.args, &plane.stores.arguments, self.combine, self.steps.len())
+        };
         for (core, step, args) in &self.steps {
             let batch = plane.outbox.batch_for(*core, plane.access.version(), &plane.cross_core.gate);
             if lacking & 1 << core.0 != 0 {
@@ -174,6 +183,7 @@ impl<'a> Plan<'a> {
                     slot_access,
                 };
                 batch.push(entry, &[]);
+                batch.reply_limits.extend(own_limit.map(|limit| (entry.client, limit)));
                 let extras = (is_transaction && !session.watches.is_empty())
                     .then(|| Box::new(Extras { watches: std::mem::take(&mut session.watches), ..Extras::default() }));
                 let (next, flags, verdict) = (batch.steps.list.len() as u32, self.flags, verdict.clone());
@@ -182,6 +192,8 @@ impl<'a> Plan<'a> {
                     total,
                     flags,
                     is_transaction,
+                    returns_steps,
+                    replied: replied.clone(),
                     verdict,
                     gather,
                     nanoseconds: 0,
@@ -192,7 +204,7 @@ impl<'a> Plan<'a> {
                     plane.splits.clock.announce(*core);
                 }
             }
-            batch.push_args(args);
+            batch.push_args(args, &plane.stores.arguments);
             batch.commands.last_mut().expect("added above").argc += step.argc;
             batch.parts.last_mut().expect("added above").steps.end += 1;
             batch.steps.list.push(*step);

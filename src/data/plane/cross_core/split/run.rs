@@ -1,5 +1,6 @@
 //! Executes a part on the core that owns its keys.
 
+use super::gather::ONE_VALUE;
 use crate::Plane;
 use crate::executor::{Call, Modes, Path};
 use crate::message::hop::HopCommand;
@@ -9,6 +10,7 @@ use crate::request::{Outcome, QUICK_BYTES};
 use crate::shard::check_other_database;
 use crate::write_log::Unit;
 use bumpalo::Bump;
+use coreslot_base::chain::{Chain, chunk_size};
 
 use coreslot_command::spec::flag;
 use coreslot_contract::log::{Joint, Place};
@@ -32,26 +34,51 @@ pub(crate) struct PartRun<'a> {
     pub position: Option<RoundPosition>,
     /// Whether the log waits for that round.
     pub has_share: bool,
+    pub modes: Modes,
     pub replies: &'a mut Vec<u8>,
+    /// Where the part's reply begins in `replies`, and what has moved out of there.
+    pub start: usize,
+    pub long: Option<Box<Chain>>,
     pub bump: &'a Bump,
 }
 
 impl PartRun<'_> {
-    /// Executes the steps unless the part is refused. A whole transaction gets its final reply.
+    /// Executes the steps unless the part is refused. A whole transaction gets its final reply. Returns a long reply.
     #[inline(never)]
-    pub fn run(mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) {
-        let (is_quick, start) = (self.is_quick(part, args), self.replies.len());
+    pub fn run(mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) -> Option<Box<Chain>> {
+        let is_quick = self.is_quick(part, args);
         if !is_quick {
             self.plane.stats.end_group(&mut self.plane.now);
         }
         self.run_steps(part, steps, args);
         steps.replied.resize(part.range().end, 0);
         let Plane { stats, now, .. } = self.plane;
-        match is_quick && self.replies.len() - start <= QUICK_BYTES {
+        match is_quick && self.long.is_none() && self.replies.len() - self.start <= QUICK_BYTES {
             true if part.is_transaction => {}
             true => stats.defer(self.entry.command, Outcome::Not),
             false if part.is_transaction => stats.count_deferred(now),
             false => part.nanoseconds = stats.lap(now),
+        }
+        self.long.iter_mut().for_each(|long| long.take_end_of(self.replies, self.start));
+        self.long
+    }
+
+    /// Moves the replies so far to `long`, and cuts them if those of all parts exceed the client's limit.
+    #[cold]
+    fn spill(&mut self, part: &Part) {
+        let long = self.long.get_or_insert_default();
+        let before = long.len();
+        long.take_end_of(self.replies, self.start);
+        long.append(self.plane.overflow.take());
+        let others = part.replied.as_ref().map_or(0, |all| {
+            all.add(0, (long.len() - before) as i64);
+            all.get(0) as usize - long.len()
+        });
+        let headers = if part.is_transaction { 0 } else { ONE_VALUE.len() * part.total as usize };
+        let limit = self.modes.reply_limit.unwrap_or(self.plane.overflow.limit());
+        long.cut_above(limit.saturating_add(headers).saturating_sub(others));
+        if long.is_cut() {
+            self.modes.reply_limit = Some(0);
         }
     }
 
@@ -123,7 +150,7 @@ impl PartRun<'_> {
                 proto: self.entry.proto,
                 client: Some((self.origin.core, &self.origin.client)),
                 path: if IS_TRANSACTION { Path::Forwarded { may_block: false } } else { Path::Step },
-                modes: Modes::of_hop(self.entry),
+                modes: self.modes,
                 bump: self.bump,
             };
             if let Some(cost) = self.plane.execute_into(&call, self.replies).cost
@@ -131,11 +158,12 @@ impl PartRun<'_> {
             {
                 part.extras.get_or_insert_default().slow.push((step.index, cost.microseconds));
             }
-            debug_assert!(
-                self.plane.effects.attachment.is_none(),
-                "a command that cannot block writes its whole reply"
-            );
-            steps.replied.push(self.replies.len() - start);
+            steps.replied.push(self.replies.len() - start + self.plane.overflow.len());
+            if !self.plane.overflow.is_empty()
+                || self.replies.len() - self.start > chunk_size() / 4 && part.returns_steps
+            {
+                self.spill(part);
+            }
         }
     }
 
