@@ -2,6 +2,7 @@
 
 mod host;
 mod reclaimed;
+mod replies;
 mod resident;
 mod scripts;
 

@@ -26,7 +26,7 @@ with_tiny_io! {
     pipelines::replica_promotion_in_transaction_under_writes: [COMPLETIONS, MESH],
     pipelines::pipeline_executes_after_client_disconnects: [MESH],
     large_replies::large_get_is_unaffected_by_later_writes: [COMPLETIONS],
-    large_replies::large_replies_in_scripts_transactions_and_before_quit: [SENDS],
+    large_replies::large_replies_in_scripts_transactions_and_before_quit: [COMPLETIONS],
     large_replies::pipelined_messages_stay_ordered_in_resp2_and_resp3: [COMPLETIONS],
     large_replies::split_commands_run_in_order_until_quit: [COMPLETIONS, BUFFERS],
     large_replies::partial_large_arguments_are_isolated_and_discarded_on_disconnect: [COMPLETIONS],

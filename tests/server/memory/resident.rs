@@ -31,11 +31,11 @@ fn fill(node: &Node, kind: usize, keys: usize, elements: usize, bytes: usize) {
 }
 
 /// Returns the anonymous RSS in bytes, which excludes the pages of the executable.
-fn anonymous_rss(node: &Node) -> u64 {
+pub fn anonymous_rss(node: &Node) -> u64 {
     status(node, "RssAnon:")
 }
 
-fn peak_rss(node: &Node) -> u64 {
+pub fn peak_rss(node: &Node) -> u64 {
     status(node, "VmHWM:")
 }
 

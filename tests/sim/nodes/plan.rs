@@ -64,7 +64,10 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("repl-diskless-sync-delay", &["0", "0", "1"]),
     ("repl-diskless-load", &["disabled", "on-empty-db", "swapdb"]),
     ("repl-ping-replica-period", &["1", "2"]),
-    ("client-output-buffer-limit", &["replica 256mb 0 0", "replica 256mb 0 0", "replica 256mb 0 0", "replica 8kb 0 0"]),
+    (
+        "client-output-buffer-limit",
+        &["replica 256mb 0 0", "normal 4mb 0 0 replica 256mb 0 0", "replica 256mb 0 0", "replica 8kb 0 0"],
+    ),
     ("aof-use-rdb-preamble", &["yes", "yes", "no"]),
     ("aof-timestamp-enabled", &["no", "yes"]),
     ("auto-aof-rewrite-min-size", &["64mb", "64mb", "16kb"]),

@@ -8,6 +8,7 @@ mod holds;
 mod keyspace;
 mod leases;
 pub mod ledger;
+mod long_replies;
 mod messages;
 mod promises;
 mod queues;
@@ -98,7 +99,8 @@ const DURABLE_WORKLOADS: &[Row] = &[
 ];
 
 /// The workloads with commands on several slots.
-const STANDALONE_WORKLOADS: &[Row] = &[("units", units::run, Target::Primary, 0..=1)];
+const STANDALONE_WORKLOADS: &[Row] =
+    &[("units", units::run, Target::Primary, 0..=1), ("long", long_replies::run, Target::Primary, 0..=1)];
 
 pub fn start(round: &Arc<Round>, chance: &mut Chance) -> Vec<JoinHandle<()>> {
     let mut clients = Vec::new();
