@@ -5,9 +5,10 @@
 //! this ownership, so it is not `Clone`.
 
 use super::Unavailable;
+use coreslot_base::pages::page_size;
 use io_uring::IoUring;
 use io_uring::types::BufRingEntry;
-use memmap2::MmapMut;
+use memmap2::{MmapMut, UncheckedAdvice};
 use std::sync::atomic::{AtomicU16, Ordering};
 
 /// A buffer that the kernel has filled and that has not been released yet.
@@ -28,10 +29,14 @@ pub(super) struct BufferPool {
     offered: u16,
     /// The number of filled buffers that have not been released.
     taken: u16,
+    /// The maximum of `taken` since the last call to `take_surplus`.
+    peak: u16,
+    /// The buffers that are out of circulation. They use no memory.
+    spare: Vec<u16>,
 }
 
 /// The initial number of buffers in circulation.
-const INITIAL_BUFFERS: u16 = 32;
+pub(super) const INITIAL_BUFFERS: u16 = 32;
 
 impl BufferPool {
     /// The only buffer group of a ring.
@@ -47,7 +52,8 @@ impl BufferPool {
         // (fields of `Uring` drop in order, the io_uring first).
         unsafe { uring.submitter().register_buf_ring_with_flags(ring.as_ptr() as u64, count, Self::GROUP, 0) }
             .map_err(Unavailable::BufferRing)?;
-        let mut pool = BufferPool { ring, memory, size, count, tail: 0, offered: 0, taken: 0 };
+        let spare = (0..count).rev().collect();
+        let mut pool = BufferPool { ring, memory, size, count, tail: 0, offered: 0, taken: 0, peak: 0, spare };
         pool.offer(INITIAL_BUFFERS);
         pool.publish();
         Ok(pool)
@@ -61,6 +67,7 @@ impl BufferPool {
 
     /// Doubles the number of buffers in circulation, up to `count`, if less than a quarter are free.
     pub(super) fn offer_more_if_short(&mut self) {
+        self.peak = self.peak.max(self.taken);
         if self.taken > self.offered - self.offered / 4 {
             self.offer(self.offered.saturating_mul(2));
         }
@@ -68,8 +75,34 @@ impl BufferPool {
 
     /// Increases the number of buffers in circulation to `wanted`, or to `count` if that is lower.
     fn offer(&mut self, wanted: u16) {
-        let wanted = wanted.min(self.count);
-        (std::mem::replace(&mut self.offered, wanted)..wanted).for_each(|id| self.put(BufferId(id)));
+        while self.offered < wanted
+            && let Some(id) = self.spare.pop()
+        {
+            self.offered += 1;
+            self.put(BufferId(id));
+        }
+    }
+
+    /// Returns how many buffers have not been needed since the last call.
+    pub(super) fn take_surplus(&mut self) -> u16 {
+        self.offered.saturating_sub(std::mem::take(&mut self.peak).saturating_mul(4).max(INITIAL_BUFFERS))
+    }
+
+    /// Takes a buffer out of circulation, and returns its memory to the system.
+    pub(super) fn retire(&mut self, id: BufferId) {
+        if self.offered <= INITIAL_BUFFERS {
+            return self.release(id);
+        }
+        self.taken -= 1;
+        self.offered -= 1;
+        self.spare.push(id.0);
+        if self.size.is_multiple_of(page_size()) {
+            // SAFETY: the range is this buffer, in whole pages of a private mapping. The caller gave up its ID, so neither the
+            // kernel nor a reference uses it.
+            _ = unsafe {
+                self.memory.unchecked_advise_range(UncheckedAdvice::DontNeed, usize::from(id.0) * self.size, self.size)
+            };
+        }
     }
 
     pub(super) fn bytes(&self, id: &BufferId, length: usize) -> &[u8] {

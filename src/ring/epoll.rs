@@ -4,10 +4,11 @@
 //! pending receive waits in a round-robin queue. After a short read, the socket is considered drained, which saves the read that
 //! would return EAGAIN.
 
+use super::buffers::INITIAL_BUFFERS;
 use super::landing::Landings;
 use super::{BufferId, Completion, Overflows, RingOptions, SendBuffer, Socket, Wait, make_header};
+use coreslot_base::pages::Pages;
 use coreslot_base::parcel::Parcel;
-use memmap2::MmapMut;
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 use rustix::event::{EventfdFlags, Timespec, eventfd};
@@ -63,9 +64,13 @@ pub(super) struct Epoll {
     connections: Vec<Option<Connection>>,
     readable: VecDeque<Socket>,
     writable: Vec<Socket>,
-    buffers: MmapMut,
+    buffers: Pages,
     buffer_size: usize,
     free_buffers: Vec<u16>,
+    /// The minimum length of `free_buffers` since the last `trim`.
+    fewest_free: usize,
+    /// This many buffers at the start of `free_buffers` used no memory after the last `trim`.
+    trimmed: usize,
     landings: Landings,
     completed: Vec<Completion>,
     overflows: Overflows,
@@ -104,9 +109,12 @@ impl Epoll {
         // Every write to the eventfd triggers a new edge event, so its counter never has to be read.
         let wake_fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         epoll::add(&epoll, &wake_fd, EventData::new_u64(WAKE), EventFlags::IN | EventFlags::ET)?;
+        let bytes = usize::from(options.buffers) * options.buffer_size;
         Ok(Epoll {
             epoll,
-            buffers: MmapMut::map_anon(usize::from(options.buffers) * options.buffer_size)?,
+            buffers: Pages::reserve(bytes, bytes)?,
+            fewest_free: options.buffers.into(),
+            trimmed: options.buffers.into(),
             wake_fd: wake_fd.into_raw_fd(),
             events: Vec::with_capacity(options.entries as usize),
             connections: Vec::new(),
@@ -243,6 +251,7 @@ impl Epoll {
             let Some(socket) = self.readable.pop_front_if(|_| !self.free_buffers.is_empty()) else { break };
             self.read(socket);
         }
+        self.fewest_free = self.fewest_free.min(self.free_buffers.len());
         self.overflows.buffers += u64::from(self.free_buffers.is_empty());
         self.failure.take().map_or(Ok(()), |error| Err(error.into()))
     }
@@ -250,6 +259,16 @@ impl Epoll {
     pub fn completions(&mut self, out: &mut Vec<Completion>) -> io::Result<()> {
         out.append(&mut self.completed);
         Ok(())
+    }
+
+    pub fn trim(&mut self) {
+        let unused = std::mem::replace(&mut self.fewest_free, self.free_buffers.len());
+        let surplus = unused.saturating_sub(INITIAL_BUFFERS.into());
+        for id in &self.free_buffers[self.trimmed.min(surplus)..surplus] {
+            let start = usize::from(*id) * self.buffer_size;
+            self.buffers.release(start..start + self.buffer_size);
+        }
+        self.trimmed = surplus;
     }
 
     pub fn take_overflows(&mut self) -> Overflows {

@@ -273,6 +273,12 @@ impl Ring {
         dispatch!(&mut self.0, completions(out))
     }
 
+    /// Frees the receive buffers that have not been needed since the last call.
+    #[doc(hidden)]
+    pub fn trim(&mut self) {
+        dispatch!(&mut self.0, trim())
+    }
+
     /// Returns the overflow counts since the last call.
     #[inline]
     pub fn take_overflows(&mut self) -> Overflows {

@@ -16,6 +16,7 @@ use super::{BufferId, Completion, Overflows, RingOptions, SendBuffer, Socket, Un
 use coreslot_base::parcel::Parcel;
 use io_uring::squeue::Flags;
 use io_uring::{IoUring, cqueue, opcode, squeue, types};
+use rustix::event::{EventfdFlags, eventfd};
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
@@ -27,6 +28,8 @@ pub(super) struct Uring {
     owned_free: Vec<u32>,
     landings: Landings,
     can_install: bool,
+    /// The source of the reads that `trim` has started.
+    trim_source: Option<OwnedFd>,
     multishot: bool,
     /// For each slot, the generation of its socket while that socket may use multishot receives. The entry becomes `None` when
     /// the peer hangs up or the socket is closed.
@@ -48,6 +51,7 @@ enum Op {
     Watch = 6,
     Install = 7,
     Hangup = 8,
+    Retire = 9,
 }
 
 const GENERATION_BITS: u32 = 24;
@@ -70,6 +74,7 @@ impl Uring {
             owned: Vec::new(),
             owned_free: Vec::new(),
             landings: Landings::default(),
+            trim_source: None,
             can_install,
             multishot,
             connected: Vec::new(),
@@ -245,6 +250,21 @@ impl Uring {
         }
     }
 
+    /// The kernel gives up a provided buffer only by filling it, so each surplus buffer gets a read that completes at once.
+    pub fn trim(&mut self) {
+        if !self.uring.submission().is_empty() && self.trim_source.is_some() {
+            return;
+        }
+        let surplus = self.buffers.take_surplus();
+        let flags = EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK | EventfdFlags::SEMAPHORE;
+        self.trim_source = (surplus > 0).then(|| eventfd(surplus.into(), flags).ok()).flatten();
+        let Some(source) = self.trim_source.as_ref().map(AsRawFd::as_raw_fd) else { return };
+        for _ in 0..surplus {
+            let read = opcode::Read::new(types::Fd(source), std::ptr::null_mut(), 8).buf_group(BufferPool::GROUP);
+            self.push(read.build().flags(Flags::BUFFER_SELECT).user_data(user_data(Op::Retire, 0, 0)));
+        }
+    }
+
     pub fn take_overflows(&mut self) -> Overflows {
         std::mem::take(&mut self.overflows)
     }
@@ -397,6 +417,12 @@ fn decode(
             // SAFETY: on success, the result is a newly opened descriptor that has no other owner.
             let fd = result.map(|number| unsafe { OwnedFd::from_raw_fd(number as RawFd) });
             out.push(Completion::Installed(socket, fd));
+        }
+        op if op == Op::Retire as u8 => {
+            if let Some(id) = cqueue::buffer_select(entry.flags()) {
+                let id = buffers.take(id);
+                buffers.retire(id);
+            }
         }
         op if op == Op::Wake as u8 => out.push(Completion::Woken),
         op if op == Op::Watch as u8 => out.push(Completion::Readable(low as u16)),

@@ -26,6 +26,7 @@ impl DataCore {
     pub(super) fn trim_buffers(&mut self) {
         self.plane.trim_buffers(KEPT_BYTES);
         self.send_buffer.clear(KEPT_BYTES);
+        self.ring.trim();
         if self.bump.allocated_bytes() > KEPT_BYTES {
             self.bump = bumpalo::Bump::new();
         }
