@@ -9,6 +9,7 @@ use coreslot::tools::{cluster, top};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    coreslot::tls::use_heap();
     // Dispatch the tools before SIGHUP is ignored: they should exit when their terminal closes.
     match std::env::args_os().nth(1).unwrap_or_default().to_str() {
         Some("top") => return top::main(std::env::args_os().skip(1)),

@@ -13,6 +13,8 @@ mod system;
 #[cfg(any(miri, fuzzing))]
 use system as allocator;
 
+#[doc(hidden)]
+pub use allocator::{free, malloc, realloc};
 pub use allocator::{give_back_in_background, init, purge, stats, thread_balance};
 pub use relocator::{Defrag, Relocator};
 

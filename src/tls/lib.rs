@@ -17,4 +17,6 @@ mod tests;
 
 pub use client::ClientOptions;
 pub use identity::{ClientAuth, Identity, Options, Pair};
+#[doc(hidden)]
+pub use native::use_heap;
 pub use session::{Error, Session};

@@ -10,6 +10,8 @@ use tikv_jemalloc_ctl::{Access, AsName, raw};
 use tikv_jemalloc_sys as sys;
 use tikv_jemallocator::Jemalloc;
 
+pub use sys::{free, malloc, realloc};
+
 /// `MALLOCX_TCACHE_NONE`.
 const NO_CACHE: i32 = 1 << 8;
 /// How long free pages stay resident.

@@ -1,6 +1,8 @@
 //! Replaces `allocator.rs` under Miri and the fuzzers, which bring their own allocators.
 #![allow(unsafe_code, missing_docs)] // These stubs mirror the functions in `allocator.rs`.
 
+pub use libc::{free, malloc, realloc};
+
 pub fn init() {}
 
 pub fn give_back_in_background(_: bool) {}
