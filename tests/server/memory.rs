@@ -1,5 +1,6 @@
 //! The memory limit, eviction and key expiry.
 
+mod databases;
 mod host;
 mod reclaimed;
 mod replies;

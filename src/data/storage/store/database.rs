@@ -3,6 +3,7 @@
 //! A database allocates nothing until its first write. It counts keys per group of slots, so that it can skip empty slots and
 //! pick a random key without visiting every table.
 
+use super::directory::Directory;
 use super::expiry_index::ExpiryIndex;
 use super::table::{ENTRIES_PER_LINE, Place, SlotTable, split_len};
 use crate::store::cells::arena::Arena;
@@ -19,9 +20,8 @@ const GROUPS: usize = SLOTS / GROUP;
 /// The slot tables and expiry index of one logical database.
 #[derive(Default)]
 pub struct Database {
-    /// One table per slot, or empty before the first write. A very large slot is split into several tables, which are stored in
-    /// `divided`.
-    tables: Vec<SlotTable>,
+    /// A very large slot is split into several tables, which are stored in `divided`.
+    tables: Directory,
     divided: Slab<Parts>,
     /// Keys in each group of slots.
     groups: Vec<u32>,
@@ -38,7 +38,7 @@ impl Database {
         self.len
     }
 
-    /// Returns the bytes of the expiry index. The table array is excluded: its size is fixed, and eviction cannot free it.
+    /// Returns the bytes of the expiry index. The directory is excluded: its size is bounded, and eviction cannot free it.
     pub fn bookkeeping(&self) -> usize {
         self.volatile.bytes()
     }
@@ -90,7 +90,7 @@ impl Database {
     /// Returns a histogram in which element `n` is the number of table lines (buckets) that hold `n` entries.
     pub fn line_counts(&self, memory: &[u8]) -> [u64; ENTRIES_PER_LINE + 1] {
         let mut counts = [0; ENTRIES_PER_LINE + 1];
-        for slot in 0..self.tables.len() {
+        for slot in 0..self.groups.len() * GROUP {
             for (_, table) in self.slot_tables(slot, 0) {
                 (0..table.lines()).for_each(|line| counts[table.in_line(memory, line).count()] += 1);
             }
@@ -107,8 +107,8 @@ impl Database {
         handle: u32,
         rehash: impl Fn(&[u8], u32) -> u64,
     ) {
-        self.make_tables();
-        let table = &mut self.tables[slot];
+        self.make_groups();
+        let table = self.tables.entry(slot, self.len);
         if table.len() < split_len() && table.parts().is_none() {
             table.insert(arena, hash, handle, rehash);
         } else {
@@ -121,28 +121,39 @@ impl Database {
     }
 
     #[inline(always)]
-    fn make_tables(&mut self) {
-        if self.tables.is_empty() {
-            self.tables.resize_with(SLOTS, SlotTable::default);
+    fn make_groups(&mut self) {
+        if self.groups.is_empty() {
             self.groups.resize(GROUPS, 0);
+        }
+    }
+
+    /// Switches to an array of all slots, which has the fastest lookups.
+    #[inline(always)]
+    pub fn make_dense(&mut self) {
+        if !self.tables.is_dense() {
+            self.tables.make_dense();
         }
     }
 
     /// Moves the tables of a non-empty slot to the database `to`, where the slot must be empty. Returns the moved tables. Their
     /// lines (buckets) are still in the source arena, so the caller must move those too.
     pub fn move_tables<'t>(&mut self, slot: usize, to: &'t mut Database) -> &'t mut [SlotTable] {
-        let table = self.tables[slot].detach();
-        to.make_tables();
+        let table = self.tables.entry(slot, self.len).detach();
+        if self.tables.is_dense() {
+            to.make_dense();
+        }
+        to.make_groups();
         self.groups[slot / GROUP] -= table.len() as u32;
         to.groups[slot / GROUP] += table.len() as u32;
         self.len -= table.len();
         to.len += table.len();
+        let moved = to.tables.entry(slot, to.len);
         let Some(number) = table.parts() else {
-            to.tables[slot] = table;
-            return &mut to.tables[slot..=slot];
+            *moved = table;
+            return std::slice::from_mut(moved);
         };
         let number = to.divided.insert(self.divided.remove(number));
-        to.tables[slot] = SlotTable::divided(number, table.len());
+        *moved = SlotTable::divided(number, table.len());
         to.divided.get_mut(number).tables_mut()
     }
 
@@ -155,7 +166,7 @@ impl Database {
         place: Place,
         rehash: impl Fn(&[u8], u32) -> u64,
     ) {
-        let table = &mut self.tables[slot];
+        let table = self.tables.entry(slot, self.len);
         match table.parts() {
             None => table.remove(arena, hash, place, rehash),
             Some(number) => {
@@ -191,7 +202,7 @@ impl Database {
 
     /// Consumes the database, and returns its tables and the handles in its expiry index.
     pub fn into_parts(self) -> (Vec<SlotTable>, Chunks<u32>) {
-        let mut tables = self.tables;
+        let mut tables = self.tables.into_tables();
         let mut divided = self.divided;
         while let Some(parts) = divided.pop() {
             tables.extend(parts.into_tables());
@@ -201,10 +212,10 @@ impl Database {
 
     /// Returns the first non-empty slot at or after `slot`.
     pub fn next_slot(&self, mut slot: usize) -> Option<usize> {
-        while slot < self.tables.len() {
+        while slot < self.groups.len() * GROUP {
             if self.groups[slot / GROUP] == 0 {
                 slot = (slot / GROUP + 1) * GROUP;
-            } else if self.tables[slot].len() == 0 {
+            } else if self.slot_len(slot) == 0 {
                 slot += 1;
             } else {
                 return Some(slot);

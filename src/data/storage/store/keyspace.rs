@@ -117,7 +117,11 @@ impl Store {
     }
 
     fn flush_one(&mut self, db: Db) {
-        let old = std::mem::take(&mut self.databases[db.index()]);
+        let mut old = std::mem::take(&mut self.databases[db.index()]);
+        if self.has_snapshot() && old.len() > 0 {
+            // The snapshot finds the flushed tables by slot.
+            old.make_dense();
+        }
         self.used.bookkeeping -= old.bookkeeping();
         // Entries of previously flushed slots may still be waiting to be freed. The expiry index that lists them is dropped here,
         // so freeing them must no longer update the database's index.

@@ -33,6 +33,7 @@ mod clock;
 mod contents;
 mod database;
 mod defrag;
+mod directory;
 mod eviction;
 mod expiry;
 mod expiry_index;

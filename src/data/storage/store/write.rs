@@ -311,7 +311,11 @@ impl Store {
             self.add_volatile(db, handle);
         }
         let (hasher, long_keys) = (self.hasher, &self.long_keys);
-        self.databases[db.index()].insert(&mut self.arena, key.slot.index(), key.hash, handle, |memory, handle| {
+        let database = &mut self.databases[db.index()];
+        if db == Db(0) {
+            database.make_dense();
+        }
+        database.insert(&mut self.arena, key.slot.index(), key.hash, handle, |memory, handle| {
             hasher.hash(key_at(memory, long_keys, handle))
         });
         (handle, header)
