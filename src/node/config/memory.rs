@@ -75,12 +75,15 @@ fn limited_groups(memberships: &str, mount: &Path) -> impl Iterator<Item = (Path
         .lines()
         .filter_map(move |line| {
             let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
-            let file = match controllers {
-                "" => "memory.max",
-                _ => controllers.split(',').any(|name| name == "memory").then_some("memory.limit_in_bytes")?,
+            // The kernel throttles a process above `memory.high`.
+            let files: &[&str] = match controllers {
+                "" => &["memory.max", "memory.high"],
+                _ => controllers.split(',').any(|name| name == "memory").then_some(&["memory.limit_in_bytes"])?,
             };
+            let limit =
+                move |group: &Path| files.iter().filter_map(|file| statistic(&read(&group.join(file)), "")).min();
             let groups = Path::new(path).ancestors().map(move |group| mount.join(controllers).join(group));
-            Some(groups.filter_map(move |group| statistic(&read(&group.join(file)), "").map(|limit| (group, limit))))
+            Some(groups.filter_map(move |group| limit(&group).map(|limit| (group, limit))))
         })
         .flatten()
 }
@@ -164,6 +167,16 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_high_is_a_limit() {
+        let mount = tempfile::tempdir().unwrap();
+        for (max, high, limit) in [("max", "70", 70), ("90", "70", 70), ("50", "max", 50)] {
+            std::fs::write(mount.path().join("memory.max"), max).unwrap();
+            std::fs::write(mount.path().join("memory.high"), high).unwrap();
+            assert_eq!(lowest_limit("0::/", mount.path()), Some(limit));
+        }
+    }
 
     #[test]
     fn the_lowest_limit_of_all_ancestors_applies() {
