@@ -79,7 +79,7 @@ pub fn resp(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 pub fn strlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let errors =
         Errors { no_key: Some(NO_KEY), legacy_no_key: None, no_match: Some(NO_PATH), wrong_type: Some(NOT_A_STRING) };
-    inspect(exec, args, errors, &|reply, value| value.as_string().map(|string| reply.int(string.len() as i64)))
+    inspect(exec, args, errors, &|reply, value| value.string_len().map(|length| reply.int(length as i64)))
 }
 
 /// `JSON.ARRLEN key [path]`

@@ -53,6 +53,22 @@ impl<'a> Node<'a> {
         Some(unescape(escaped))
     }
 
+    /// Returns the length of [`as_string`](Self::as_string) without decoding.
+    #[doc(hidden)]
+    pub fn string_len(self) -> Option<usize> {
+        let Node::Text([b'"', text @ .., _]) = self else { return None };
+        let mut length = text.len();
+        let mut end = 0;
+        // Each escape of canonical text stands for one byte.
+        for start in memchr::memchr_iter(b'\\', text) {
+            if start >= end {
+                end = start + if text[start + 1] == b'u' { 6 } else { 2 };
+                length -= end - start - 1;
+            }
+        }
+        Some(length)
+    }
+
     /// Returns the type name that JSON.TYPE reports.
     pub fn type_name(self) -> &'static str {
         match (self.first_byte(), self) {
@@ -92,4 +108,18 @@ pub fn unescape(escaped: &[u8]) -> Cow<'_, [u8]> {
     }
     let string: String = serde_json::from_slice(&[b"\"", escaped, b"\""].concat()).expect("the text is canonical");
     Cow::Owned(string.into_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn string_len_counts_decoded_bytes() {
+        for string in ["", "é😀", "\\\\u0041\\", "\0\u{1f}\u{7f}\n\"u"] {
+            let mut text = Vec::new();
+            put_string(&mut text, string);
+            assert_eq!(Node::Text(&text).string_len(), Some(string.len()));
+        }
+    }
 }
