@@ -89,6 +89,9 @@ pub trait ControlPlane {
     fn message(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing);
     /// Runs periodic work at 10 Hz. `loads` has the queued output bytes of each link.
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing);
+    /// Records how many bytes the `loads` of the next tick count more than once.
+    #[doc(hidden)]
+    fn links_share(&mut self, _bytes: usize) {}
     /// Returns the next deadline that cannot wait for a tick, in monotonic ms.
     fn alarm_at(&self) -> Option<u64>;
     /// Handles the expiry of the deadline that `alarm_at` returned.
@@ -386,6 +389,7 @@ impl Bus {
             self.controller.overfull(link, &mut self.outgoing);
         }
         let loads: Vec<(LinkId, usize)> = self.links.loads().collect();
+        self.controller.links_share(self.links.shared_bytes());
         self.controller.tick(&loads, &mut self.outgoing);
         self.send();
         self.poll_streams_soon();

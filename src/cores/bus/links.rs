@@ -19,7 +19,7 @@ use coreslot_cluster::{LinkEnd, LinkId};
 use coreslot_tls::{Error, Identity, Session};
 use futures_lite::future::{or, yield_now};
 use socket2::SockRef;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
@@ -78,11 +78,18 @@ pub(crate) struct Links {
     next_inbound: u64,
     /// The last encoded frame, so that a broadcast is encoded once.
     encoded: Option<(Arc<Packet>, Rc<[u8]>)>,
+    /// The frames that several links may still have queued, oldest first.
+    shared: VecDeque<Rc<[u8]>>,
+}
+
+/// Returns how many links, beyond the first, hold the caller's frame.
+fn extra_links(frame: &Rc<[u8]>) -> usize {
+    Rc::strong_count(frame).saturating_sub(2)
 }
 
 impl Links {
     pub fn new(settings: LinkSettings) -> Links {
-        Links { links: BTreeMap::new(), settings, next_inbound: 0, encoded: None }
+        Links { links: BTreeMap::new(), settings, next_inbound: 0, encoded: None, shared: VecDeque::new() }
     }
 
     pub fn execute(&mut self, command: LinkCommand, listener: &impl Listener) {
@@ -175,13 +182,21 @@ impl Links {
         let mut bytes = Vec::new();
         codec::encode(&packet, &mut bytes);
         let frame: Rc<[u8]> = bytes.into();
+        self.clear_cache();
         self.encoded = Some((packet, frame.clone()));
         frame
     }
 
     /// Drops the cached frame.
     pub fn clear_cache(&mut self) {
-        self.encoded = None;
+        while self.shared.pop_front_if(|frame| extra_links(frame) == 0).is_some() {}
+        self.shared.extend(self.encoded.take().map(|(_, frame)| frame).filter(|frame| extra_links(frame) > 0));
+    }
+
+    /// Returns by how much the sum of `loads` exceeds their memory, because links share frames.
+    pub fn shared_bytes(&mut self) -> usize {
+        self.shared.retain(|frame| extra_links(frame) > 0);
+        self.shared.iter().map(|frame| extra_links(frame) * frame.len()).sum()
     }
 }
 

@@ -70,7 +70,7 @@ impl Controller {
 
     pub(crate) fn sample_buffers(&mut self) {
         let stream = self.replication.memory()[0];
-        let links = self.cluster.as_ref().map_or(0, |driver| driver.cluster.link_bytes());
+        let links = self.memory.link_bytes(self.cluster());
         self.memory.record_buffers(stream + links + self.aof.facts().buffer);
     }
 
@@ -92,7 +92,7 @@ impl Controller {
             stream_bytes,
             backlog_bytes,
             replica_bytes,
-            link_bytes: self.cluster.as_ref().map_or(0, |driver| driver.cluster.link_bytes()),
+            link_bytes: self.memory.link_bytes(self.cluster()),
             waiting: waiting as u64,
             unexpected_errors: self.apply_errors.count(),
             ends_in: self.shutdown.remaining_ms(now().mono_ms),

@@ -1,6 +1,7 @@
 //! Process memory and CPU statistics for INFO.
 
 use crate::memory_monitor::resident;
+use coreslot_cluster::Cluster;
 use coreslot_plane::memory_limit::defragmenter::HeapGauge;
 use coreslot_plane::message::stats::{NodeReport, ProcessFacts};
 
@@ -9,12 +10,13 @@ pub struct ProcessMemory {
     baseline: u64,
     /// The peak combined size of the replication, AOF and cluster bus buffers, in bytes.
     peak: u64,
+    shared_link_bytes: u64,
     heap: HeapGauge,
 }
 
 impl ProcessMemory {
     pub fn new(heap: HeapGauge) -> ProcessMemory {
-        ProcessMemory { baseline: 0, peak: 0, heap }
+        ProcessMemory { baseline: 0, peak: 0, shared_link_bytes: 0, heap }
     }
 
     /// Records the resident size before any data is loaded. Only the first call has an effect.
@@ -26,6 +28,15 @@ impl ProcessMemory {
 
     pub fn gauge(&self) -> &HeapGauge {
         &self.heap
+    }
+
+    pub fn record_shared_link_bytes(&mut self, bytes: u64) {
+        self.shared_link_bytes = bytes;
+    }
+
+    /// Returns the memory of the cluster bus send buffers.
+    pub fn link_bytes(&self, cluster: Option<&Cluster>) -> u64 {
+        cluster.map_or(0, Cluster::link_bytes).saturating_sub(self.shared_link_bytes)
     }
 
     pub fn record_buffers(&mut self, bytes: u64) {

@@ -384,6 +384,10 @@ impl ControlPlane for Controller {
         }
     }
 
+    fn links_share(&mut self, bytes: usize) {
+        self.memory.record_shared_link_bytes(bytes as u64);
+    }
+
     fn alarm_at(&self) -> Option<u64> {
         self.cluster().and_then(|cluster| cluster.wake_at()).into_iter().chain(self.resizer.next_at()).min()
     }
