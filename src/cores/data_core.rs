@@ -231,10 +231,7 @@ impl DataCore {
         self.plane.stats.probe.end_turn(self.idle_since, elapsed);
         self.plane.cross_core.migrations.end_turn(elapsed / 1_000_000);
         if elapsed > limits::STOP_NS {
-            // The process may have been suspended mid-turn, so hold further writes until the bus core has checked for a
-            // failover.
-            self.plane.now.unix_ms = clock::unix_us() / 1000;
-            self.plane.was_stopped();
+            self.check_suspension(started, self.idle_since);
         }
         // Clients that were unblocked late in this turn still need to run, and no event will wake the core for them.
         self.send_and_wait(more || self.plane.has_end_of_turn_work())?;
@@ -269,6 +266,15 @@ impl DataCore {
         }
         self.plane.cross_core.migrations.begin_turn(self.plane.now.unix_ms);
         if started.saturating_sub(self.idle_since) > limits::STOP_NS {
+            self.check_suspension(self.idle_since, started);
+        }
+    }
+
+    /// If the process may have been suspended in this interval, holds writes until the bus core has checked for a failover.
+    #[cold]
+    fn check_suspension(&mut self, since_ns: u64, now_ns: u64) {
+        self.plane.now.unix_ms = clock::unix_us() / 1000;
+        if !self.plane.options.common.heartbeat.covers(since_ns, now_ns) {
             self.plane.was_stopped();
         }
     }

@@ -28,6 +28,7 @@ pub mod dispatch;
 mod events;
 mod execute;
 mod executor;
+mod heartbeat;
 pub mod holds;
 pub mod input;
 pub mod links;

@@ -29,6 +29,7 @@ use coreslot_contract::publications::Publications;
 use coreslot_contract::settings::Fsync;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::bus::links::LinkCommand;
+use coreslot_cores::clock;
 use coreslot_plane::message::query::{Answer, Query, StoreQuery};
 use coreslot_plane::message::{Notice, ThreadId};
 use coreslot_plane::push::order::MessageOrder;
@@ -103,6 +104,7 @@ impl Controller {
     }
 
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
+        self.resizer.shared().heartbeat.beat(clock::monotonic_ns());
         self.cluster.iter_mut().for_each(ClusterDriver::tick);
         if self.cluster().is_some_and(Cluster::has_replicas) {
             // Keep the backlog. Without one, writes do not advance the offset, so a stale replica would not appear to be behind.
@@ -223,6 +225,9 @@ impl Controller {
                 self.with_replication(outgoing, |replication| replication.discard_data());
             }
             Action::PublishTopology(topology) => {
+                if topology.down.is_some() || self.is_cluster_replica() {
+                    self.resizer.shared().heartbeat.interrupt();
+                }
                 self.migrations.imports.lost.flush_for(&topology, self.is_cluster_replica(), &mut self.cores, outgoing);
                 self.cores.broadcast(&Query::Adopt(None, Some(topology)), outgoing);
                 self.follow_core_layout();

@@ -55,7 +55,7 @@ pub static CAUSES: [Cause; COUNT] = [
     cause(Source::Hold(Reason::ClientPause), "client_pause", "It ends at its timeout, or with CLIENT UNPAUSE."),
     cause(Source::Hold(Reason::Failover), "write_pause", "A failover, shutdown or DEBUG RELOAD is in progress."),
     cause(Source::Hold(Reason::SlotMigration), "slot_migration", "Check the migration's target."),
-    cause(Source::Hold(Reason::Suspended), "suspended", "Check that nodes.conf can be written."),
+    cause(Source::Hold(Reason::Suspended), "suspended", "Check for VM pauses, CPU throttling and a hung disk."),
     cause(Source::Hold(Reason::StateChange), "state_change", SLOW_WORK),
     cause(Source::Hold(Reason::Halt), "core_reassignment", SLOW_WORK),
     cause(Source::Hold(Reason::LogFull), "aof_backpressure", "Check whether the AOF's disk is slow or full."),

@@ -11,6 +11,7 @@ use crate::Plane;
 use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::split::SharedSplits;
+use crate::heartbeat::Heartbeat;
 use crate::holds::board::HoldBoard;
 use crate::message::push::FENCE_COUNTS;
 use crate::recorder::Recorder;
@@ -52,6 +53,9 @@ pub struct SharedState {
     /// Which cores are in a long turn.
     #[doc(hidden)]
     pub busy: BusyCores,
+    /// Shows that the bus core is running.
+    #[doc(hidden)]
+    pub heartbeat: Heartbeat,
     /// The flight recorder.
     #[doc(hidden)]
     pub recorder: Recorder,
@@ -76,6 +80,7 @@ impl Default for SharedState {
         SharedState {
             log_numbers,
             denial_numbers: Sequence::default(),
+            heartbeat: Heartbeat::default(),
             waiters,
             awaited,
             script_permit: Permit::default(),

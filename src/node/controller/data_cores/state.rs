@@ -12,6 +12,7 @@ use coreslot_base::simulation::Threshold;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::clock;
 use coreslot_plane::holds::board::HoldBoard;
+use coreslot_plane::memory_limit::usage::SharedState;
 use coreslot_plane::message::reassign::{InitialState, Step};
 use coreslot_plane::message::{Message, ThreadId};
 use coreslot_plane::reassign::balancer::Balancer;
@@ -69,6 +70,10 @@ pub struct CoreResizer {
 impl CoreResizer {
     pub(crate) fn backend(&self) -> coreslot_ring::Backend {
         self.starter.backend()
+    }
+
+    pub(crate) fn shared(&self) -> &SharedState {
+        self.starter.shared_state()
     }
 
     pub(crate) fn subscribers(&self) -> &Subscribers {
