@@ -13,9 +13,8 @@ use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-/// Maximum consecutive accepts per listener. The limit is high because turns are long during a connection storm, and a client
-/// that overflows the listen backlog retries only after a second.
-pub(crate) const MAX_ACCEPTS: usize = 512;
+/// Maximum consecutive accepts per listener.
+const MAX_ACCEPTS: usize = 512;
 
 /// The number of file descriptors that data cores keep free for snapshots, the AOF, nodes.conf and the server log.
 pub const SPARE_DESCRIPTORS: u64 = 32;
@@ -81,28 +80,27 @@ impl Acceptor {
     ///
     /// If accepting fails, for example without free descriptors. The caller should retry later.
     pub fn open(&mut self, mut on_accept: impl FnMut(OwnedFd, ListenerKind)) -> io::Result<()> {
-        self.for_each_listener(|listener, kind| accept(listener, MAX_ACCEPTS, |fd| on_accept(fd, kind)).map(drop))
+        let mut result = Ok(());
+        for (listener, kind) in self.listeners() {
+            let accepted = accept(&listener, MAX_ACCEPTS, |fd| on_accept(fd, kind));
+            result = result.and(accepted.map(drop).or_else(|error| self.failed(&listener, error)));
+        }
+        result
     }
 
-    /// Calls `accept` for each listener. A listener that fails with `InvalidInput` has been shut down in order to be replaced,
-    /// and is removed. Any other error is returned.
-    pub(crate) fn for_each_listener(
-        &mut self,
-        mut accept: impl FnMut(&Arc<OwnedFd>, ListenerKind) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut result = Ok(());
-        self.listeners.retain(|(listener, kind)| {
-            match accept(listener, *kind) {
-                Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                    let _ = epoll::delete(&self.epoll, listener);
-                    return false;
-                }
-                Err(error) => result = Err(error),
-                Ok(()) => {}
-            }
-            true
-        });
-        result
+    pub(crate) fn listeners(&self) -> Vec<(Arc<OwnedFd>, ListenerKind)> {
+        self.listeners.clone()
+    }
+
+    /// Handles an error of `accept`. A listener that fails with `InvalidInput` has been shut down in order to be replaced, and is
+    /// removed. Any other error is returned.
+    pub(crate) fn failed(&mut self, listener: &Arc<OwnedFd>, error: io::Error) -> io::Result<()> {
+        if error.kind() != ErrorKind::InvalidInput {
+            return Err(error);
+        }
+        _ = epoll::delete(&self.epoll, listener);
+        self.listeners.retain(|(other, _)| !Arc::ptr_eq(other, listener));
+        Ok(())
     }
 }
 

@@ -202,6 +202,9 @@ impl DataCore {
                 }
             }
             self.input_budget.end_turn(&mut self.completions);
+            if !self.secure.handshakes.is_empty() && self.takes_input() {
+                self.run_handshakes();
+            }
         }
         self.start_accepting();
         self.plane.expire_blocked();
@@ -247,11 +250,16 @@ impl DataCore {
     /// wait for a round that needs the shard which a MIGRATE holds until its target answers.
     #[inline]
     fn next_completion(&mut self, count: usize) -> Option<Completion> {
-        if !self.reply_gate.is_full() || self.plane.has_busy_script() {
+        if self.takes_input() {
             return self.completions.pop_front();
         }
         let index = self.completions.iter().take(count).position(|it| self.links.link_of(it).is_some())?;
         self.completions.remove(index)
+    }
+
+    #[inline]
+    fn takes_input(&self) -> bool {
+        !self.reply_gate.is_full() || self.plane.has_busy_script()
     }
 
     /// Gives the plane the time at which this turn has `started`.
@@ -322,12 +330,16 @@ impl DataCore {
                         self.receive_more(socket);
                     }
                     Ok(_) => {
+                        self.end_handshake(socket);
                         let client = client_of(socket);
                         if self.plane.clients.get(client).is_some() {
                             self.plane.input_ended(client.index);
                         }
                     }
-                    Err(_) => self.connection_lost(socket),
+                    Err(_) => {
+                        self.end_handshake(socket);
+                        self.connection_lost(socket);
+                    }
                 }
             }
             Completion::Sent(socket, bytes, result) => {
@@ -553,6 +565,7 @@ impl DataCore {
 mod activity;
 mod admission;
 mod commit;
+mod handshakes;
 mod input_budget;
 mod landing;
 mod links;

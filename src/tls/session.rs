@@ -14,6 +14,7 @@ use std::io::{self, Read, Write};
 pub struct Session {
     stream: SslStream<Wire>,
     handshaking: bool,
+    has_input: bool,
     closed: bool,
     /// Plaintext to send once the handshake completes.
     waiting: Vec<u8>,
@@ -35,9 +36,11 @@ pub struct Error(String);
 impl Session {
     pub(super) fn new(ssl: Ssl) -> Result<Session, Error> {
         let stream = SslStream::new(ssl, Wire::default())?;
-        let mut session = Session { stream, handshaking: true, closed: false, waiting: Vec::new() };
-        // On the client side, this produces the ClientHello.
-        session.advance_handshake()?;
+        let mut session = Session { stream, handshaking: true, has_input: false, closed: false, waiting: Vec::new() };
+        if !session.stream.ssl().is_server() {
+            // This produces the ClientHello.
+            session.advance_handshake()?;
+        }
         Ok(session)
     }
 
@@ -52,6 +55,7 @@ impl Session {
         }
         self.stream.get_mut().received.extend_from_slice(wire);
         if self.handshaking {
+            self.has_input = true;
             self.advance_handshake()?;
         }
         if self.handshaking { Ok(()) } else { self.read(plain) }
@@ -112,6 +116,12 @@ impl Session {
     /// Returns whether the handshake is still in progress.
     pub fn is_handshaking(&self) -> bool {
         self.handshaking
+    }
+
+    /// Returns whether the session has received anything.
+    #[doc(hidden)]
+    pub fn has_input(&self) -> bool {
+        self.has_input
     }
 
     /// Returns whether the peer has sent close_notify.

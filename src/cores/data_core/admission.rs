@@ -4,7 +4,8 @@
 //! a burst of connections, the other cores are asked to help. They do not watch those ports, or each connection would wake them all.
 
 use super::{ACCEPT_TOKEN, DataCore};
-use crate::acceptor::{MAX_ACCEPTS, accept, is_reserved_descriptor};
+use crate::acceptor::{accept, is_reserved_descriptor};
+use crate::clock;
 use crate::sockets::client_of;
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits;
@@ -16,6 +17,9 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The time after which a core stops accepting, or running TLS handshakes, and returns to its connected clients.
+pub(super) const ADMISSION_NS: u64 = 1_000_000;
 
 const MAX_CLIENTS_ERROR: &str = "-ERR max number of clients reached\r\n";
 
@@ -41,30 +45,33 @@ impl DataCore {
 
     /// Accepts pending connections.
     pub(super) fn accept_pending(&mut self) {
-        let (mut new, cores) = (Vec::new(), self.plane.options.owners.active());
+        let cores = self.plane.options.owners.active();
         let is_standby = self.plane.core() == CoreId(1);
         let stands_by = is_standby && !self.is_busy(CoreId(0));
         if stands_by {
             self.standby_until = self.standby_until.min(self.plane.now.mono_ns + limits::LONG_TURN_NS / 2);
             self.acceptor.watch_shared(false);
         }
-        let result = self.acceptor.for_each_listener(|listener, kind| {
+        let mut result = Ok(());
+        for (listener, kind) in self.acceptor.listeners() {
             if kind.is_shared && stands_by {
-                return Ok(());
+                continue;
             }
             RarePath::AcceptedByStandby.reached_if(kind.is_shared && is_standby);
             // Limit the number of pending `Message::Accept` requests. Each holds a reference to the listener, so the reference
             // count shows how many there are.
-            let may_request_help = kind.is_shared && cores > 1 && Arc::strong_count(listener) < 4 * cores;
-            let max_count = if may_request_help { Threshold::AcceptBurst.get() } else { MAX_ACCEPTS };
-            if accept(listener, max_count, |fd| new.extend(reject_if_reserved(&mut self.plane, fd, kind)))?
-                && may_request_help
-            {
-                let requests = (1..cores as u16).map(|core| (ThreadId(core), Message::Accept(listener.clone(), kind)));
-                self.plane.outbox.queue().extend(requests);
+            let may_request_help = kind.is_shared && cores > 1 && Arc::strong_count(&listener) < 4 * cores;
+            let max_count = if may_request_help { Threshold::AcceptBurst.get() } else { usize::MAX };
+            match self.accept_from(&listener, kind, max_count) {
+                Ok(true) if may_request_help => {
+                    let requests =
+                        (1..cores as u16).map(|core| (ThreadId(core), Message::Accept(listener.clone(), kind)));
+                    self.plane.outbox.queue().extend(requests);
+                }
+                Ok(_) => {}
+                Err(error) => result = result.and(self.acceptor.failed(&listener, error)),
             }
-            Ok(())
-        });
+        }
         match result {
             Ok(()) => self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN),
             Err(error) => {
@@ -73,20 +80,32 @@ impl DataCore {
                 self.accept_failed = true;
             }
         }
-        new.into_iter().for_each(|(fd, kind)| self.accepted(kind, fd));
+    }
+
+    /// Accepts up to `max_count` connections, within this turn's limits. Returns whether more may be pending.
+    fn accept_from(&mut self, listener: &OwnedFd, kind: ListenerKind, max_count: usize) -> io::Result<bool> {
+        let deadline = clock::monotonic_ns() + ADMISSION_NS;
+        for _ in 0..max_count.min(self.plane.options.common.admission.accepts()) {
+            let admit = |fd| {
+                if let Some((fd, kind)) = reject_if_reserved(&mut self.plane, fd, kind) {
+                    self.accepted(kind, fd);
+                }
+            };
+            if !accept(listener, 1, admit)? {
+                return Ok(false);
+            }
+            if clock::monotonic_ns() > deadline {
+                break;
+            }
+        }
+        Ok(true)
     }
 
     /// Accepts connections from one of core 0's listeners, to help that core during a burst.
     pub(super) fn help_accept(&mut self, listener: &OwnedFd, kind: ListenerKind) {
         RarePath::AcceptShared.reached();
         // Ignore an accept error here: core 0 gets the same error, and handles it.
-        _ = accept(
-            listener,
-            (MAX_ACCEPTS / self.plane.options.owners.active()).max(Threshold::AcceptBurst.get()),
-            |fd| {
-                reject_if_reserved(&mut self.plane, fd, kind).into_iter().for_each(|(fd, kind)| self.accepted(kind, fd))
-            },
-        );
+        _ = self.accept_from(listener, kind, usize::MAX);
     }
 
     /// Assigns a new connection to a core: in turn to those that are not busy if it arrived on a shared port, and otherwise to

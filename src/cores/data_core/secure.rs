@@ -7,12 +7,13 @@
 //! lookup in the session table, which is empty if no client has used TLS.
 
 use super::admission::{PROTECTED, is_protected};
+use super::handshakes::Handshakes;
 use super::{DataCore, feed_input};
 use crate::sockets::client_of;
 use coreslot_base::limits;
 use coreslot_base::parcel::Parcel;
 use coreslot_ring::{BufferId, Socket};
-use coreslot_tls::{Identity, Session};
+use coreslot_tls::{Error, Identity, Session};
 use std::ops::Range;
 
 /// The maximum number of bytes encrypted in one call.
@@ -21,6 +22,7 @@ const ENCRYPT_CHUNK: usize = 64 * 1024;
 /// The TLS sessions of one core.
 pub(super) struct TlsSessions {
     pub(super) identity: Identity,
+    pub(super) handshakes: Handshakes,
     /// Indexed by `Socket::slot` (not a hash slot).
     sessions: Vec<Option<Box<Session>>>,
     /// Sessions with pending protocol output, such as handshake records.
@@ -31,7 +33,13 @@ pub(super) struct TlsSessions {
 
 impl TlsSessions {
     pub(super) fn new(identity: Identity) -> TlsSessions {
-        TlsSessions { identity, sessions: Vec::new(), pending_output: Vec::new(), plain: Vec::new() }
+        TlsSessions {
+            identity,
+            handshakes: Handshakes::default(),
+            sessions: Vec::new(),
+            pending_output: Vec::new(),
+            plain: Vec::new(),
+        }
     }
 
     /// Returns whether this socket uses TLS.
@@ -58,6 +66,7 @@ impl TlsSessions {
 
     /// Removes a socket's session.
     pub(super) fn take(&mut self, socket: Socket) -> Option<Box<Session>> {
+        self.handshakes.take(socket);
         self.sessions.get_mut(socket.slot as usize)?.take()
     }
 
@@ -106,9 +115,34 @@ impl DataCore {
     /// Decrypts and handles received bytes.
     pub(super) fn received_secure(&mut self, socket: Socket, buffer: &BufferId, length: usize) {
         let Some(Some(session)) = self.secure.sessions.get_mut(socket.slot as usize) else { return };
+        let bytes = self.ring.buffer(buffer, length);
+        if !session.is_handshaking() {
+            let result = session.receive(bytes, &mut self.secure.plain);
+            self.decrypted(socket, result, false);
+        } else if !self.secure.handshakes.push(socket, bytes, session.has_input()) {
+            self.run_handshake(socket);
+        }
+    }
+
+    /// Processes a connection's queued input, if any.
+    pub(super) fn run_handshake(&mut self, socket: Socket) {
+        let Some(input) = self.secure.handshakes.take(socket) else { return };
+        let Some(Some(session)) = self.secure.sessions.get_mut(socket.slot as usize) else { return };
+        let result = session.receive(&input, &mut self.secure.plain);
+        self.plane.read_clocks();
+        self.decrypted(socket, result, true);
+    }
+
+    /// Handles the end of a connection's input. Commands can follow the last message of a handshake, but not the first.
+    pub(super) fn end_handshake(&mut self, socket: Socket) {
+        if matches!(self.secure.sessions.get(socket.slot as usize), Some(Some(session)) if session.has_input()) {
+            self.run_handshake(socket);
+        }
+    }
+
+    fn decrypted(&mut self, socket: Socket, result: Result<(), Error>, was_handshaking: bool) {
         let mut plain = std::mem::take(&mut self.secure.plain);
-        let was_handshaking = session.is_handshaking();
-        let result = session.receive(self.ring.buffer(buffer, length), &mut plain);
+        let Some(Some(session)) = self.secure.sessions.get_mut(socket.slot as usize) else { return };
         let (in_handshake, is_closed) = (session.is_handshaking(), session.is_closed());
         if session.has_output() {
             self.secure.pending_output.push(socket);

@@ -37,7 +37,8 @@ impl DataCore {
         }
         let has_output =
             self.plane.push.monitors.holds_lines() || self.plane.has_link_orders() || self.has_finished_clients();
-        if has_work || has_output || self.stopping || !self.completions.is_empty() {
+        let has_input = !self.completions.is_empty() || !self.secure.handshakes.is_empty();
+        if has_work || has_output || self.stopping || has_input {
             return Wait::Poll;
         }
         let now = self.idle_since;

@@ -16,6 +16,7 @@
 #![warn(missing_docs)]
 
 pub mod access;
+mod admission_limits;
 mod audit;
 mod busy_cores;
 pub mod client;

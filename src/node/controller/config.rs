@@ -32,6 +32,13 @@ struct Rebound {
 }
 
 impl Controller {
+    pub(super) fn publish_admission_limits(&self) {
+        self.resizer.shared().admission.set(
+            self.config.number(key!("max-new-connections-per-cycle")),
+            self.config.number(key!("max-new-tls-connections-per-cycle")),
+        );
+    }
+
     /// Executes CONFIG.
     pub(crate) fn config(&mut self, requester: Requester, command: &BusCommand, outgoing: &mut Outgoing) -> Handled {
         self.follow_renamed_dir();
@@ -67,6 +74,7 @@ impl Controller {
                     0 => Then::Reply(requester, b"+OK\r\n".to_vec()),
                     _ => Then::Evicted(requester, None),
                 };
+                self.publish_admission_limits();
                 self.cores.ask_all(&Query::Adopt(Some(settings), None), then, outgoing);
             }
         }

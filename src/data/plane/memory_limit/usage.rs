@@ -8,6 +8,7 @@ use super::allowance;
 use super::defragmenter::HeapGauge;
 use super::trackers::Connected;
 use crate::Plane;
+use crate::admission_limits::AdmissionLimits;
 use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::split::SharedSplits;
@@ -56,6 +57,9 @@ pub struct SharedState {
     /// Shows that the bus core is running.
     #[doc(hidden)]
     pub heartbeat: Heartbeat,
+    /// The limits on new connections.
+    #[doc(hidden)]
+    pub admission: AdmissionLimits,
     /// The flight recorder.
     #[doc(hidden)]
     pub recorder: Recorder,
@@ -80,6 +84,7 @@ impl Default for SharedState {
         SharedState {
             log_numbers,
             denial_numbers: Sequence::default(),
+            admission: AdmissionLimits::default(),
             heartbeat: Heartbeat::default(),
             waiters,
             awaited,

@@ -21,6 +21,22 @@ pub(super) const ROWS: &[Directive] = &[
     choice("enable-debug-command", PROTECTED, "no", "Who may use DEBUG.").immutable(),
     choice("enable-module-command", PROTECTED, "no", "Who may use MODULE.").immutable().without_effect(NO_MODULES),
     number("maxclients", 1, UINT, "10000", "Maximum number of client connections, across all cores."),
+    number(
+        "max-new-connections-per-cycle",
+        0,
+        UINT,
+        "10",
+        "Connections that a core accepts per port and event loop iteration. 0 means 1.",
+    )
+    .hidden(),
+    number(
+        "max-new-tls-connections-per-cycle",
+        0,
+        UINT,
+        "1",
+        "TLS handshakes that a core starts per event loop iteration. 0 means 1.",
+    )
+    .hidden(),
     special(
         "maxmemory-clients",
         Kind::MemoryOrPercent(LONG),

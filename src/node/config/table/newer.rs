@@ -1,7 +1,7 @@
 //! Directives from Valkey and from Redis 7.2 or later that have no effect in coreslot. They are accepted so that existing
 //! configuration files load.
 
-use super::{OWN_SCHEDULING, OWN_THREADS};
+use super::OWN_THREADS;
 use crate::config::directive::{Directive, text};
 
 const OWN_IO: &str = "coreslot sizes its own I/O batches and buffers";
@@ -14,10 +14,6 @@ pub(super) const ROWS: &[Directive] = &[
         .without_effect(ONE_LINK),
     newer("replica-full-sync-buffer-limit", "0", "Stream bytes buffered during a full synchronization.")
         .without_effect(ONE_LINK),
-    newer("max-new-connections-per-cycle", "10", "Connections accepted per event loop iteration.")
-        .without_effect(OWN_SCHEDULING),
-    newer("max-new-tls-connections-per-cycle", "1", "TLS connections accepted per event loop iteration.")
-        .without_effect(OWN_SCHEDULING),
     newer("array-slice-size", "4096", "Elements per array slice.").without_effect(NO_TYPE),
     newer("array-sparse-kmax", "10", "Size at which an array slice becomes dense.").without_effect(NO_TYPE),
     newer("array-sparse-kmin", "5", "Size at which an array slice becomes sparse.").without_effect(NO_TYPE),
