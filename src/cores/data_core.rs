@@ -116,7 +116,9 @@ pub struct Parts {
 
 impl DataCore {
     /// Creates a data core.
-    pub fn new(parts: Parts) -> DataCore {
+    pub fn new(mut parts: Parts) -> DataCore {
+        let log = parts.group_commit.clone();
+        parts.plane.discovery.watch_log(move || Some(log.submitter().position()).filter(|end| *end <= log.committed()));
         parts.group_commit.add_core(parts.plane.core(), parts.waker);
         DataCore {
             plane: parts.plane,

@@ -36,6 +36,7 @@ mod manual;
 mod many_cores;
 mod memory;
 mod moving_in;
+mod neighbours;
 mod newer_commands;
 mod newer_formats;
 mod newer_scripts;

@@ -193,6 +193,9 @@ pub struct Plane {
     pub push: Push,
     /// Connections that are being moved to other cores.
     pub relocations: reassign::relocation::Relocations,
+    /// Cached replies.
+    #[doc(hidden)]
+    pub discovery: commands::discovery::Discovery,
     /// Memory limits.
     pub memory: MemoryLimits,
     /// Statistics.
@@ -239,6 +242,7 @@ impl Plane {
                 .with_wall_clock(options.wall_clock),
             cron: cron::Cron::default(),
             relocations: Default::default(),
+            discovery: Default::default(),
             settings,
             topology,
             options,
@@ -303,6 +307,7 @@ impl Plane {
         self.output.replies.bytes.shrink_to(keep);
         self.output.unwanted = Vec::new();
         self.input.trim();
+        self.discovery.clear();
         self.outbox.trim(keep);
     }
 

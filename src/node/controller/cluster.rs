@@ -149,10 +149,22 @@ impl Controller {
     /// `until` (monotonic ms).
     pub(super) fn try_cluster_command(&mut self, call: ClusterCall, until: u64, outgoing: &mut Outgoing) {
         self.update_cluster();
+        let is_discovery = call
+            .command
+            .args
+            .get(1)
+            .is_some_and(|name| name.eq_ignore_ascii_case(b"slots") || name.eq_ignore_ascii_case(b"shards"));
+        if is_discovery {
+            self.reveal_replication();
+        }
         let (requester, may_wait) = (call.requester, now().mono_ms < until);
         let Some(driver) = &mut self.cluster else { return requester.fail(cluster_disabled(), outgoing) };
         let offset = driver.status(&self.replication, self.pause.is_drained()).offset;
         match driver.execute(&call, offset, may_wait, |args| !self.migrations.sets_moving_slot(args)) {
+            // It changes nothing, so the other data cores need not confirm it.
+            Ok((actions, bytes)) if is_discovery => {
+                self.queue_actions(actions, Then::ReplyAfterChanges(requester, bytes), outgoing)
+            }
             Ok((actions, bytes)) => self.queue_actions(actions, Then::Reply(requester, bytes), outgoing),
             Err(error) if awaits_confirmation(&error) && may_wait => {
                 driver.postpone(call, until);
@@ -164,6 +176,9 @@ impl Controller {
 
     /// Queues the control plane's actions. The continuation `then` runs once they have all been performed.
     pub(crate) fn queue_actions(&mut self, actions: Vec<Action>, then: Then, outgoing: &mut Outgoing) {
+        if self.cluster.is_some() && (!actions.is_empty() || !matches!(then, Then::ReplyAfterChanges(..))) {
+            self.invalidate_replies();
+        }
         let Some(driver) = &mut self.cluster else { return };
         if !actions.is_empty() || !matches!(then, Then::Nothing) {
             driver.add(actions, then);

@@ -9,6 +9,7 @@ use coreslot_command::acl::{User, Users};
 use coreslot_command::spec;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::clock;
+use coreslot_plane::commands::info::Sections;
 use coreslot_plane::holds::board::ActiveHold;
 use coreslot_plane::message::query::{Answer, Query, StatsQuery};
 use coreslot_plane::message::stats::{NodeReport, SaveFacts};
@@ -60,12 +61,26 @@ impl Controller {
     }
 
     pub(super) fn report(&mut self) -> Answer {
+        self.report_with(true)
+    }
+
+    /// Collects what INFO with these arguments prints.
+    pub(super) fn report_for_info(&mut self, args: &[&[u8]]) -> Answer {
+        let sections = Sections::parse(args);
+        if !sections.has_only(&["replication"]) {
+            return self.report_with(sections.has_any(&["memory", "cpu"]));
+        }
+        let report = NodeReport { replication: self.reveal_replication().to_owned(), ..NodeReport::default() };
+        Answer::Replication(Box::new((report, SaveFacts::default())))
+    }
+
+    fn report_with(&mut self, has_process: bool) -> Answer {
         self.sample_buffers();
         let log = self.aof.report(!self.is_snapshotting() && !self.loading.is_loading());
         let mut saves = SaveFacts { log, loading: self.loading.facts(), ..self.rdb.facts() };
         // INFO reports the snapshot of a full sync as a background save.
         saves.in_progress |= self.replication.has_snapshot();
-        Answer::Replication(Box::new((self.node_report(), saves)))
+        Answer::Replication(Box::new((self.node_report(has_process), saves)))
     }
 
     pub(crate) fn sample_buffers(&mut self) {
@@ -74,7 +89,7 @@ impl Controller {
         self.memory.record_buffers(stream + links + self.aof.facts().buffer);
     }
 
-    pub(crate) fn node_report(&self) -> NodeReport {
+    pub(crate) fn node_report(&self, has_process: bool) -> NodeReport {
         let replication = &self.replication;
         let [stream_bytes, backlog_bytes, replica_bytes] = replication.memory();
         let waiting = replication.waiting_clients() + self.shutdown.clients();
@@ -87,7 +102,7 @@ impl Controller {
             slots_to_move,
             slots_moved,
             longest_halt_ns,
-            replication: replication.info() + &self.rollbacks.info(),
+            replication: self.replication_info(),
             syncs: replication.counters.all(),
             stream_bytes,
             backlog_bytes,
@@ -102,7 +117,7 @@ impl Controller {
             migrations: self.migrations.stats(),
             migration_bytes: self.migrations.buffered_bytes(),
             certificates: if self.config.uses_tls() { self.identity.certificates() } else { Default::default() },
-            ..self.memory.report()
+            ..if has_process { self.memory.report() } else { NodeReport::default() }
         }
     }
 

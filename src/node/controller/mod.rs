@@ -5,7 +5,7 @@
 //! messages to [`Outgoing`], and returns what the controller must do next. The `impl Controller` blocks connect the subsystems.
 //!
 //! - Waiting for the data cores: `fan_out`, `continuation`, `pause`, `windows`.
-//! - Commands: `requester`, `config`, `acl`, `failover`, `connections`, `shutdown`.
+//! - Commands: `requester`, `config`, `acl`, `discovery`, `failover`, `connections`, `shutdown`.
 //! - Other nodes: `cluster`, `slot_migration`, `replication`, `apply_errors`.
 //! - Persistence: `rdb`, `chunks`, `aof`, `loading`, `rollback`.
 //! - The process: `data_cores`, `memory`, `oom_score`, `endpoint`, `watchdog`.
@@ -19,6 +19,7 @@ mod config;
 mod connections;
 mod continuation;
 pub mod data_cores;
+mod discovery;
 mod endpoint;
 mod failover;
 mod fan_out;
@@ -133,6 +134,7 @@ pub struct Controller {
     hasher: KeyHasher,
     waker: Waker,
     replication: Replication,
+    revealed: discovery::Revealed,
     role: Role,
     waits: Waits,
     spool: Option<Spool>,
@@ -196,6 +198,7 @@ impl Controller {
             registry: resources.registry,
             hasher: resources.hasher,
             waker: resources.waker,
+            revealed: Default::default(),
             role: Role::default(),
             waits: Waits::default(),
             spool: None,
@@ -249,6 +252,7 @@ impl Controller {
                 }
             }
             b"save" | b"bgsave" => self.save(requester, &command, outgoing)?,
+            b"info" => requester.answer(self.report_for_info(&borrowed(&command.args[1..])), outgoing),
             b"lastsave" => requester.reply(format!(":{}\r\n", self.rdb.facts().last), outgoing),
             b"bgrewriteaof" => self.rewrite_command(requester, &command, outgoing),
             b"debug" => self.debug(requester, &command.args[1..], outgoing)?,
@@ -360,6 +364,7 @@ impl ControlPlane for Controller {
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
         self.follow_renamed_dir();
         self.publish_admission_limits();
+        self.invalidate_replies();
         self.dispatch_chunks(outgoing);
         self.tick_loading(outgoing);
         self.tick_rdb(outgoing);
@@ -427,6 +432,7 @@ impl ControlPlane for Controller {
         self.answer_confirmations(outgoing);
         self.replication.log().wake_bus_at(self.cores.awaited_position());
         self.resizer.note_sent(outgoing);
+        self.check_revealed();
         self.log_drain.drain();
     }
 

@@ -32,6 +32,22 @@ impl Sections {
     pub fn has(&self, name: &str) -> bool {
         self.0.contains(&name)
     }
+
+    pub(super) fn names(&self) -> &[&'static str] {
+        &self.0
+    }
+
+    /// Returns whether any of these sections was requested.
+    #[doc(hidden)]
+    pub fn has_any(&self, names: &[&str]) -> bool {
+        names.iter().any(|name| self.has(name))
+    }
+
+    /// Returns whether no other sections were requested.
+    #[doc(hidden)]
+    pub fn has_only(&self, names: &[&str]) -> bool {
+        self.0.iter().all(|name| names.contains(name))
+    }
 }
 
 type Section = fn(&mut String, &NodeState, &StatsReport);

@@ -3,8 +3,8 @@
 
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
-use crate::commands::info;
-use crate::commands::stats::reply_from_report;
+use crate::commands::discovery::{self, Topic};
+use crate::commands::stats::info;
 use crate::message::query::{Query, StatsQuery};
 use crate::message::{Notice, ThreadId};
 use crate::request::{Done, Flow, Request, SessionHandler};
@@ -39,6 +39,8 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("cluster|getkeysinslot", get_keys_in_slot),
     ("cluster|keyslot", keyslot),
     ("cluster|myid", my_id),
+    ("cluster|slots", |plane, at, request| discovery::describe_cluster(plane, at, request, Topic::Slots)),
+    ("cluster|shards", |plane, at, request| discovery::describe_cluster(plane, at, request, Topic::Shards)),
     ("cluster|setslot", set_slot),
 ];
 
@@ -140,14 +142,6 @@ fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         plane.swap_databases(first, second);
         plane.log_as_sent(plane.clients[at].session.db, args);
         plane.ok(at)
-    })
-}
-
-fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let sections = info::Sections::parse(&request.args[1..]);
-    let commands = sections.has("commandstats") || sections.has("latencystats");
-    reply_from_report(plane, at, plane.all_threads(), commands, move |report, reply| {
-        reply.verbatim(info::text(&sections, report).as_bytes())
     })
 }
 

@@ -2,8 +2,10 @@
 
 use crate::Plane;
 use crate::audit::report_data;
+use crate::commands::info::Sections;
 use crate::holds::{self, Reason};
 use crate::message::query::{Answer, Pause, Query, StatsQuery, StoreQuery};
+use crate::request::borrowed;
 use crate::shard::key_count;
 use coreslot_base::ids::CoreId;
 use coreslot_contract::audit::{self, Event, Occasion};
@@ -15,15 +17,18 @@ impl Plane {
         match query {
             Query::Run(task) => return task(self, self.options.core),
             Query::Store(query) => return self.answer_from_store(self.core(), query),
-            Query::Stats(StatsQuery::Report { commands }) => {
-                self.stats.take_census(&self.clients);
-                return Answer::StatsReport(Box::new(self.report(*commands)));
-            }
+            Query::Stats(StatsQuery::Report { commands }) => return self.answer_with_report(true, *commands),
             Query::Stats(StatsQuery::Scrape) => {
-                if !std::mem::replace(&mut self.cron.is_scraped, true) {
-                    self.stats.take_census(&self.clients);
-                }
-                return Answer::StatsReport(Box::new(self.report(true)));
+                let is_first = !std::mem::replace(&mut self.cron.is_scraped, true);
+                self.update_peak_memory(self.stats.census().bytes);
+                return self.answer_with_report(is_first, true);
+            }
+            Query::Command(info) => {
+                let sections = Sections::parse(&borrowed(&info.args[1..]));
+                return self.answer_with_report(
+                    sections.has_any(&["clients", "memory"]),
+                    sections.has_any(&["commandstats", "latencystats"]),
+                );
             }
             Query::Stats(StatsQuery::Changes) => return Answer::Count(self.stats.counters.changed),
             Query::Stats(StatsQuery::ResetStats) => self.reset_stats(),
@@ -63,9 +68,17 @@ impl Plane {
                 self.publish_usage();
                 return Answer::Count(self.stats.counters.evicted_clients);
             }
-            Query::Ping | Query::Barrier | Query::Drain | Query::Command(_) => {}
+            Query::Ping | Query::Barrier | Query::Drain => {}
         }
         Answer::Done
+    }
+
+    fn answer_with_report(&mut self, scans_clients: bool, has_commands: bool) -> Answer {
+        if scans_clients {
+            self.stats.take_census(&self.clients);
+            self.update_peak_memory(self.stats.census().bytes);
+        }
+        Answer::StatsReport(Box::new(self.report(has_commands)))
     }
 
     /// Answers from the store of `core`, which this core must hold.

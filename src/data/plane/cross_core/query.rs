@@ -7,6 +7,7 @@
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
 use crate::client::table::Clients;
+use crate::commands::discovery::Question;
 use crate::cross_core::slot_changes::followers_of;
 use crate::message::query::{Answer, BusCommand, Query, StoreQuery};
 use crate::message::{Message, ThreadId};
@@ -179,6 +180,11 @@ impl Plane {
 
     /// Forwards a command to the bus core and relays its reply.
     pub fn ask_bus(&mut self, at: ClientSlot, args: &[&[u8]]) -> Done {
+        self.ask_bus_caching(at, args, None)
+    }
+
+    /// Like `ask_bus`, but caches the reply as the answer to `question`.
+    pub(crate) fn ask_bus_caching(&mut self, at: ClientSlot, args: &[&[u8]], question: Option<Question>) -> Done {
         if let Some(reply) = self.clients[at].session.multi.as_mut().and_then(|multi| multi.next_bus_reply()) {
             return reply.and_then(|bytes| self.respond(at, |reply| reply.raw(&bytes)));
         }
@@ -202,7 +208,12 @@ impl Plane {
         };
         let is_alone = command.followers.is_empty();
         let query = Query::Command(Box::new(command));
-        self.ask(at, [ThreadId::BUS], query, move |plane, answers| relay_reply(plane, at, answers, is_alone))
+        self.ask(at, [ThreadId::BUS], query, move |plane, answers| {
+            if let [Answer::ReplyAfterChanges(reply)] = &answers[..] {
+                plane.discovery.keep(question, reply);
+            }
+            relay_reply(plane, at, answers, is_alone)
+        })
     }
 
     /// Counts the keys that a bus command may depend on: the keys in the slot for SETSLOT, otherwise all keys. Returns `None` if

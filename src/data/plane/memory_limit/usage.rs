@@ -11,6 +11,7 @@ use crate::Plane;
 use crate::admission_limits::AdmissionLimits;
 use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
+use crate::commands::discovery::Versions;
 use crate::cross_core::split::SharedSplits;
 use crate::heartbeat::Heartbeat;
 use crate::holds::board::HoldBoard;
@@ -60,6 +61,9 @@ pub struct SharedState {
     /// The limits on new connections.
     #[doc(hidden)]
     pub admission: AdmissionLimits,
+    /// The versions of cached replies.
+    #[doc(hidden)]
+    pub versions: Versions,
     /// The flight recorder.
     #[doc(hidden)]
     pub recorder: Recorder,
@@ -84,6 +88,7 @@ impl Default for SharedState {
         SharedState {
             log_numbers,
             denial_numbers: Sequence::default(),
+            versions: Versions::default(),
             admission: AdmissionLimits::default(),
             heartbeat: Heartbeat::default(),
             waiters,

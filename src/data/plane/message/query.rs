@@ -62,6 +62,7 @@ pub enum Query {
     /// deferred. The bus core answers once all data cores have answered.
     Barrier,
     /// A command the bus core executes. With `QueryId::UNANSWERED`, it is a CLUSTER command from the primary's stream.
+    /// INFO also goes to data cores, and each thread answers with its metrics.
     Command(Box<BusCommand>),
 }
 
@@ -131,7 +132,7 @@ pub struct BusCommand {
 }
 
 impl BusCommand {
-    /// Wraps a command from the primary's stream, which has no client.
+    /// Wraps a command that needs no client, such as one from the primary's stream.
     pub(crate) fn replicated(args: Vec<Vec<u8>>) -> BusCommand {
         BusCommand {
             args,
