@@ -1,0 +1,1 @@
+"""The bad-neighbour benchmark, which `scripts/measure/neighbours` runs."""
