@@ -6,9 +6,7 @@ use crate::common::{Node, eventually};
 use std::time::Duration;
 
 fn single_node_cluster(cores: &str) -> Node {
-    let node = Node::start_cluster(&["--data-cores", cores, "--enable-debug-command", "yes"]);
-    Node::form_cluster(&[&node], 1);
-    node
+    Node::start_cluster(&["--data-cores", cores, "--enable-debug-command", "yes"])
 }
 
 fn field(info: &str, name: &str) -> u64 {
@@ -110,6 +108,7 @@ fn a_connected_client_is_served_before_a_burst_is_accepted() {
     let mut steady = node.connect();
     steady.run_all("PING");
     node.freeze();
+    eventually("the node has stopped", || node.is_stopped());
     let burst = Vec::from_iter((0..100).map(|_| node.connect()));
     steady.begin("INFO clients");
     node.signal("CONT");
@@ -144,9 +143,10 @@ fn queued_handshakes_take_a_turn_each_and_lose_no_input() {
 
 #[test]
 fn a_message_for_several_nodes_is_counted_once() {
-    let nodes = [(); 4].map(|()| Node::start_cluster(&["--data-cores", "1"]));
+    let nodes = [(); 4].map(|()| Node::start(&["--cluster-enabled", "yes", "--data-cores", "1"]));
     Node::form_cluster(&nodes.each_ref(), 1);
     nodes[1..].iter().for_each(Node::freeze);
+    eventually("the peers have stopped", || nodes[1..].iter().all(Node::is_stopped));
     nodes[0].connect().call(&["PUBLISH", "c", &"m".repeat(30_000_000)]);
     let mut bytes = 0;
     eventually("the message is queued", || {

@@ -193,19 +193,24 @@ fn no_invalidation_precedes_the_start_of_tracking() {
 
 #[test]
 fn an_invalidation_goes_between_the_replies_of_a_pipeline() {
-    let mut stale_reads = 0;
+    let mut withheld_reads = 0;
     for seed in 0..600 {
         let (mut node, writer) = start(seed);
         let reader = node.connect(seed as usize % 3);
         run(&mut node, writer, "SET a old");
         run(&mut node, reader, "HELLO 3; CLIENT TRACKING on");
-        node.post(writer, b"MSET a 1 c new\r\n".to_vec(), false);
-        (0..node.draw(4)).for_each(|_| _ = node.turn());
-        let seen = run(&mut node, reader, "GET a; GET c; PING");
-        if let Some((between, _)) = seen.split_once("old").and_then(|(_, rest)| rest.split_once("new")) {
+        // An earlier write across cores makes the first reply wait for a fence.
+        for (client, line) in [(writer, "MSET b 1 c 1"), (reader, "GET a"), (writer, "MSET a 1 c new")] {
+            node.send(client, format!("{line}\r\n").as_bytes());
+            (0..node.draw(4)).for_each(|_| _ = node.turn());
+        }
+        let seen = run(&mut node, reader, "GET c; PING");
+        if let Some((before, rest)) = seen.split_once("old")
+            && let Some((between, _)) = rest.split_once("new")
+        {
             assert!(between.contains("invalidate *1 $1 a"), "seed {seed}: {seen}");
-            stale_reads += 1;
+            withheld_reads += usize::from(before.contains("invalidate"));
         }
     }
-    assert!(stale_reads > 0);
+    assert!(withheld_reads > 0);
 }
