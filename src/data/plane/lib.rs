@@ -25,6 +25,7 @@ pub mod commands;
 pub mod connection_end;
 pub mod cron;
 pub mod cross_core;
+mod discovery;
 pub mod dispatch;
 mod events;
 mod execute;
@@ -195,7 +196,7 @@ pub struct Plane {
     pub relocations: reassign::relocation::Relocations,
     /// Cached replies.
     #[doc(hidden)]
-    pub discovery: commands::discovery::Discovery,
+    pub discovery: discovery::Discovery,
     /// Memory limits.
     pub memory: MemoryLimits,
     /// Statistics.

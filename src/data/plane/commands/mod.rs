@@ -9,7 +9,7 @@ pub mod client_library;
 pub mod connection;
 pub(crate) mod core_port;
 pub mod debug;
-pub(crate) mod discovery;
+mod discovery;
 pub mod function;
 mod import;
 pub mod info;

@@ -3,8 +3,8 @@
 
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
-use crate::commands::discovery::{self, Topic};
-use crate::commands::stats::info;
+use crate::commands::discovery::{describe_cluster, info};
+use crate::discovery::Topic;
 use crate::message::query::{Query, StatsQuery};
 use crate::message::{Notice, ThreadId};
 use crate::request::{Done, Flow, Request, SessionHandler};
@@ -39,8 +39,8 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("cluster|getkeysinslot", get_keys_in_slot),
     ("cluster|keyslot", keyslot),
     ("cluster|myid", my_id),
-    ("cluster|slots", |plane, at, request| discovery::describe_cluster(plane, at, request, Topic::Slots)),
-    ("cluster|shards", |plane, at, request| discovery::describe_cluster(plane, at, request, Topic::Shards)),
+    ("cluster|slots", |plane, at, request| describe(plane, at, request, Topic::Slots)),
+    ("cluster|shards", |plane, at, request| describe(plane, at, request, Topic::Shards)),
     ("cluster|setslot", set_slot),
 ];
 
@@ -143,6 +143,11 @@ fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         plane.log_as_sent(plane.clients[at].session.db, args);
         plane.ok(at)
     })
+}
+
+fn describe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, topic: Topic) -> Done {
+    cluster_only(plane)?;
+    describe_cluster(plane, at, request, topic)
 }
 
 /// Forwards a command to the bus core.

@@ -1,12 +1,10 @@
 //! Collects the metrics of one core's subsystems, and sums the metrics of all cores for INFO.
 
 use crate::Plane;
-use crate::commands::discovery::{self, Question, Topic};
-use crate::commands::info::{Sections, text};
 use crate::message::ThreadId;
-use crate::message::query::{Answer, BusCommand, Query, StatsQuery};
+use crate::message::query::{Answer, Query, StatsQuery};
 use crate::message::stats::{Counters, NodeReport, NodeState, SaveFacts, StatsReport};
-use crate::request::{Done, Request};
+use crate::request::Done;
 use coreslot_base::escape;
 use coreslot_base::ids::{ClientSlot, CoreId};
 use coreslot_command::stats::CommandStats;
@@ -130,29 +128,7 @@ pub(super) fn reply_from_report(
     })
 }
 
-/// INFO. Asks only the threads that contribute to the requested sections.
-pub(super) fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let sections = Sections::parse(&request.args[1..]);
-    let is_cached = sections.has("replication") && sections.has_only(&["replication"]);
-    let ask = |plane: &mut Plane, question: Option<Question>| {
-        let own = ThreadId::from(plane.core());
-        let asks_cores = !sections.has_only(&["server", "replication", "cpu", "modules", "tls", "cluster"]);
-        let asks_bus =
-            !sections.has_only(&["modules", "commandstats", "errorstats", "latencystats", "cluster", "keyspace"]);
-        let threads =
-            plane.data_cores().filter(|core| asks_cores || *core == own).chain(asks_bus.then_some(ThreadId::BUS));
-        let args = ["info"].iter().chain(sections.names()).map(|name| name.as_bytes().to_vec()).collect();
-        collect(plane, at, threads, Query::Command(Box::new(BusCommand::replicated(args))), move |plane, report| {
-            let mut bytes = Vec::new();
-            Reply::new(&mut bytes, plane.proto(at)).verbatim(text(&sections, report).as_bytes());
-            plane.discovery.keep(question, &bytes);
-            plane.respond(at, |reply| reply.raw(&bytes))
-        })
-    };
-    if is_cached { discovery::answer(plane, at, Topic::Replication, ask) } else { ask(plane, None) }
-}
-
-fn collect(
+pub(super) fn collect(
     plane: &mut Plane,
     at: ClientSlot,
     threads: impl Iterator<Item = ThreadId>,

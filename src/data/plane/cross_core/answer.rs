@@ -2,10 +2,8 @@
 
 use crate::Plane;
 use crate::audit::report_data;
-use crate::commands::info::Sections;
 use crate::holds::{self, Reason};
 use crate::message::query::{Answer, Pause, Query, StatsQuery, StoreQuery};
-use crate::request::borrowed;
 use crate::shard::key_count;
 use coreslot_base::ids::CoreId;
 use coreslot_contract::audit::{self, Event, Occasion};
@@ -24,11 +22,9 @@ impl Plane {
                 return self.answer_with_report(is_first, true);
             }
             Query::Command(info) => {
-                let sections = Sections::parse(&borrowed(&info.args[1..]));
-                return self.answer_with_report(
-                    sections.has_any(&["clients", "memory"]),
-                    sections.has_any(&["commandstats", "latencystats"]),
-                );
+                let has =
+                    |names: [&str; 2]| info.args.iter().any(|arg| names.iter().any(|name| name.as_bytes() == arg));
+                return self.answer_with_report(has(["clients", "memory"]), has(["commandstats", "latencystats"]));
             }
             Query::Stats(StatsQuery::Changes) => return Answer::Count(self.stats.counters.changed),
             Query::Stats(StatsQuery::ResetStats) => self.reset_stats(),

@@ -315,17 +315,15 @@ impl Plane {
             };
             if !PLAIN && entry.is_part() {
                 let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
-                let (position, has_share, replies) =
-                    (batch.position_of(entry), batch.share.is_some(), &mut batch.replies);
                 let run = PartRun {
                     plane: self,
                     entry,
                     origin,
-                    position,
-                    has_share,
+                    position: batch.position_of(entry),
+                    has_share: batch.share.is_some(),
                     modes,
-                    start: replies.len(),
-                    replies,
+                    start: batch.replies.len(),
+                    replies: &mut batch.replies,
                     long: None,
                     bump,
                 };

@@ -7,8 +7,8 @@
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
 use crate::client::table::Clients;
-use crate::commands::discovery::Question;
 use crate::cross_core::slot_changes::followers_of;
+use crate::discovery::Question;
 use crate::message::query::{Answer, BusCommand, Query, StoreQuery};
 use crate::message::{Message, ThreadId};
 use crate::request::{Done, Flow, StallReason};

@@ -62,7 +62,7 @@ pub enum Query {
     /// deferred. The bus core answers once all data cores have answered.
     Barrier,
     /// A command the bus core executes. With `QueryId::UNANSWERED`, it is a CLUSTER command from the primary's stream.
-    /// INFO also goes to data cores, and each thread answers with its metrics.
+    /// INFO, with the lowercase name of each section, also goes to data cores, and each thread answers with its metrics.
     Command(Box<BusCommand>),
 }
 
