@@ -7,7 +7,8 @@
 //!
 //! The startup and rejoin delays apply only to primaries, which must learn of any lost slots before they accept writes. The
 //! rejoin delay follows a loss of quorum, a failover in which the successor took only some of this primary's slots, or a long
-//! suspension (SIGSTOP, VM migration). After a suspension, the delay starts only once a quorum has replied.
+//! suspension (SIGSTOP, VM migration). After a suspension, the delay starts only once a quorum has replied. The startup delay
+//! lasts until the replicas or a quorum have replied.
 //!
 //! A failed or suspected node affects slot coverage and the quorum only after the full node timeout. A failover that starts
 //! before that timeout therefore does not stop other shards from serving.
@@ -41,6 +42,8 @@ pub struct State {
     leased_at: u64,
     /// Whether this primary must stop serving, because its lease has expired or its peers may consider it crashed.
     pub(super) has_lapsed: bool,
+    /// Whether no node that would know of a successor has replied to this restarted primary.
+    is_unheard: bool,
 }
 
 impl State {
@@ -86,6 +89,11 @@ impl State {
         self.leased_at = requested_at;
     }
 
+    /// Extends the startup delay while `is_unheard`. Returns whether that changed.
+    pub fn hold_startup(&mut self, is_unheard: bool) -> bool {
+        std::mem::replace(&mut self.is_unheard, is_unheard) != is_unheard
+    }
+
     /// Returns whether this node knows that no failover has replaced it. It must not vote without that knowledge, because its
     /// successor could vote too.
     pub fn is_role_confirmed(&self, options: &Options, now: Now) -> bool {
@@ -129,7 +137,7 @@ impl State {
         {
             Some(DownReason::Rejoining)
         } else {
-            None
+            self.down.filter(|down| *down == DownReason::Starting && am_primary && self.is_unheard)
         };
         self.transition(down)
     }

@@ -4,11 +4,15 @@
 //! discard all those writes, so the primary takes a higher epoch first.
 //!
 //! **Invariant:** it does so only if the winner cannot be serving, because too many voters have not heard of it.
+//!
+//! **Invariant:** a restarted primary serves only after its replicas or a quorum could have told it of a winner. Otherwise a
+//! partition would have it accept writes for slots that it lost while it was down.
 
 use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::view::View;
+use coreslot_contract::topology::DownReason;
 
 /// A replica that has not answered for this long is assumed to be stalled.
 const STALLED_MS: u64 = 1000;
@@ -68,6 +72,18 @@ impl Doubt {
         if self.suspects(view).all(cannot_serve) { Outcome::Unannounced } else { Outcome::Unknown }
     }
 
+    /// Returns whether neither the replicas nor a quorum have replied since this node last heard of an election.
+    fn is_unheard(self, view: &View) -> bool {
+        let voters = view.slots.owners().count();
+        if self.has_cause(view) {
+            // The reply that reports an election can arrive without the UPDATE that names the winner.
+            return self.suspects(view).next().is_some() && voters - self.silent_voters(view).count() < view.quorum();
+        }
+        let is_silent = |ix: NodeIx| ix != view.me() && view.nodes[ix].reply.ping == 0;
+        view.nodes.replicas_of(view.me()).any(|(ix, _)| is_silent(ix))
+            && voters - view.slots.owners().filter(|ix| is_silent(*ix)).count() < view.quorum()
+    }
+
     fn has_replied(self, view: &View, node: &Node) -> bool {
         self.asked.is_some_and(|(epoch, ping)| epoch == view.epochs().current() && node.reply.ping > ping)
     }
@@ -109,7 +125,11 @@ impl Absence {
     }
 
     pub fn tick(&mut self, view: &mut View, bus: &mut Bus, may_outbid: bool, now: Now) {
-        let is_back = view.state.may_bump_epoch(view.options(), now);
+        let is_unheard = view.state.down() == Some(DownReason::Starting)
+            && view.is_voter(view.me())
+            && self.doubt.unwrap_or(Doubt::since(self.epoch)).is_unheard(view);
+        view.pending.evaluate |= view.state.hold_startup(is_unheard);
+        let is_back = view.state.may_bump_epoch(view.options(), now) && !is_unheard;
         if !view.is_voter(view.me()) || is_back && self.doubt.is_none_or(|doubt| !doubt.has_cause(view)) {
             *self = Absence::new(view);
             return;

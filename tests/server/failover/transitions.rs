@@ -201,6 +201,22 @@ fn a_successor_with_old_files_waits_for_the_former_primary() {
 }
 
 #[test]
+fn a_replaced_primary_that_restarts_behind_a_partition_accepts_no_write() {
+    let args = args(&ALWAYS);
+    let [primary, second, third, replica] = &mut start(&args);
+    replicate(primary, "kept");
+    kill(primary);
+    await_service(replica, "bar");
+    let peers = [&*second, third, replica];
+    peers.iter().for_each(|peer| peer.freeze());
+    primary.restart(&args);
+    eventually("the startup delay has passed", || primary.info("uptime_in_seconds").parse::<u32>().unwrap() >= 4);
+    assert_eq!(primary.connect().run("SET bar lost"), "-CLUSTERDOWN The cluster is down\r\n");
+    peers.iter().for_each(|peer| peer.signal("CONT"));
+    assert_converges([primary, replica], "bar", "kept");
+}
+
+#[test]
 fn an_operator_can_start_from_old_files() {
     let [primary, _, _, replica] = &restart_successor_first(&args(&SNAPSHOTS));
     assert!(replica.log().contains(&format!(":{}), which may have newer data", primary.port())));

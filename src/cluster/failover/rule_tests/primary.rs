@@ -5,6 +5,7 @@ use crate::Cluster;
 use crate::failover::comparison::Comparison;
 use crate::failover::doubt::{Absence, Doubt, Outcome};
 use crate::failover::step_down::StepDown;
+use crate::state::State;
 use crate::view::dataset::Loaded;
 
 fn loaded(facts: &Facts) -> Loaded<'static> {
@@ -111,6 +112,27 @@ fn a_primary_outbids_an_unannounced_winner_once_it_is_back() {
         facts.advance(view);
         absence.tick(view, bus, !facts.has("@blocked"), facts.now());
         view.myself().config_epoch()
+    });
+}
+
+#[test]
+fn a_restarted_primary_serves_once_its_replicas_or_a_quorum_have_replied() {
+    let rows = [
+        (false, "3:answered, current=1, current=1 >1:answered, current=1 >3:answered"),
+        (
+            true,
+            "1:answered, 34:answered, 0:empty, 34:detached, current=1 >1:answered 1:inbound, current=1 >34:answered",
+        ),
+    ];
+    check("", &rows, |view, bus, facts| {
+        view.state = State::starting();
+        view.evaluate(NOW);
+        let mut absence = Absence::default();
+        absence.tick(view, bus, true, NOW);
+        facts.advance(view);
+        absence.tick(view, bus, true, after(2000));
+        view.evaluate(after(2000));
+        view.state.down().is_none()
     });
 }
 

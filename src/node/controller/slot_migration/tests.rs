@@ -12,6 +12,7 @@ use super::lost::LostSlots;
 use super::*;
 use crate::controller::FanOut;
 use crate::controller::{Then, now};
+use coreslot_cluster::Action;
 use coreslot_cluster::now::Now;
 use coreslot_cluster::options::Options;
 use coreslot_cores::bus::driver::Outgoing;
@@ -73,7 +74,17 @@ fn starting_with(me: u8, options: Options) -> Cluster {
 
 fn running(me: u8) -> Cluster {
     let mut cluster = starting(me);
-    (0..60).for_each(|tick| _ = cluster.tick(at(tick * 100)));
+    for now in (0..60).map(|tick| at(tick * 100)) {
+        for action in cluster.tick(now) {
+            // `b` serves only after its replica has answered.
+            if let Action::Connect { link, port, .. } = action
+                && (me, port, cluster.is_joining()) == (b'b', 100 + u16::from(b'c'), true)
+            {
+                cluster.opened(link, "127.0.0.1", now);
+                cluster.received(link, controller::fixture::pong(b'c', Some(b'b'), 10000..16384), "127.0.0.1", now);
+            }
+        }
+    }
     assert!(!cluster.is_joining());
     cluster
 }

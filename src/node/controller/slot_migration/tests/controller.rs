@@ -1,6 +1,6 @@
 //! How migrations interact with role changes, pauses, replicas and the disk.
 
-mod fixture;
+pub(super) mod fixture;
 
 use super::super::export::Stage as ExportStage;
 use super::*;
@@ -11,7 +11,6 @@ use crate::controller::rdb::state::Purpose;
 use crate::controller::shutdown::state::ShutdownOptions;
 use crate::controller::{Controller, Holder, Reload, Requester};
 use coreslot_base::ids::{ClientId, CoreId, QueryId};
-use coreslot_cluster::Action;
 use coreslot_contract::ack_policy::Shortfall;
 use coreslot_cores::bus::driver::ControlPlane;
 use coreslot_plane::message::replication::ReplicaHandoff;
