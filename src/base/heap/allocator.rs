@@ -5,7 +5,7 @@ use super::HeapStats;
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ptr::null_mut;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 use tikv_jemalloc_ctl::{Access, AsName, raw};
 use tikv_jemalloc_sys as sys;
 use tikv_jemallocator::Jemalloc;
@@ -18,8 +18,12 @@ const NO_CACHE: i32 = 1 << 8;
 const DECAY_MS: isize = 3000;
 
 thread_local! {
-    static BYPASSES_CACHE: Cell<bool> = const { Cell::new(false) };
+    /// The `MALLOCX` flags of this thread's allocations. If there are any, they include `NO_CACHE`.
+    static FLAGS: Cell<i32> = const { Cell::new(0) };
 }
+
+/// The index of the arena for [`in_shared_arena`].
+static SHARED_ARENA: OnceLock<u32> = OnceLock::new();
 
 struct Allocator;
 
@@ -32,9 +36,9 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller guarantees a size above zero.
         unsafe {
-            match BYPASSES_CACHE.get() {
-                true => sys::mallocx(layout.size(), NO_CACHE | sys::MALLOCX_ALIGN(layout.align())).cast(),
-                false => Jemalloc.alloc(layout),
+            match FLAGS.get() {
+                0 => Jemalloc.alloc(layout),
+                flags => sys::mallocx(layout.size(), flags | sys::MALLOCX_ALIGN(layout.align())).cast(),
             }
         }
     }
@@ -43,9 +47,9 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         // SAFETY: the caller guarantees a live allocation with this layout.
         unsafe {
-            match BYPASSES_CACHE.get() {
-                true => sys::dallocx(pointer.cast(), NO_CACHE),
-                false => Jemalloc.dealloc(pointer, layout),
+            match FLAGS.get() {
+                0 => Jemalloc.dealloc(pointer, layout),
+                _ => sys::dallocx(pointer.cast(), NO_CACHE),
             }
         }
     }
@@ -59,16 +63,32 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller upholds this method's contract, and jemalloc's method has the same contract.
-        unsafe { Jemalloc.realloc(pointer, layout, size) }
+        unsafe {
+            match FLAGS.get() {
+                0 => Jemalloc.realloc(pointer, layout, size),
+                flags => sys::rallocx(pointer.cast(), size, flags | sys::MALLOCX_ALIGN(layout.align())).cast(),
+            }
+        }
     }
 }
 
 /// Runs `work` with jemalloc's thread cache bypassed. During defragmentation, the cache would reuse the addresses that were
 /// just freed, and so move data back into sparse slabs.
 pub(super) fn without_cache(work: impl FnOnce()) {
-    BYPASSES_CACHE.set(true);
+    with_flags(NO_CACHE, work);
+}
+
+/// Runs `work` with allocations from an arena that all threads share. Use it for large buffers that other threads free. In each
+/// thread's own arena, the free pages would add up over the threads until they decay.
+#[doc(hidden)]
+pub fn in_shared_arena(work: impl FnOnce()) {
+    with_flags(SHARED_ARENA.get().map_or(0, |arena| NO_CACHE | sys::MALLOCX_ARENA(*arena as usize)), work);
+}
+
+fn with_flags(flags: i32, work: impl FnOnce()) {
+    let previous = FLAGS.replace(flags);
     work();
-    BYPASSES_CACHE.set(false);
+    FLAGS.set(previous);
 }
 
 /// Configures the allocator. Call it before starting threads.
@@ -78,6 +98,11 @@ pub fn init() {
         if let Err(error) = unsafe { raw::write(name, DECAY_MS) } {
             log::warn!("Cannot set jemalloc's decay time: {error}");
         }
+    }
+    // SAFETY: this control returns an `unsigned`.
+    match unsafe { raw::read(b"arenas.create\0") } {
+        Ok(arena) => _ = SHARED_ARENA.set(arena),
+        Err(error) => log::warn!("Cannot create a jemalloc arena: {error}"),
     }
 }
 

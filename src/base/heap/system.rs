@@ -7,6 +7,10 @@ pub fn init() {}
 
 pub fn give_back_in_background(_: bool) {}
 
+pub fn in_shared_arena(work: impl FnOnce()) {
+    work();
+}
+
 pub fn purge() {}
 
 pub fn thread_balance() -> isize {

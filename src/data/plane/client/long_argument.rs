@@ -4,10 +4,13 @@
 //! placeholder. The *driver* (the data core's event loop, in `cores`) may borrow the argument's buffer, so that the kernel
 //! receives directly into it. No other input arrives for the client until the buffer is returned.
 
-use coreslot_base::limits;
 use coreslot_base::long_arguments::LongArguments;
+use coreslot_base::{heap, limits};
 use coreslot_resp::parse::{Span, worth_reserving};
 use std::sync::Arc;
+
+/// The length from which a buffer comes from the shared arena. Receiving it then takes far longer than that arena's lock.
+const SHARED_ARENA_FROM: usize = 64 * 1024;
 
 /// A long argument being received.
 pub struct LongArgument {
@@ -104,7 +107,11 @@ impl LongArgument {
     fn reserve(&mut self, more: usize) -> &mut Vec<u8> {
         let buffer = Arc::make_mut(&mut self.bytes);
         if buffer.capacity() < buffer.len() + more {
-            buffer.reserve_exact(worth_reserving(self.length, buffer.len() + more) - buffer.len());
+            let added = worth_reserving(self.length, buffer.len() + more) - buffer.len();
+            match self.length {
+                SHARED_ARENA_FROM.. => heap::in_shared_arena(|| buffer.reserve_exact(added)),
+                _ => buffer.reserve_exact(added),
+            }
         }
         buffer
     }
