@@ -404,7 +404,7 @@ impl DataCore {
                 self.note_batch(&batch);
                 self.note_revealed();
                 self.plane.hop_returned(from, batch, &self.bump);
-            } else if let Some(may_read) = self.take_other(from, started) {
+            } else if let Some(may_read) = self.take_other(from, started)? {
                 return Ok(may_read);
             }
             self.flush_large_output()?;
@@ -422,8 +422,8 @@ impl DataCore {
 
     /// Handles a message that is not a hop. If it must be the last of this turn, returns the result of `take_messages`.
     #[inline(never)]
-    fn take_other(&mut self, from: ThreadId, started: u64) -> Option<bool> {
-        let message = self.port.current().take()?;
+    fn take_other(&mut self, from: ThreadId, started: u64) -> io::Result<Option<bool>> {
+        let Some(message) = self.port.current().take() else { return Ok(None) };
         self.plane.stats.count_deferred(&mut self.plane.now);
         self.note_revealed();
         if matches!(message, Message::Reassign(_)) {
@@ -441,7 +441,7 @@ impl DataCore {
             Message::Attach(link, ring) => {
                 self.port.attach(*link);
                 self.rings.push(ring);
-                return Some(false);
+                return Ok(Some(false));
             }
             Message::Listen(share) => self.acceptor.replace(share),
             Message::Notice(Notice::Stop) => self.stopping = true,
@@ -452,12 +452,19 @@ impl DataCore {
                 if clock::monotonic_ns().saturating_sub(started) > Threshold::ApplyNs.get() as u64 {
                     // This turn's time budget for replicated writes is exhausted. Serve clients now, because they need not
                     // wait for the rest of the replication stream.
-                    return Some(true);
+                    return Ok(Some(true));
+                }
+            }
+            Message::Notice(batch @ (Notice::Publish(_) | Notice::Published(_))) => {
+                // Many subscribers multiply the batch's size.
+                let mut messages = batch.messages(self.plane.core());
+                while self.plane.receive_run(&mut messages) {
+                    self.flush_large_output()?;
                 }
             }
             message => self.plane.message(from, message, &self.bump),
         }
-        None
+        Ok(None)
     }
 
     /// Flushes mid-turn if the output exceeds its limit.

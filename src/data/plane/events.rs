@@ -96,11 +96,9 @@ impl Plane {
         match notice {
             // Route the keys again, because their slots may have moved to another core.
             Notice::Unwatch(keys) => self.unwatch(keys.into_iter()),
-            Notice::Publish(batch) => {
-                batch.iter().for_each(|one| _ = self.deliver_message(one.channel, one.message, one.sharded))
-            }
-            Notice::Published(batch) => {
-                batch.iter(Some(self.core())).for_each(|(source, one)| self.receive_message(source, one))
+            Notice::Publish(_) | Notice::Published(_) => {
+                let mut messages = notice.messages(self.core());
+                while self.receive_run(&mut messages) {}
             }
             Notice::WokenInRound(answer) => self.woken_in_round(answer.0, answer.1),
             Notice::RoundEnded(round) => self.round_ended(round),

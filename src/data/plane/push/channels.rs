@@ -5,6 +5,7 @@ use crate::client::subscriptions::Kind;
 use crate::client::table::Clients;
 use crate::output::Out;
 use crate::subscribers::Subscribers;
+use coreslot_base::chain::chunk_size;
 use coreslot_base::glob::{self, Case};
 use coreslot_base::heap;
 use coreslot_base::ids::{ClientSlot, CoreId};
@@ -13,6 +14,7 @@ use coreslot_base::parcel::Parcel;
 use coreslot_base::simulation::Threshold;
 use coreslot_contract::publications::Published;
 use coreslot_resp::{Error, Proto, Reply};
+use smallvec::SmallVec;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -38,18 +40,28 @@ fn confirm(client: &mut Client, out: &mut Out, (kind, verb): (Kind, &str), name:
     reply.int(count as i64);
 }
 
-/// Sends a message to `subscribers`, encoding it once per protocol version. Returns the number of subscribers.
-fn broadcast(subscribers: &BTreeSet<ClientSlot>, clients: &mut Clients, out: &mut Out, parts: &[&[u8]]) -> usize {
-    let size: usize = parts.iter().map(|part| part.len() + 32).sum();
+/// Sends messages to `subscribers`, encoding them once per protocol version. Each consists of `head` and one of `messages`. Returns the
+/// number of subscribers.
+fn broadcast(
+    subscribers: &BTreeSet<ClientSlot>,
+    clients: &mut Clients,
+    out: &mut Out,
+    head: &[&[u8]],
+    messages: &[&[u8]],
+) -> usize {
+    let head_size: usize = head.iter().map(|part| part.len() + 16).sum();
+    let size: usize = messages.iter().map(|message| head_size + message.len() + 32).sum();
     let encode = |proto| {
         let mut bytes = Vec::with_capacity(size);
         let mut reply = Reply::new(&mut bytes, proto);
-        reply.push(parts.len());
-        parts.iter().for_each(|part| reply.bulk(part));
+        for message in messages {
+            reply.push(head.len() + 1);
+            head.iter().chain([message]).for_each(|part| reply.bulk(part));
+        }
         bytes
     };
     let is_shared = size >= Threshold::AttachedFrom.get()
-        || size >= limits::SHARED_FROM && out.size() + size * subscribers.len() > Threshold::FlushOutput.get();
+        || size >= limits::SHARED_FROM && out.size() + size * subscribers.len() > chunk_size();
     let mut copied = [None, None];
     let mut shared = [None, None];
     for at in subscribers {
@@ -60,6 +72,27 @@ fn broadcast(subscribers: &BTreeSet<ClientSlot>, clients: &mut Clients, out: &mu
             true => out.share_message(client, shared[index].get_or_insert_with(|| Parcel::from(encode(proto)))),
             false => out.push_message(client, copied[index].get_or_insert_with(|| encode(proto))),
         }
+    }
+    subscribers.len()
+}
+
+/// Like [`broadcast`], for one long message whose encoded `payload` is shared with other subscriptions.
+fn broadcast_payload(
+    subscribers: &BTreeSet<ClientSlot>,
+    clients: &mut Clients,
+    out: &mut Out,
+    head: &[&[u8]],
+    payload: &Parcel,
+) -> usize {
+    let mut bytes = Vec::new();
+    for at in subscribers {
+        let client = &mut clients[*at];
+        bytes.clear();
+        let mut reply = Reply::new(&mut bytes, client.session.proto);
+        reply.push(head.len() + 1);
+        head.iter().for_each(|part| reply.bulk(part));
+        out.push_message(client, &bytes);
+        out.share_message(client, payload);
     }
     subscribers.len()
 }
@@ -127,14 +160,43 @@ impl PubSub {
     /// Delivers a message. Returns the number of matching subscriptions.
     pub fn deliver(&self, clients: &mut Clients, out: &mut Out, published: Published<'_>) -> usize {
         let Published { sharded, channel, message } = published;
-        let parts = [if sharded { &b"smessage"[..] } else { b"message" }, channel, message];
-        let direct =
-            self.channels(sharded).get(channel).map_or(0, |subscribers| broadcast(subscribers, clients, out, &parts));
+        self.deliver_run(clients, out, sharded, channel, &[message])
+    }
+
+    /// Delivers consecutive messages of one channel. If one channel or pattern matches, its subscribers share them as one buffer.
+    pub(crate) fn deliver_run(
+        &self,
+        clients: &mut Clients,
+        out: &mut Out,
+        sharded: bool,
+        channel: &[u8],
+        messages: &[&[u8]],
+    ) -> usize {
+        let direct = self.channels(sharded).get(channel);
         let patterns = self.tables[Kind::Pattern as usize].iter().take_while(|_| !sharded);
         let matching = patterns.filter(|(pattern, _)| glob::matches(pattern, channel, Case::Sensitive));
-        matching.fold(direct, |count, (pattern, to)| {
-            count + broadcast(to, clients, out, &[b"pmessage", pattern, channel, message])
-        })
+        let matching = SmallVec::<[_; 4]>::from_iter(matching);
+        // A client with several matching subscriptions gets each message for all of them before the next message.
+        let has_several = matching.len() + usize::from(direct.is_some()) > 1;
+        let at_once = if has_several { 1 } else { messages.len() };
+        let head = [if sharded { &b"smessage"[..] } else { b"message" }, channel];
+        let mut count = 0;
+        for messages in messages.chunks(at_once) {
+            let payload = (has_several && messages[0].len() >= Threshold::AttachedFrom.get()).then(|| {
+                let mut bytes = Vec::with_capacity(messages[0].len() + 32);
+                Reply::new(&mut bytes, Proto::Resp2).bulk(messages[0]);
+                Parcel::from(bytes)
+            });
+            let mut send = |subscribers, head: &[&[u8]]| match &payload {
+                Some(payload) => broadcast_payload(subscribers, clients, out, head, payload),
+                None => broadcast(subscribers, clients, out, head, messages),
+            };
+            count += direct.map_or(0, |subscribers| send(subscribers, &head));
+            for (pattern, subscribers) in &matching {
+                count += send(subscribers, &[b"pmessage", pattern, channel]);
+            }
+        }
+        count
     }
 
     /// Returns how many channels, patterns and shard channels have subscribers.

@@ -4,10 +4,13 @@ use super::order::{MAX_BYTES, MessageOrder};
 use crate::Plane;
 use crate::message::Notice;
 use crate::message::push::{RoundId, Source};
-use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_base::simulation::Threshold;
 use coreslot_contract::publications::{Publications, Published};
 use coreslot_storage::origin::Origin;
+use smallvec::SmallVec;
 use std::collections::VecDeque;
+use std::iter::Peekable;
 
 /// The most ticks over which a burst of released messages is spread.
 const MAX_BURST_TICKS: usize = 10;
@@ -49,6 +52,17 @@ impl Inbox {
     }
 }
 
+impl Notice {
+    /// Returns the published messages for `core` in this notice. Those of other nodes have no source.
+    #[doc(hidden)]
+    pub fn messages(&self, core: CoreId) -> Peekable<impl Iterator<Item = (Option<&Source>, Published<'_>)>> {
+        let remote = if let Notice::Publish(batch) = self { Some(batch.iter()) } else { None };
+        let local = if let Notice::Published(batch) = self { Some(batch.iter(Some(core))) } else { None };
+        let local = local.into_iter().flatten().map(|(source, one)| (Some(source), one));
+        remote.into_iter().flatten().map(|one| (None, one)).chain(local).peekable()
+    }
+}
+
 impl Plane {
     /// Delivers a message to this core's subscribers, or holds it if other messages may have to be delivered first.
     pub(crate) fn receive_message(&mut self, source: &Source, published: Published<'_>) {
@@ -58,6 +72,36 @@ impl Plane {
         } else {
             self.deliver_message(channel, message, sharded);
         }
+    }
+
+    /// Receives the next messages of [`Notice::messages`]: one, or a run on one channel. Returns false if there are none. The caller
+    /// can send the output in between.
+    #[doc(hidden)]
+    pub fn receive_run<'b>(
+        &mut self,
+        batch: &mut Peekable<impl Iterator<Item = (Option<&'b Source>, Published<'b>)>>,
+    ) -> bool {
+        let Some((source, first)) = batch.next() else { return false };
+        let inbox = &self.push.inbox;
+        if let Some(source) = source.filter(|source| inbox.must_hold(source)) {
+            self.receive_message(source, first);
+            return true;
+        }
+        let mut messages = SmallVec::<[_; 8]>::from_elem(first.message, 1);
+        let mut bytes = first.message.len();
+        let continues = |(source, next): &(Option<&Source>, Published<'_>)| {
+            (next.sharded, next.channel) == (first.sharded, first.channel)
+                && source.is_none_or(|it| !inbox.must_hold(it))
+        };
+        while bytes < Threshold::AttachedFrom.get()
+            && let Some((_, next)) = batch.next_if(continues)
+        {
+            bytes += next.channel.len() + next.message.len();
+            messages.push(next.message);
+        }
+        let out = &mut self.output.replies;
+        self.push.pubsub.deliver_run(&mut self.clients, out, first.sharded, first.channel, &messages);
+        true
     }
 
     /// Delivers the reply to a blocked command. For a tracking client, the reply is held until the round that unblocked the
