@@ -103,9 +103,14 @@ impl<'b> Reply<'b> {
     #[inline(never)]
     fn grow(&mut self, bytes: &[u8]) {
         if let Some((overflow, start)) = &mut self.overflow
-            && self.out.len() - *start + bytes.len() > chunk_size()
+            && (self.out.len() - *start + bytes.len() > chunk_size() || overflow.chain.is_cut())
         {
             overflow.flush(self.out, *start);
+            if overflow.chain.is_cut() {
+                // Without room in the buffer, each later write comes here too, and is counted instead of copied.
+                self.out.shrink_to_fit();
+                return overflow.chain.extend(bytes);
+            }
             if bytes.len() > chunk_size() / 4 {
                 overflow.expect(bytes.len());
                 return bytes.chunks(chunk_size()).for_each(|chunk| overflow.chain.extend(chunk));

@@ -53,7 +53,7 @@ impl DataCore {
         {
             self.plane.stats.record_commit(since, self.plane.now.mono_ns);
             for segment in &out.segments {
-                self.plane.clients.get_mut(segment.client).into_iter().for_each(|client| client.wait.backdate(since));
+                self.plane.ungate_replies(segment.client, out.size_of(segment), since);
             }
             let newer = std::mem::replace(&mut self.plane.output.replies, out);
             self.send(Wait::Poll)?;
@@ -79,6 +79,7 @@ impl DataCore {
                 client.answered_ns = u64::MAX;
                 client.session.activity.active = self.plane.now.unix_ms;
             }
+            self.plane.gate_replies(segment.client, out.size_of(segment));
         }
         self.join_fsync_group(&out);
         self.reply_gate.replies(awaited, out, self.plane.now.mono_ns);

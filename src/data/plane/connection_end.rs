@@ -184,6 +184,32 @@ impl Plane {
         exceeds
     }
 
+    /// Counts `bytes` of a client's replies as waiting for a commit. Closes the client if they take it over its limit: the commit may
+    /// in turn wait for the rest of its pipeline.
+    #[inline]
+    #[doc(hidden)]
+    pub fn gate_replies(&mut self, reference: ClientRef, bytes: usize) {
+        let Some(client) = self.clients.get_mut(reference) else { return };
+        client.hops.flags.gated_bytes += bytes;
+        let gated = client.hops.flags.gated_bytes;
+        if gated > bytes && gated > client.reply_limit(&self.settings) {
+            self.output.truncated.insert(reference);
+            if !self.enforce_output_limit(reference.index, gated) {
+                self.evict_client(reference.index);
+            }
+        }
+    }
+
+    /// Reverses [`gate_replies`](Self::gate_replies) for replies that have waited since `since_ns`.
+    #[inline]
+    #[doc(hidden)]
+    pub fn ungate_replies(&mut self, reference: ClientRef, bytes: usize, since_ns: u64) {
+        if let Some(client) = self.clients.get_mut(reference) {
+            client.hops.flags.gated_bytes = client.hops.flags.gated_bytes.saturating_sub(bytes);
+            client.wait.backdate(since_ns);
+        }
+    }
+
     /// Closes a client for `maxmemory-clients`.
     #[doc(hidden)]
     pub fn evict_client(&mut self, at: ClientSlot) {

@@ -118,6 +118,7 @@ impl Plane {
     /// Applies the client's limit to a reply that several commands, or one without keys, are building.
     #[inline(always)]
     pub(crate) fn bound_output(&mut self, at: ClientSlot) {
+        self.output.unwanted.clear();
         if self.output.replies.size() > chunk_size()
             && let Some(client) = self.clients.at_mut(at)
         {

@@ -84,6 +84,13 @@ impl Out {
         self.bytes.len() + self.attachments.bytes
     }
 
+    /// Returns the size of a closed segment, including its attachments.
+    #[inline]
+    #[doc(hidden)]
+    pub fn size_of(&self, segment: &Segment) -> usize {
+        segment.end - segment.start + self.attachments.bytes_of(segment.client)
+    }
+
     /// Returns the buffer for the client's next reply.
     #[inline]
     pub fn buffer_for<'o>(&'o mut self, client: &'o mut Client, unwanted: &'o mut Vec<u8>) -> &'o mut Vec<u8> {

@@ -79,6 +79,42 @@ fn a_client_over_its_limit_is_closed_and_its_transaction_completes() {
 }
 
 #[test]
+fn limits_apply_to_every_pipeline_across_cores() {
+    let script = |key| encode(&["EVAL", "return redis.call('LRANGE', KEYS[1], 0, -1)", "1", key]);
+    let reads = |key| format!("LRANGE {key} 0 -1\r\n").repeat(150);
+    // The commit of the first write waits for the reads behind it.
+    let behind_writes = KEYS.map(|key| format!("INCR {{{key}}}n\r\n")).concat() + &KEYS.map(reads).concat();
+    let limits = [("--client-output-buffer-limit", "normal 8mb 0 0"), ("--maxmemory-clients", "8mb")];
+    for (option, limit) in limits {
+        let node = Node::start(&["--data-cores", "4", "--appendonly", "yes", option, limit]);
+        let element = "e".repeat(10_000);
+        for key in KEYS {
+            assert_eq!(node.connect().call(&[vec!["RPUSH", key], vec![&element; 100]].concat()), ":100\r\n");
+        }
+        for request in [behind_writes.clone().into_bytes(), KEYS.map(script).concat().repeat(150)] {
+            let mut client = node.connect();
+            let grown = growth(&node, || {
+                client.send(&request);
+                let closed =
+                    || info(&node, "client_output_buffer_limit_disconnections") + info(&node, "evicted_clients");
+                eventually("the client is closed", || closed() > 0 && info(&node, "connected_clients") == 1);
+                assert_eq!(node.connect().run("MGET {a}n {b}n {c}n {d}n").strings(), ["1"; 4]);
+            });
+            assert!(grown < 128, "{grown} MiB of 600 with {option}");
+        }
+    }
+}
+
+#[test]
+fn a_silent_transaction_keeps_no_replies() {
+    let node = Node::start(&["--data-cores", "1"]);
+    fill(&mut node.connect(), 10_000);
+    let request = format!("CLIENT REPLY OFF\r\nMULTI\r\n{}EXEC\r\nCLIENT REPLY ON\r\n", gets(2500));
+    let grown = growth(&node, || assert_eq!(finish(node.connect(), request.as_bytes()), "+OK\r\n"));
+    assert!(grown < 32, "{grown} MiB");
+}
+
+#[test]
 fn a_client_that_must_not_be_evicted_gets_its_reply() {
     let node = Node::start(&["--data-cores", "3", "--maxmemory-clients", "1mb"]);
     let mut client = node.connect();
@@ -144,6 +180,22 @@ fn subscribers_share_a_long_message() {
 }
 
 #[test]
+fn patterns_share_a_long_message() {
+    let node = Node::start(&["--data-cores", "2"]);
+    let patterns = Vec::from_iter((0..100).map(|number| format!("[c{number}]")));
+    let mut subscribers = Vec::from_iter(patterns.iter().map(|pattern| (pattern, node.connect())));
+    subscribers.iter_mut().for_each(|(pattern, subscriber)| subscriber.run_all(&format!("PSUBSCRIBE {pattern}")));
+    let message = "m".repeat(500_000);
+    let grown = growth(&node, || {
+        assert_eq!(node.connect().call(&["PUBLISH", "c", &message]), ":100\r\n");
+        for (pattern, subscriber) in &mut subscribers {
+            assert!(subscriber.reply().strings() == ["pmessage", pattern, "c", &message]);
+        }
+    });
+    assert!(grown < 16, "{grown} MiB");
+}
+
+#[test]
 fn idle_cores_return_their_buffers() {
     let node = Node::start(&["--data-cores", "12"]);
     let value = "v".repeat(15_000);
@@ -153,4 +205,42 @@ fn idle_cores_return_their_buffers() {
     let before = anonymous_rss(&node);
     (0..12).for_each(|_| assert!(finish(node.connect(), &pipeline) == format!("+OK\r\n{}", bulk(&value)).repeat(200)));
     eventually("the memory is returned", || anonymous_rss(&node) < before + (16 + 12) * MIB);
+}
+
+#[test]
+fn subscribers_share_a_burst_of_short_messages() {
+    let node = Node::start(&["--data-cores", "8"]);
+    let mut subscribers = Vec::from_iter((0..400).map(|_| node.connect()));
+    subscribers.iter_mut().for_each(|subscriber| subscriber.run_all("SUBSCRIBE c"));
+    // This one's core must alternate between the two forms of each message.
+    subscribers[0].run_all("PSUBSCRIBE c*");
+    let messages = Vec::from_iter((0..1000).map(|number| format!("{number:0200}")));
+    let burst = Vec::from_iter(messages.iter().flat_map(|message| encode(&["PUBLISH", "c", message])));
+    let grown = growth(&node, || assert_eq!(finish(node.connect(), &burst), ":401\r\n".repeat(1000)));
+    assert!(grown < 32, "{grown} MiB");
+    for (index, subscriber) in subscribers.iter_mut().enumerate().take(16) {
+        for message in &messages {
+            assert_eq!(subscriber.reply().strings(), ["message", "c", message]);
+            assert!(index > 0 || subscriber.reply().strings() == ["pmessage", "c*", "c", message]);
+        }
+    }
+}
+
+#[test]
+fn a_deep_pipeline_across_cores_holds_each_reply_once() {
+    let node = Node::start(&["--data-cores", "4"]);
+    fill(&mut node.connect(), 5000);
+    let expected = KEYS.map(|key| bulk(&key.repeat(5000))).concat().repeat(1000);
+    let grown = growth(&node, || assert!(finish(node.connect(), gets(1000).as_bytes()) == expected));
+    assert!(grown < 40, "{grown} MiB");
+}
+
+#[test]
+fn cores_reuse_the_memory_of_overwritten_long_values() {
+    let node = Node::start(&["--data-cores", "8"]);
+    let value = "v".repeat(100_000);
+    let writes = Vec::from_iter((0..100).flat_map(|key| encode(&["SET", &key.to_string(), &value])));
+    let grown =
+        growth(&node, || (0..8).for_each(|_| assert_eq!(finish(node.connect(), &writes), "+OK\r\n".repeat(100))));
+    assert!(grown < 36, "{grown} MiB");
 }

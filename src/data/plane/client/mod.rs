@@ -134,6 +134,8 @@ pub(crate) struct ReplyFlags {
     pub may_have_partial_reply: bool,
     /// Whether its input ended during a pause, so that it gets no replies to paused commands.
     pub has_left_in_pause: bool,
+    /// The size of its replies that wait for a commit.
+    pub gated_bytes: usize,
 }
 
 impl Hops {
@@ -463,7 +465,10 @@ impl Client {
 /// Returns the lower of the hard output limit and `maxmemory-clients`.
 pub(crate) fn reply_limit(settings: &Settings, is_listening: bool, no_evict: bool) -> usize {
     let class = if is_listening { settings.output_limit_pubsub } else { settings.output_limit_normal };
-    let limits = [class.hard, if no_evict { 0 } else { settings.maxmemory_clients }];
+    /// Source: Valkey's `getClientEvictionLimit`.
+    const MIN_EVICTED: u64 = 128 << 10;
+    let evicts = !no_evict && settings.maxmemory_clients > 0;
+    let limits = [class.hard, if evicts { settings.maxmemory_clients.max(MIN_EVICTED) } else { 0 }];
     limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX) as usize
 }
 

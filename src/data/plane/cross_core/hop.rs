@@ -8,7 +8,7 @@ use super::split::{self, PartRun};
 use crate::Plane;
 use crate::client::PendingReply;
 use crate::executor::{Call, Executed, Modes, Path};
-use crate::message::hop::{HopBatch, HopCommand};
+use crate::message::hop::{HopBatch, HopCommand, detach_last};
 use crate::message::push::RoundPosition;
 use crate::message::{Message, ThreadId};
 use crate::request::{Command, Flow, Request, Run, StallReason};
@@ -212,6 +212,11 @@ impl Plane {
         if batch.acl_version < self.access.version() && !batch.is_done() {
             return self.request_acl_recheck(from, batch);
         }
+        if self.cross_core.script_reply_bytes >= self.cross_core.max_reply_bytes && !batch.is_done() {
+            // Each script has a batch of its own, so this is the backpressure of an unfinished batch for a pipeline of them.
+            self.cross_core.script_reply_bytes = 0;
+            return self.send_back(from, batch);
+        }
         self.execute_admitted(from, batch, bump);
     }
 
@@ -308,11 +313,8 @@ impl Plane {
             if batch.round.is_some() && held.is_empty() {
                 self.push.publisher.set_position(batch.position_of(entry));
             }
-            let modes = if PLAIN {
-                Modes::default()
-            } else {
-                Modes::of_hop(entry, batch.reply_limits.get(&entry.client).copied())
-            };
+            let limit = || batch.reply_limits.get(&entry.client).copied();
+            let modes = if PLAIN { Modes::default() } else { Modes::of_hop(entry, limit()) };
             if !PLAIN && entry.is_part() {
                 let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
                 let run = PartRun {
@@ -354,9 +356,12 @@ impl Plane {
                 self.serve_held(held, bump);
             }
             self.serve_ready(bump);
-            if batch.replies.len() >= room {
+            if batch.replies.len() >= room.min(Threshold::FlushOutput.get()) {
                 batch.is_special = true;
-                break;
+                room = room.saturating_sub(detach_last(entry, &mut batch.replies, &mut batch.ends, &mut batch.chains));
+                if batch.replies.len() >= room {
+                    break;
+                }
             }
         }
     }
@@ -483,6 +488,12 @@ impl Plane {
         }
         if !batch.is_done() {
             batch.forget_answered();
+            // The writes of a closed client must still run, because its later commands may have run on other cores.
+            batch.drop_commands(|entry| {
+                let flags = self.registry.by_id(entry.command).spec.flags();
+                self.clients.get(entry.client).is_none()
+                    && flags & (flag::READONLY | flag::MAY_REPLICATE | flag::BLOCKING) == flag::READONLY
+            });
             if batch.acl_version < self.access.version() {
                 batch = recheck::admit_batch(self, batch, bump);
             }

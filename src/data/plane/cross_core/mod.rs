@@ -45,6 +45,8 @@ pub struct CrossCore {
     pub(crate) round: round::Round,
     /// Once the replies of a batch reach this many bytes, the batch is returned to its sender even if it is unfinished.
     pub max_reply_bytes: usize,
+    /// The size of the replies to forwarded scripts since a batch was last returned because of them.
+    pub(crate) script_reply_bytes: usize,
     /// The mesh stamp of the message being processed.
     pub(crate) stamp: u64,
     /// Queries in flight.

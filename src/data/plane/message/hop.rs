@@ -8,6 +8,8 @@ use coreslot_base::hash::HashMap;
 use coreslot_base::ids::{ClientRef, CoreId, Db};
 use coreslot_base::limits;
 use coreslot_base::long_arguments::LongArguments;
+use coreslot_base::parcel::Parcel;
+use coreslot_base::simulation::Threshold;
 use coreslot_command::acl::User;
 use coreslot_command::exec::TimeoutReply;
 use coreslot_command::route::SlotAccess;
@@ -256,6 +258,22 @@ impl HopBatch {
         (self.is_remainder, self.is_special) = (true, true);
     }
 
+    /// Removes the unexecuted commands that `is_dropped` selects, except for parts.
+    pub(crate) fn drop_commands(&mut self, is_dropped: impl Fn(&HopCommand) -> bool) {
+        let (mut read, mut kept) = (0, 0);
+        self.commands.retain(|command| {
+            let keeps = command.is_part() || !is_dropped(command);
+            let spans = read..read + command.argc as usize;
+            read = spans.end;
+            if keeps {
+                self.spans.copy_within(spans.clone(), kept);
+                kept += spans.len();
+            }
+            keeps
+        });
+        self.spans.truncate(kept);
+    }
+
     #[inline]
     fn clear_replies(&mut self) {
         self.replies.clear();
@@ -283,6 +301,28 @@ impl HopBatch {
 pub(crate) fn take_chain(chains: &mut [(usize, Chain)], index: usize) -> Option<Chain> {
     let position = chains.binary_search_by_key(&index, |(index, _)| *index).ok()?;
     Some(std::mem::take(&mut chains[position].1))
+}
+
+/// Moves a batch's last reply to a buffer of its own, unless it is short or a part. The client's core then keeps that buffer, and the batch's
+/// stops growing. Returns the number of bytes moved.
+#[cold]
+pub(crate) fn detach_last(
+    command: &HopCommand,
+    replies: &mut Vec<u8>,
+    ends: &mut [usize],
+    chains: &mut Vec<(usize, Chain)>,
+) -> usize {
+    let Some((end, earlier)) = ends.split_last_mut() else { return 0 };
+    let start = earlier.last().copied().unwrap_or(0);
+    let length = *end - start;
+    if command.is_part() || length < Threshold::FlushOutput.scale(limits::SHARED_FROM) {
+        return 0;
+    }
+    debug_assert!(chains.last().is_none_or(|(index, _)| *index < earlier.len()), "a long reply is whole in its chain");
+    chains.push((earlier.len(), Parcel::from(replies[start..].to_vec()).into()));
+    replies.truncate(start);
+    *end = start;
+    length
 }
 
 /// A command that a forwarded script has called.

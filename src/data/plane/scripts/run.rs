@@ -188,6 +188,7 @@ impl Plane {
     }
 
     fn return_script_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, reply: Vec<u8>) {
+        self.cross_core.script_reply_bytes += reply.len();
         if reply.len() > chunk_size() {
             batch.chains.push((0, reply.into()));
         } else {
