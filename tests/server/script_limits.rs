@@ -81,7 +81,7 @@ fn finalizers_cannot_overflow_the_stack() {
                  if levels > 60 then return end
                  local done
                  getmetatable(newproxy(true)).__gc = function() done = true f() end
-                 for i = 1, 100 do if done or not pcall({decode}) then break end end
+                 for i = 1, 2000 do if done or not pcall({decode}) then break end end
              end
              f() local nested = levels > 2 levels = 60 return nested"
         );

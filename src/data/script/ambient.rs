@@ -5,7 +5,7 @@
 //!
 //! As in Valkey, there is one generator, which no flush resets. Scripts and functions have separate settings.
 
-use crate::library::cjson::Options;
+use crate::json_options::Options;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,18 +1,16 @@
 //! The native functions of the sandbox: `redis.*`, random numbers, and helpers for `prelude.lua`.
 //!
-//! Their errors propagate through Lua as a [`Failure`] inside mlua's error value. Wherever a script can catch one, the prelude
+//! Those that use mlua raise a [`Failure`] inside its error value. Wherever a script can catch one, the prelude
 //! converts it to a Redis-style error table by calling `native.problem`.
 
 use super::bridge::Bridge;
-use super::{call, library};
-use crate::ambient::Ambient;
+use super::{builtin, call, guards, library};
 use crate::native::{Failure, LIBRARY_SOURCE, SCRIPT_SOURCE, add, failure, message};
 use crate::registration;
 use crate::registration::Registering;
 use coreslot_base::limits;
-use mlua::{IntoLua, Lua, MultiValue, Result, Table, Value};
+use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::rc::Rc;
-use std::sync::Arc;
 
 /// Converts an error to the table that scripts see.
 fn error_table(lua: &Lua, error: &mlua::Error) -> Result<Table> {
@@ -32,13 +30,18 @@ fn one_field(lua: &Lua, field: &str, text: impl AsRef<[u8]>) -> Result<Table> {
 
 /// Builds the `native` table that `prelude.lua` receives. `bridge` must outlive the interpreter.
 pub fn native(lua: &Lua, bridge: &Rc<Bridge>, registering: &Registering, deprecated: bool) -> Result<Table> {
+    lua.set_app_data(bridge.clone());
     let native = lua.create_table()?;
     native.set("deprecated", deprecated)?;
     let inner = bridge.clone();
     native.set("killed", lua.create_function(move |_, ()| Ok(inner.killed.get()))?)?;
     let inner = bridge.clone();
     native.set("check_stack", lua.create_function(move |_, ()| inner.check_stack())?)?;
-    native.set("problem", lua.create_function(|lua, error: mlua::Error| error_table(lua, &error))?)?;
+    add(lua, &native, "problem", |lua, problem: Value| match problem {
+        Value::Error(error) => error_table(lua, &error).map(Value::Table),
+        other => Ok(other),
+    })?;
+    guards::add_all(lua, &native)?;
     native.set("position", lua.create_function(|lua, ()| Ok(position(lua)))?)?;
     let functions = lua.create_table()?;
     functions.set("redis", redis(lua, bridge)?)?;
@@ -75,12 +78,15 @@ fn position(lua: &Lua) -> (Option<String>, Option<usize>) {
 /// Creates the table of `redis.*` functions.
 fn redis(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
     let table = lua.create_table()?;
-    call::add(lua, &table, Rc::as_ptr(bridge))?;
-    add(lua, &table, "sha1hex", |lua, args: MultiValue| {
-        let [value] = args.as_slices().0 else { return failure("wrong number of arguments") };
-        let text = lua.coerce_string(value.clone())?;
-        let digest = sha1_smol::Sha1::from(text.map(|text| text.as_bytes().to_vec()).unwrap_or_default()).digest();
-        digest.to_string().into_lua(lua)
+    call::add(lua, &table)?;
+    builtin::add(lua, &table, "sha1hex", |frame| {
+        if frame.top() != 1 {
+            frame.fail("wrong number of arguments");
+        }
+        let digest = sha1_smol::Sha1::from(frame.text(1).unwrap_or_default()).digest().bytes();
+        let digit = |index: usize| b"0123456789abcdef"[usize::from(digest[index / 2] >> (4 - index % 2 * 4) & 15)];
+        frame.push(&std::array::from_fn::<u8, 40, _>(digit));
+        1
     })?;
     // As in Redis, `error_reply` and `status_reply` return argument errors instead of raising them.
     add(lua, &table, "error_reply", |lua, args: MultiValue| {
@@ -204,25 +210,23 @@ fn log(lua: &Lua, args: &MultiValue) -> Result<Value> {
 /// Creates `math.random` and `math.randomseed`. They use Redis's generator, so a seed gives the same numbers as in Redis.
 fn random(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
     let table = lua.create_table()?;
-    let inner = bridge.clone();
-    let ambient = lua.app_data_ref::<Arc<Ambient>>().as_deref().cloned().unwrap_or_default();
-    add(lua, &table, "random", move |lua, args: MultiValue| {
-        let state = ambient.draw(&inner.random);
+    builtin::add(lua, &table, "random", |frame| {
+        let state = frame.bridge().ambient.draw(&frame.bridge().random);
         let max = i32::MAX as u64;
         let ratio = ((state >> 17) % max) as f64 / max as f64;
-        let bounds: Option<Vec<f64>> =
-            args.iter().map(|bound| lua.coerce_number(bound.clone()).ok().flatten().map(f64::trunc)).collect();
-        match bounds.as_deref() {
-            Some([]) => Ok(Value::Number(ratio)),
-            Some([upper]) if *upper >= 1.0 => Ok(Value::Number((ratio * upper).floor() + 1.0)),
-            Some([lower, upper]) if lower <= upper => {
-                Ok(Value::Number((ratio * (upper - lower + 1.0)).floor() + lower))
-            }
-            Some([_]) => failure("bad argument #1 to 'random' (interval is empty)"),
-            Some([_, _]) => failure("bad argument #2 to 'random' (interval is empty)"),
-            Some(_) => failure("wrong number of arguments"),
-            None => failure("bad argument to 'random' (number expected)"),
-        }
+        let bound =
+            |index| frame.number(index).unwrap_or_else(|| frame.fail("bad argument to 'random' (number expected)"));
+        let between = |lower: f64, upper: f64| match lower <= upper {
+            true => (ratio * (upper - lower + 1.0)).floor() + lower,
+            false => frame.reject(frame.top(), "random", "interval is empty"),
+        };
+        frame.push_number(match frame.top() {
+            0 => ratio,
+            1 => between(1.0, bound(1).trunc()),
+            2 => between(bound(1).trunc(), bound(2).trunc()),
+            _ => frame.fail("wrong number of arguments"),
+        });
+        1
     })?;
     let inner = bridge.clone();
     add(lua, &table, "randomseed", move |lua, args: MultiValue| {

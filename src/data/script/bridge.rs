@@ -9,12 +9,15 @@
 
 #![allow(unsafe_code)] // Raw pointers to the coroutine's yielder and to a reply being converted; one Lua C API call.
 
-use crate::ambient::UNSEEDED;
+use crate::ambient::{Ambient, UNSEEDED};
+use crate::json_options::Options;
 use coreslot_base::limits;
 use corosensei::Yielder;
 use mlua::{Lua, Table};
 use std::cell::{Cell, RefCell};
 use std::ptr;
+use std::rc::Rc;
+use std::sync::Arc;
 
 /// The reason that a script has yielded.
 pub enum Suspend {
@@ -112,12 +115,22 @@ pub struct Bridge {
     pub clock: fn() -> u64,
     /// The 48-bit state of `math.random` if the running script has seeded it, and otherwise `u64::MAX`.
     pub random: Cell<u64>,
+    /// The settings of `cjson`.
+    pub(crate) json: Rc<Cell<Options>>,
+    /// The state that scripts on all cores share.
+    pub(crate) ambient: Arc<Ambient>,
 }
 
 impl Bridge {
     /// Creates a bridge with no running script.
     pub fn new(clock: fn() -> u64) -> Bridge {
+        Bridge::with_ambient(clock, Arc::default())
+    }
+
+    pub(crate) fn with_ambient(clock: fn() -> u64, ambient: Arc<Ambient>) -> Bridge {
         Bridge {
+            ambient,
+            json: Rc::default(),
             yielder: Cell::new(ptr::null()),
             thread_stack: Cell::new(stack_position()),
             script_stack: Cell::new(0),
@@ -165,11 +178,12 @@ impl Bridge {
     /// that frame must not own the reply. A later call frees replies that were abandoned this way.
     pub fn lend(&self, reply: Vec<u8>) -> Lent<'_> {
         let frame = 0_u8;
-        let frame_address = (&raw const frame).addr();
+        // A finalizer can also run outside a script, on the thread's stack. Its entry is abandoned once a script runs.
+        let frame_address = if self.is_inside() { (&raw const frame).addr() } else { 0 };
         let mut lent = self.lent.borrow_mut();
         // The stack grows downwards, so live callers have higher addresses and all other entries are abandoned. Calls can nest:
         // an allocation during a conversion may run a finalizer that calls a command.
-        lent.retain(|(other, _)| *other > frame_address);
+        lent.retain(|(other, _)| *other > frame_address || frame_address == 0);
         let bytes: *const [u8] = &*reply;
         let index = lent.len();
         lent.push((frame_address, reply));
@@ -189,7 +203,14 @@ impl Bridge {
 
     /// Returns an empty buffer for a reply.
     pub fn buffer(&self) -> Vec<u8> {
-        self.spare.take()
+        let mut buffer = self.spare.take();
+        buffer.clear();
+        buffer
+    }
+
+    /// Swaps `buffer` with the recycled one.
+    pub(crate) fn exchange_spare(&self, buffer: &mut Vec<u8>) {
+        self.spare.swap(Cell::from_mut(buffer));
     }
 
     /// Recycles a buffer from [`Bridge::buffer`].
@@ -261,7 +282,6 @@ pub fn debug_library(lua: &Lua) -> mlua::Result<Table> {
 mod tests {
     use super::*;
     use corosensei::{Coroutine, CoroutineResult};
-    use std::rc::Rc;
 
     #[test]
     fn only_the_running_coroutine_can_suspend() {
@@ -295,19 +315,24 @@ mod tests {
 
     #[test]
     fn lend_frees_only_abandoned_replies() {
-        let bridge = Bridge::new(|| 0);
+        let bridge = Rc::new(Bridge::new(|| 0));
+        let mut script = Coroutine::new(move |yielder, _| bridge.enter(yielder, || lend_and_abandon(&bridge)));
+        assert!(script.resume(Resume::GoOn).as_return().is_some());
+    }
+
+    fn lend_and_abandon(bridge: &Bridge) {
         let outer = bridge.lend(b"outer".to_vec());
-        assert_eq!(leak_reply_in_deeper_frame(&bridge, 1000), 7);
+        assert_eq!(leak_reply_in_deeper_frame(bridge, 1000), 7);
         assert_eq!(bridge.lent.borrow().len(), 2);
         for _ in 0..10 {
-            assert_eq!(leak_reply_in_deeper_frame(&bridge, 1000), 7);
+            assert_eq!(leak_reply_in_deeper_frame(bridge, 1000), 7);
         }
         assert_eq!(bridge.lent.borrow().len(), 2, "only abandoned replies are freed");
         assert_eq!(outer.bytes, b"outer");
         bridge.give_back(outer);
         assert!(bridge.lent.borrow().is_empty());
         assert_eq!(bridge.buffer().capacity(), 5, "the buffer is reused");
-        leak_reply(&bridge, 10);
+        leak_reply(bridge, 10);
         bridge.finish();
         assert!(bridge.lent.borrow().is_empty());
     }

@@ -1,8 +1,8 @@
-//! Compiles Lua 5.1 from the `lua-src` crate, with the string interning of `intern.h`.
+//! Compiles Lua 5.1 from the `lua-src` crate, with the changes in `patches.h`.
 
 use std::env;
 
-const HEADER: &str = "intern.h";
+const HEADER: &str = "patches.h";
 
 #[expect(unsafe_code, reason = "lua-src takes compiler flags only from the environment")]
 fn main() {

@@ -4,37 +4,24 @@
 //! the failed command.
 
 use super::bridge::{Bridge, Lent, Resume, Suspend};
-use super::convert;
-use super::stack::{IsNative, Kind, Native, Stack};
+use super::stack::{Kind, Stack};
+use super::{builtin, convert};
 use crate::native::COUNTED;
+use coreslot_base::double;
 use coreslot_base::simulation::Threshold;
-use coreslot_resp::double;
 use mlua::{Lua, Result, Table};
 
-/// Adds the three functions to the `redis` table. `bridge` must outlive the interpreter.
+/// Adds the three functions to the `redis` table.
 ///
 /// # Errors
 /// When there is not enough memory.
-pub fn add(lua: &Lua, redis: &Table, bridge: *const Bridge) -> Result<()> {
-    redis.set("call", Stack::native::<Call>(lua, bridge)?)?;
-    redis.set("pcall", Stack::native::<ProtectedCall>(lua, bridge)?)?;
-    redis.set("acl_check_cmd", Stack::native::<Check>(lua, bridge)?)
-}
-
-struct Call;
-impl IsNative for Call {
-    const CALL: Native = |stack, bridge| {
-        if call(stack, bridge) {
-            stack.raise();
-        }
-    };
-}
-
-struct ProtectedCall;
-impl IsNative for ProtectedCall {
-    const CALL: Native = |stack, bridge| {
-        call(stack, bridge);
-    };
+pub fn add(lua: &Lua, redis: &Table) -> Result<()> {
+    builtin::add(lua, redis, "call", |frame| if call(frame, frame.bridge()) { frame.raise() } else { 1 })?;
+    builtin::add(lua, redis, "pcall", |frame| {
+        call(frame, frame.bridge());
+        1
+    })?;
+    builtin::add(lua, redis, "acl_check_cmd", |frame| if check(frame, frame.bridge()) { frame.raise() } else { 1 })
 }
 
 /// Calls a command and pushes its reply. Returns whether the reply is an error.
@@ -61,27 +48,23 @@ fn call(stack: &Stack, bridge: &Bridge) -> bool {
     failed
 }
 
-struct Check;
-impl IsNative for Check {
-    const CALL: Native = |stack, bridge| {
-        if !bridge.is_inside() {
-            raise(stack, "ERR redis.acl_check_cmd can only be called inside a script invocation");
-        }
-        if let Err(text) = take_arguments(stack, bridge) {
-            raise(stack, text);
-        }
-        let reply = yield_for_reply(stack, bridge, Suspend::Check);
-        let refused = reply.bytes.strip_prefix(b"-");
-        match refused {
-            Some(text) => convert::push_field(stack, "err", text.trim_ascii_end()),
-            None => stack.push_boolean(reply.bytes.starts_with(b":1")),
-        }
-        let failed = refused.is_some();
-        bridge.give_back(reply);
-        if failed {
-            stack.raise();
-        }
-    };
+/// Pushes whether the ACL allows a command, or an error. Returns whether it is an error.
+fn check(stack: &Stack, bridge: &Bridge) -> bool {
+    if !bridge.is_inside() {
+        raise(stack, "ERR redis.acl_check_cmd can only be called inside a script invocation");
+    }
+    if let Err(text) = take_arguments(stack, bridge) {
+        raise(stack, text);
+    }
+    let reply = yield_for_reply(stack, bridge, Suspend::Check);
+    let refused = reply.bytes.strip_prefix(b"-");
+    match refused {
+        Some(text) => convert::push_field(stack, "err", text.trim_ascii_end()),
+        None => stack.push_boolean(reply.bytes.starts_with(b":1")),
+    }
+    let failed = refused.is_some();
+    bridge.give_back(reply);
+    failed
 }
 
 /// Suspends the script until the core provides a reply.
@@ -111,7 +94,7 @@ fn take_arguments(stack: &Stack, bridge: &Bridge) -> std::result::Result<(), &'s
                 }
                 arguments.push(text);
             }
-            Kind::Number(number) => arguments.push(double::text(number).as_bytes()),
+            Kind::Number(number) => arguments.push(double::Buffer::new().format(number)),
             _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
         }
     }

@@ -5,7 +5,6 @@ use super::stack::{EntryPoint, Kind, Stack};
 use super::{api, convert};
 use crate::ambient::{Ambient, UNSEEDED, View};
 use crate::engine::debugger::Debugger;
-use crate::library::cjson;
 use crate::native;
 use crate::native::COUNTED;
 use crate::registration::{Defined, Kept, Registering, keep};
@@ -97,7 +96,7 @@ pub struct Invocation<'a> {
 /// The state needed to run a script. The field order matters: the bridge must be dropped after the interpreter.
 struct Runner {
     entry_point: EntryPoint,
-    /// The real table of globals, which scripts see only through a proxy table.
+    /// The globals of scripts.
     globals: RegistryKey,
     /// The error handler that adds the script's source and line.
     error_handler: RegistryKey,
@@ -152,12 +151,8 @@ impl Engine {
         // closure for each script run.
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(true))?;
         lua.set_memory_limit(limits::SCRIPT_MEMORY)?;
-        let bridge = Rc::new(Bridge::new(clock));
+        let bridge = Rc::new(Bridge::with_ambient(clock, ambient.clone()));
         let registering = Registering::default();
-        let json = Rc::<Cell<cjson::Options>>::default();
-        // `cjson` and `math.random` pick these up when they are created.
-        lua.set_app_data(json.clone());
-        lua.set_app_data(ambient.clone());
         let native = api::native(&lua, &bridge, &registering, deprecated)?;
         let sandbox: Table = lua.load(include_str!("prelude.lua")).set_name("=sandbox").call(native)?;
         // Free the garbage from compiling the prelude.
@@ -173,7 +168,7 @@ impl Engine {
                 entry_point,
                 globals,
                 error_handler,
-                ambient: View::new(ambient, json),
+                ambient: View::new(ambient, bridge.json.clone()),
                 has_inputs: Cell::new(false),
                 bridge: bridge.clone(),
             }),
@@ -480,25 +475,22 @@ impl Runner {
         // Whether the script's return value is a failed command's error.
         let mut returns_error = false;
         let mut work = |stack: &Stack| {
-            if self.has_inputs.replace(!is_function) && is_function {
-                for name in ["KEYS", "ARGV"] {
-                    stack.push(name.as_bytes());
-                    stack.push_nil();
-                    stack.set(GLOBALS);
-                }
-            }
-            let inputs = if is_function {
-                push_arguments(stack, keys);
-                push_arguments(stack, args);
-                2
-            } else {
+            if self.has_inputs.replace(!is_function) || !is_function {
                 for (name, arguments) in [("KEYS", keys), ("ARGV", args)] {
                     stack.push(name.as_bytes());
-                    push_arguments(stack, arguments);
-                    stack.set(GLOBALS);
+                    if is_function {
+                        stack.push_nil()
+                    } else {
+                        push_arguments(stack, arguments)
+                    }
+                    stack.set_in_readonly(GLOBALS);
                 }
-                0
-            };
+            }
+            if is_function {
+                push_arguments(stack, keys);
+                push_arguments(stack, args);
+            }
+            let inputs = if is_function { 2 } else { 0 };
             if !stack.call(inputs, ERROR_HANDLER) {
                 stack.raise();
             }

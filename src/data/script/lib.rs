@@ -13,19 +13,22 @@
 //! belongs to its data core's thread. A script runs on the core that owns its keys, and every core can run every script.
 //! State that outlives a script belongs to the node: see `ambient.rs` and `engine/shared.rs`.
 //!
-//! Invariants: an engine runs at most one script at a time. The tables that scripts share are read-only (`prelude.lua`). Memory
+//! Invariants: an engine runs at most one script at a time. The tables that scripts share are read-only (`prelude.lua`, `patches.h`). Memory
 //! is bounded by `SCRIPT_MEMORY`, and recursion depth by Lua's limits and the stack size.
 #![warn(missing_docs)]
 
 mod ambient;
 pub mod api;
 pub mod bridge;
+mod builtin;
 mod call;
 mod convert;
 pub mod engine;
 #[cfg(test)]
 mod exploits;
 pub mod functions;
+mod guards;
+mod json_options;
 pub mod known;
 pub mod library;
 pub mod native;

@@ -1,38 +1,18 @@
 -- Builds the script sandbox. Called once with the native functions. Returns the globals, the error handler, the functions
 -- that compile scripts and load libraries, and the internals that the debugger needs.
 --
--- Stock Lua 5.1 has no read-only tables, so scripts access each shared table through a proxy: an empty table whose
--- metatable reads from the real one and rejects writes. Functions that bypass metatables are wrapped.
+-- Every table that scripts share is made read-only with `protect`, which patches.h adds to Lua.
 local native = ...
 
-local G = {}             -- the real globals of scripts
-local globals            -- their proxy, which scripts see
-local library_env        -- the proxy for function libraries, which see restricted globals while loading
-local proxies = {}       -- proxy -> the table behind it
-local setmetatable, getmetatable, rawset, rawget, next, type = setmetatable, getmetatable, rawset, rawget, next, type
+local G = {}             -- the globals of scripts
+local library_env        -- those of function libraries, which see restricted globals while loading
+local protect, to_error = native.protect, native.problem
+local setmetatable, getmetatable, next, type = setmetatable, getmetatable, next, type
 local pcall, xpcall, error, setfenv, loadstring, tostring = pcall, xpcall, error, setfenv, loadstring, tostring
 local concat, byte, find, sub, gsub = table.concat, string.byte, string.find, string.sub, string.gsub
-local tonumber, unpack, collectgarbage, getfenv = tonumber, unpack, collectgarbage, getfenv
-
-local function refuse_write()
-    error("Attempt to modify a readonly table", 2)
-end
-
-local function protect(target)
-    local locked = setmetatable({}, { __newindex = refuse_write, __metatable = false })
-    proxies[locked] = {}
-    local proxy = setmetatable({}, { __index = target, __newindex = refuse_write, __metatable = locked })
-    proxies[proxy] = target
-    return proxy
-end
+local tonumber, collectgarbage, getfenv = tonumber, collectgarbage, getfenv
 
 -- ----------------------------------------------------------------------------------------------- wrapped built-ins
-
--- Converts a caught native error to a Redis-style error table.
-local function to_error(problem)
-    if type(problem) == "userdata" then return native.problem(problem) end
-    return problem
-end
 
 -- Rethrows if the script was killed, so that it cannot catch the error and continue.
 local function rethrow_if_killed(ok, ...)
@@ -41,57 +21,13 @@ local function rethrow_if_killed(ok, ...)
     return false, to_error((...))
 end
 
--- pcall returns an error's message instead of its table, as before Redis 7.
-local function unwrap_error(ok, ...)
-    if ok then return true, ... end
-    local problem = ...
-    if type(problem) == "table" and type(rawget(problem, "err")) == "string" then return false, problem.err end
-    return false, problem
-end
-
-local function writable(t)
-    if proxies[t] then error("Attempt to modify a readonly table", 3) end
-    return t
-end
-
-function G.pcall(...) return unwrap_error(rethrow_if_killed(pcall(...))) end
+G.pcall, G.unpack = native.pcall, native.unpack
 function G.xpcall(f, handler)
     return rethrow_if_killed(xpcall(f, function(problem)
         -- The kill is raised inside the hook, where a handler could not be interrupted.
         if native.killed() then return problem end
         return handler(to_error(problem))
     end))
-end
-function G.setmetatable(t, meta) return setmetatable(writable(t), meta) end
-function G.rawset(t, k, v) return rawset(writable(t), k, v) end
-function G.rawget(t, k) return rawget(proxies[t] or t, k) end
-function G.next(t, k) return next(proxies[t] or t, k) end
-function G.pairs(t)
-    local backing = proxies[t]
-    if backing then return function(_, k) return next(backing, k) end, t, nil end
-    if type(t) ~= "table" then error("bad argument #1 to 'pairs' (table expected, got " .. type(t) .. ")", 2) end
-    return next, t, nil
-end
-
--- All scripts share the string metatable, so they get a read-only substitute.
-local string_metatable
-function G.getmetatable(value)
-    if type(value) == "string" then return string_metatable end
-    return getmetatable(value)
-end
-
--- Lua 5.1 counts the results in an int that can overflow, and then writes beyond its stack (CVE-2025-46817). It also
--- casts both bounds to int unchecked, so they must already be in range.
-function G.unpack(t, i, j)
-    if type(t) ~= "table" then error("bad argument #1 to 'unpack' (table expected, got " .. type(t) .. ")", 2) end
-    local first, last = tonumber(i) or 1, tonumber(j) or #t
-    if first > last then return end
-    if not (last - first < 8000 and first >= -2147483648 and last <= 2147483647) then
-        error("too many results to unpack", 2)
-    end
-    if j ~= nil then return unpack(t, i, j) end
-    if i ~= nil then return unpack(t, i) end
-    return unpack(t) -- Each extra argument would use a stack slot that a result may need.
 end
 
 -- Compiles source code in the sandbox. Bytecode is rejected because it can escape. Lua 5.1's parser interns the chunk name up to
@@ -101,7 +37,7 @@ local function compile(text, name)
     local zero = find(name, "\0", 1, true)
     if zero then name = sub(name, 1, zero - 1) end
     local f, problem = loadstring(text, name)
-    if f then setfenv(f, name == "@user_function" and library_env or globals) end
+    if f then setfenv(f, name == "@user_function" and library_env or G) end
     return f, problem
 end
 function G.loadstring(text, name)
@@ -133,22 +69,17 @@ local function copy(library)
 end
 
 local libraries = { coroutine = copy(coroutine), table = copy(table), string = copy(string), math = copy(math) }
-local resume, insert, remove, sort = coroutine.resume, table.insert, table.remove, table.sort
-local match, gmatch = string.match, string.gmatch
+local resume, match, gmatch = coroutine.resume, string.match, string.gmatch
 function libraries.coroutine.resume(...) return rethrow_if_killed(resume(...)) end
-function libraries.table.insert(t, ...) return insert(writable(t), ...) end
-function libraries.table.remove(t, ...) return remove(writable(t), ...) end
-function libraries.table.sort(t, ...) return sort(writable(t), ...) end
 
 -- Lua 5.1's pattern matcher recurses once per quantifier without a depth limit, so a long pattern could overflow the
--- script's stack.
-local SHALLOW_PATTERN, check_stack = 64, native.check_stack
+-- script's stack. `guard_pattern` calls its second argument for those, and its first for the others.
+local guard_pattern, check_stack = native.guard_pattern, native.check_stack
 local function check_pattern(pattern)
-    if type(pattern) ~= "string" or #pattern <= SHALLOW_PATTERN then return end
     check_stack()
     if #pattern <= 4096 then return end
     local _, repetitions = gsub(pattern, "[*+?-]", "")
-    if repetitions > 4096 then error("pattern too complex", 3) end
+    if repetitions > 4096 then error("pattern too complex", 4) end
 end
 
 local function with_stack_check(f)
@@ -158,27 +89,27 @@ local function with_stack_check(f)
     end
 end
 
-function libraries.string.find(text, pattern, init, plain)
+libraries.string.find = guard_pattern(find, function(text, pattern, init, plain)
     if not plain then check_pattern(pattern) end
     return find(text, pattern, init, plain)
-end
-function libraries.string.match(text, pattern, init)
+end)
+libraries.string.match = guard_pattern(match, function(text, pattern, init)
     check_pattern(pattern)
     return match(text, pattern, init)
-end
-function libraries.string.gmatch(text, pattern)
+end)
+libraries.string.gmatch = guard_pattern(gmatch, function(text, pattern)
     check_pattern(pattern)
-    if type(pattern) == "string" and #pattern > SHALLOW_PATTERN then return with_stack_check(gmatch(text, pattern)) end
-    return gmatch(text, pattern)
-end
+    return with_stack_check(gmatch(text, pattern))
+end)
 libraries.string.gfind = libraries.string.gmatch
-function libraries.string.gsub(text, pattern, by, most)
+libraries.string.gsub = guard_pattern(gsub, function(text, pattern, by, most)
     check_pattern(pattern)
     return gsub(text, pattern, by, most)
-end
+end)
 
 for _, name in next, {
     "tostring", "assert", "tonumber", "rawequal", "type", "select", "gcinfo", "ipairs", "_VERSION", "error",
+    "setmetatable", "getmetatable", "rawset", "rawget", "next", "pairs",
 } do
     G[name] = _G[name]
 end
@@ -200,7 +131,7 @@ if native.deprecated then
     G.newproxy = newproxy
     function G.getfenv(f)
         local environment = environment_of(normalize_target(f))
-        return environment == prelude_env and globals or environment
+        return environment == prelude_env and G or environment
     end
     function G.setfenv(f, environment)
         f = normalize_target(f)
@@ -227,27 +158,24 @@ for library, values in next, native.values do
 end
 for name, library in next, libraries do G[name] = protect(library) end
 G.server = G.redis
-string_metatable = protect({ __index = G.string })
 getmetatable("").__index = G.string
+protect(getmetatable(""))
 
-local strict = {
+local strict = protect({
     __index = function(_, name)
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
-}
-setmetatable(G, strict)
-globals = protect(G)
-rawset(G, "_G", globals)
+})
+G._G = G
+protect(setmetatable(G, strict))
 
 -- The globals of a library while it is loading.
 local registrar = setmetatable({ register_function = native.register_function, log = libraries.redis.log }, strict)
 for name, value in next, native.values.redis do registrar[name] = value end
-registrar = protect(registrar)
+protect(registrar)
 local loading = setmetatable({ redis = registrar, server = registrar }, strict)
-local locked = setmetatable({}, { __newindex = refuse_write, __metatable = false })
-local library_meta = { __index = G, __newindex = refuse_write, __metatable = locked }
-library_env = setmetatable({}, library_meta)
-proxies[library_env], proxies[locked] = G, {}
+local library_meta = { __index = G, __metatable = protect({}) }
+library_env = protect(setmetatable({}, library_meta))
 
 -- ------------------------------------------------------------------------------------------------------------ running
 
@@ -268,7 +196,7 @@ local function load_library(f)
 end
 
 -- The sandbox internals that the debugger needs.
-local tools = { libraries.redis, G, proxies, compile, to_error }
+local tools = { libraries.redis, G, native.set_protected, compile, to_error }
 
 return {
     globals = G, located = located, load_library = load_library, compile = compile, tools = tools,

@@ -1,5 +1,5 @@
-//! Direct access to the Lua stack for the hot paths: KEYS and ARGV, command arguments, replies and the script's result. mlua
-//! would register and release a handle for each value, and ten handles take longer than running a short script.
+//! Direct access to the Lua stack for the hot paths: KEYS and ARGV, command arguments, replies, the script's result and the
+//! libraries. mlua would register and release a handle for each value, and ten handles take longer than running a short script.
 //!
 //! Invariants: a [`Stack`] exists only inside a protected Lua call. An error, such as a failed allocation or an invalid argument,
 //! returns to that call by `longjmp`. The frames in between must therefore own nothing with a destructor while they use a stack.
@@ -10,7 +10,8 @@
 use super::bridge::Bridge;
 use mlua::ffi;
 use mlua::{Function, Lua, RegistryKey, Result, Table, Value};
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
+use std::ops::Deref;
 use std::slice;
 
 /// The stack of the running Lua function.
@@ -33,8 +34,14 @@ pub enum Kind {
     Other,
 }
 
-/// A Lua function implemented in Rust. It reads its arguments from the stack, and pushes one result.
-pub type Native = fn(&Stack, &Bridge);
+/// The stack of a function from [`Stack::native`].
+pub struct Frame(Stack);
+
+// These are in `patches.h`.
+unsafe extern "C-unwind" {
+    fn coreslot_make_readonly(state: *mut ffi::lua_State, stack_index: c_int);
+    fn coreslot_set_in_readonly(state: *mut ffi::lua_State, stack_index: c_int);
+}
 
 impl Stack {
     /// Runs `work` in protected mode, with `inputs` on the stack from index 1. Returns the values that remain on the stack.
@@ -50,16 +57,25 @@ impl Stack {
         unsafe { lua.exec_raw(inputs, |state| work(&Stack(state))) }
     }
 
-    /// Creates a Lua function that calls `N`. `bridge` must outlive the interpreter.
+    /// Creates a Lua function that calls `F`, which reads its arguments from the stack and returns the number of results that it has
+    /// pushed. It can use the `upvalues`, from number 1. `bridge` must outlive the interpreter.
     ///
     /// # Errors
     /// When there is not enough memory.
-    pub fn native<N: IsNative>(lua: &Lua, bridge: *const Bridge) -> Result<Function> {
-        Stack::protected(lua, (), |stack| {
-            // SAFETY: this uses one of the 20 stack slots that Lua guarantees. The upvalue is the bridge, as `enter` expects.
+    pub fn native<F: Fn(&Frame) -> c_int + Copy>(
+        lua: &Lua,
+        bridge: *const Bridge,
+        upvalues: impl mlua::IntoLuaMulti,
+        _: F,
+    ) -> Result<Function> {
+        const { assert!(size_of::<F>() == 0, "the function cannot capture anything") };
+        Stack::protected(lua, upvalues, |stack| {
+            stack.reserve(1);
+            // SAFETY: the slot is reserved. The first upvalue is the bridge, as `Frame::bridge` expects.
             unsafe {
                 ffi::lua_pushlightuserdata(stack.0, bridge.cast_mut().cast());
-                ffi::lua_pushcclosure(stack.0, enter::<N>, 1);
+                ffi::lua_insert(stack.0, 1);
+                ffi::lua_pushcclosure(stack.0, enter::<F>, stack.top());
             }
         })
     }
@@ -114,6 +130,19 @@ impl Stack {
         unsafe { ffi::lua_pushnil(self.0) }
     }
 
+    /// Pushes `cjson.null`.
+    pub fn push_null(&self) {
+        // SAFETY: the state is valid.
+        unsafe { ffi::lua_pushlightuserdata(self.0, std::ptr::null_mut()) }
+    }
+
+    /// Pops a value, and inserts it at `stack_index`.
+    pub fn insert(&self, stack_index: c_int) {
+        debug_assert!((1..=self.top()).contains(&stack_index));
+        // SAFETY: the index is valid.
+        unsafe { ffi::lua_insert(self.0, stack_index) }
+    }
+
     /// Pushes an empty table, with capacity hints for its array and hash parts.
     pub fn push_table(&self, elements: usize, fields: usize) {
         const MAX_SIZE_HINT: usize = 1 << 16;
@@ -125,8 +154,13 @@ impl Stack {
 
     /// Pops a value, and stores it as element `index` of the table below it.
     pub fn set_element(&self, index: usize) {
+        self.set_element_of(-2, index);
+    }
+
+    /// Pops a value, and stores it as element `index` of the table at `stack_index`.
+    pub fn set_element_of(&self, stack_index: c_int, index: usize) {
         // SAFETY: callers have pushed a table and a value.
-        unsafe { ffi::lua_rawseti(self.0, -2, index as i64) }
+        unsafe { ffi::lua_rawseti(self.0, stack_index, index as i64) }
     }
 
     /// Pops a value and the key below it, and stores the pair in a table. The key must not be nil. `stack_index` is the table's
@@ -148,9 +182,47 @@ impl Stack {
     pub fn field(&self, stack_index: c_int, name: &str) -> Kind {
         debug_assert_eq!(self.kind(stack_index), Kind::Table);
         self.push(name.as_bytes());
-        // SAFETY: `stack_index` holds a table, and the key to pop was just pushed.
+        self.get(stack_index)
+    }
+
+    /// Replaces the key on top with its value in the table at `stack_index`, and returns that value's type.
+    pub fn get(&self, stack_index: c_int) -> Kind {
+        debug_assert_eq!(self.kind(stack_index), Kind::Table);
+        // SAFETY: `stack_index` holds a table, and callers have pushed a key.
         unsafe { ffi::lua_rawget(self.0, stack_index) };
         self.kind(-1)
+    }
+
+    /// Returns the result of `#` for the table at `stack_index`.
+    pub fn length(&self, stack_index: c_int) -> usize {
+        debug_assert_eq!(self.kind(stack_index), Kind::Table);
+        // SAFETY: `stack_index` holds a table.
+        unsafe { ffi::lua_objlen(self.0, stack_index) }
+    }
+
+    /// Pushes the metatable of the value at `stack_index`. Returns false if it has none.
+    pub fn metatable(&self, stack_index: c_int) -> bool {
+        // SAFETY: the state is valid, and callers pass a valid index.
+        unsafe { ffi::lua_getmetatable(self.0, stack_index) != 0 }
+    }
+
+    /// Pops a table, and makes it the metatable of the table below it.
+    pub fn set_metatable(&self) {
+        // SAFETY: callers have pushed two tables.
+        unsafe { ffi::lua_setmetatable(self.0, -2) };
+    }
+
+    /// Makes every later change to the table at `stack_index` raise an error.
+    pub fn make_readonly(&self, stack_index: c_int) {
+        // SAFETY: the state is valid, and the function ignores other types and unused indexes.
+        unsafe { coreslot_make_readonly(self.0, stack_index) }
+    }
+
+    /// Like `set`, but also changes a read-only table.
+    pub fn set_in_readonly(&self, stack_index: c_int) {
+        assert!(self.kind(stack_index) == Kind::Table && self.top() >= 2);
+        // SAFETY: the stack has a table, a key and a value.
+        unsafe { coreslot_set_in_readonly(self.0, stack_index) }
     }
 
     /// Pops a key (nil to start), and pushes the next key and value of the table at `stack_index`. Returns false at the end.
@@ -175,15 +247,48 @@ impl Stack {
         }
     }
 
+    /// Returns Lua's name for the type of the value at `stack_index`.
+    pub fn type_name(&self, stack_index: c_int) -> &'static str {
+        // SAFETY: the state is valid, and Lua returns a constant string.
+        unsafe { CStr::from_ptr(ffi::luaL_typename(self.0, stack_index)) }.to_str().unwrap_or_default()
+    }
+
+    /// Returns whether the value at `stack_index` is `cjson.null`.
+    pub fn is_null(&self, stack_index: c_int) -> bool {
+        // SAFETY: the state is valid, and both functions accept any type.
+        unsafe {
+            ffi::lua_type(self.0, stack_index) == ffi::LUA_TLIGHTUSERDATA
+                && ffi::lua_touserdata(self.0, stack_index).is_null()
+        }
+    }
+
+    /// Returns the number, or the string that Lua converts to a number, at `stack_index`.
+    #[inline]
+    pub fn number(&self, stack_index: c_int) -> Option<f64> {
+        // SAFETY: the state is valid, and both functions accept any type and unused indexes.
+        unsafe {
+            let number = ffi::lua_tonumber(self.0, stack_index);
+            (number != 0.0 || ffi::lua_isnumber(self.0, stack_index) != 0).then_some(number)
+        }
+    }
+
+    /// Returns the string at `stack_index`, as `bytes` does. A number is first replaced with its text, which can run finalizers.
+    #[inline]
+    pub fn text(&self, stack_index: c_int) -> Option<&[u8]> {
+        let mut length = 0;
+        // SAFETY: Lua returns null, or the address and length of a string on the stack. Lua strings never move.
+        unsafe {
+            let start = ffi::lua_tolstring(self.0, stack_index, &raw mut length);
+            (!start.is_null()).then(|| slice::from_raw_parts(start.cast(), length))
+        }
+    }
+
     /// Returns the string at `stack_index`, or an empty slice for other types. The slice is valid while the string is on the
     /// stack.
     pub fn bytes(&self, stack_index: c_int) -> &[u8] {
-        if self.kind(stack_index) != Kind::Text {
-            return &[];
-        }
-        let mut length = 0;
-        // SAFETY: the value is a string, so Lua returns its pointer and length without allocating. Lua strings never move.
-        unsafe { slice::from_raw_parts(ffi::lua_tolstring(self.0, stack_index, &raw mut length).cast(), length) }
+        // SAFETY: the state is valid, and an unused index has the type `LUA_TNONE`.
+        let is_text = unsafe { ffi::lua_type(self.0, stack_index) } == ffi::LUA_TSTRING;
+        if is_text { self.text(stack_index).unwrap_or_default() } else { &[] }
     }
 
     /// Calls the function that is below the top `inputs` values, and replaces the function and those arguments with one result.
@@ -194,10 +299,60 @@ impl Stack {
         unsafe { ffi::lua_pcall(self.0, inputs, 1, handler) == ffi::LUA_OK }
     }
 
+    /// Calls the function at `stack_index` with the values above it, and replaces them all with its results. Returns false if the
+    /// call failed, in which case the only result is the error.
+    pub fn call_from(&self, stack_index: c_int) -> bool {
+        assert!((1..=self.top()).contains(&stack_index));
+        // SAFETY: the stack has the function and that many values. Lua raises an error if the former cannot be called.
+        unsafe { ffi::lua_pcall(self.0, self.top() - stack_index, ffi::LUA_MULTRET, 0) == ffi::LUA_OK }
+    }
+
+    /// Calls the first value on the stack with the others, and replaces them all with its results.
+    pub fn call_unprotected(&self) {
+        assert!(self.top() > 0);
+        // SAFETY: the stack has the function and that many values. Errors are as for `raise`.
+        unsafe { ffi::lua_call(self.0, self.top() - 1, ffi::LUA_MULTRET) }
+    }
+
     /// Raises the top value as an error.
     pub fn raise(&self) -> ! {
         // SAFETY: the stack is not empty, and no frame between here and the protected call has a pending destructor.
         unsafe { ffi::lua_error(self.0) }
+    }
+
+    /// Raises a string with the caller's position, as Lua's own functions do.
+    pub fn raise_text(&self, text: &CStr) -> ! {
+        // SAFETY: as for `raise`. The format takes one string.
+        unsafe { ffi::luaL_error(self.0, c"%s".as_ptr(), text.as_ptr()) };
+        unreachable!("an error does not return")
+    }
+}
+
+impl Frame {
+    /// Returns the interpreter's bridge.
+    pub fn bridge(&self) -> &Bridge {
+        // SAFETY: `Stack::native` set the first upvalue to the bridge, which outlives the interpreter.
+        unsafe { &*ffi::lua_touserdata(self.0.0, ffi::lua_upvalueindex(1)).cast() }
+    }
+
+    /// Pushes an upvalue.
+    pub fn push_upvalue(&self, number: c_int) {
+        self.copy(ffi::lua_upvalueindex(1 + number));
+    }
+
+    /// Runs an upvalue in this frame, and returns its number of results. It must be a function of Lua's standard library that has
+    /// no upvalues of its own.
+    pub fn delegate(&self, number: c_int) -> c_int {
+        // SAFETY: Lua returns null for other types. Such a function checks its arguments, and needs only a frame of a C function.
+        unsafe { ffi::lua_tocfunction(self.0.0, ffi::lua_upvalueindex(1 + number)).expect("a C function")(self.0.0) }
+    }
+}
+
+impl Deref for Frame {
+    type Target = Stack;
+
+    fn deref(&self) -> &Stack {
+        &self.0
     }
 }
 
@@ -277,18 +432,9 @@ unsafe extern "C-unwind" fn do_work(state: *mut ffi::lua_State) -> c_int {
     0
 }
 
-/// A [`Native`] function as a type, so that a C function can be instantiated for it.
-pub trait IsNative {
-    /// The function.
-    const CALL: Native;
-}
-
-/// The C function through which Lua calls `N`.
-unsafe extern "C-unwind" fn enter<N: IsNative>(state: *mut ffi::lua_State) -> c_int {
-    // SAFETY: Lua calls C functions in protected mode with a valid state. `Stack::native` set the first upvalue to the bridge,
-    // which outlives the interpreter.
-    let (stack, bridge) =
-        unsafe { (Stack(state), &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Bridge>()) };
-    (N::CALL)(&stack, bridge);
-    1
+/// The C function through which Lua calls `F`.
+unsafe extern "C-unwind" fn enter<F: Fn(&Frame) -> c_int + Copy>(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: `F` has no bytes and is `Copy`, so this is a copy of the value that `Stack::native` was given.
+    let function: F = unsafe { std::mem::zeroed() };
+    function(&Frame(Stack(state)))
 }

@@ -4,7 +4,7 @@
 -- `native.stop(lines)` sends lines to the client and returns the arguments of its next command, or nil if it has
 -- disconnected. The hook runs within the script, so it sees the script's variables.
 local native, debug, tools = ...
-local redis, globals, proxies, compile, to_error = unpack(tools)
+local redis, globals, set_protected, compile, to_error = unpack(tools)
 
 local getinfo, getlocal, sethook = debug.getinfo, debug.getlocal, debug.sethook
 local format, gsub, sub, byte, find = string.format, string.gsub, string.sub, string.byte, string.find
@@ -58,7 +58,7 @@ local function show(value, depth)
     if kind == "nil" or kind == "boolean" then return tostring(value) end
     if kind ~= "table" then return '"' .. kind .. '"' end
     local list, pairs_of, expected = {}, {}, 1
-    for key, element in next, proxies[value] or value do
+    for key, element in next, value do
         local text = show(element, depth + 1)
         if key == expected then list[expected] = text end
         pairs_of[#pairs_of + 1] = "[" .. show(key, depth + 1) .. "]=" .. text
@@ -346,14 +346,14 @@ local function begin(text, milliseconds)
     end
     limit, out, step, called, current, events, since = milliseconds, {}, true, false, 0, 0, native.now()
     breakpoints, count, max_len, hinted, disconnected = {}, 0, 256, false, false
-    for name, f in next, debugged do redis[name] = f end
+    for name, f in next, debugged do set_protected(redis, name, f) end
     sethook(hook, "l", INSTRUCTIONS)
 end
 
 -- Ends the session, and returns the unsent output.
 local function finish()
     sethook()
-    for name, f in next, plain do redis[name] = f end
+    for name, f in next, plain do set_protected(redis, name, f) end
     emit("<endsession>")
     local left = out
     source, out, breakpoints = nil, nil, nil

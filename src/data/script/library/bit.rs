@@ -1,70 +1,67 @@
 //! `bit`: operations on 32-bit integers, compatible with LuaBitOp.
 
-use crate::native;
-use mlua::{Lua, MultiValue, Result, Table, Value};
+use crate::builtin::add;
+use crate::stack::Frame;
+use mlua::{Lua, Result, Table};
+use std::ffi::c_int;
 
 /// Creates the table of `bit` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
-    fold(lua, &table, "tobit", |_, _| 0)?;
-    fold(lua, &table, "band", |a, b| a & b)?;
-    fold(lua, &table, "bor", |a, b| a | b)?;
-    fold(lua, &table, "bxor", |a, b| a ^ b)?;
-    shift(lua, &table, "lshift", |a, n| a << n)?;
-    shift(lua, &table, "rshift", |a, n| a >> n)?;
-    shift(lua, &table, "arshift", |a, n| (a as i32 >> n) as u32)?;
-    shift(lua, &table, "rol", u32::rotate_left)?;
-    shift(lua, &table, "ror", u32::rotate_right)?;
-    unary(lua, &table, "bnot", |a| !a)?;
-    unary(lua, &table, "bswap", u32::swap_bytes)?;
-    native::add(lua, &table, "tohex", tohex)?;
+    add(lua, &table, "tobit", |frame| push(frame, bits(frame, 1, "tobit")))?;
+    add(lua, &table, "band", |frame| fold(frame, "band", |a, b| a & b))?;
+    add(lua, &table, "bor", |frame| fold(frame, "bor", |a, b| a | b))?;
+    add(lua, &table, "bxor", |frame| fold(frame, "bxor", |a, b| a ^ b))?;
+    add(lua, &table, "lshift", |frame| shift(frame, "lshift", |a, n| a << n))?;
+    add(lua, &table, "rshift", |frame| shift(frame, "rshift", |a, n| a >> n))?;
+    add(lua, &table, "arshift", |frame| shift(frame, "arshift", |a, n| (a as i32 >> n) as u32))?;
+    add(lua, &table, "rol", |frame| shift(frame, "rol", u32::rotate_left))?;
+    add(lua, &table, "ror", |frame| shift(frame, "ror", u32::rotate_right))?;
+    add(lua, &table, "bnot", |frame| push(frame, !bits(frame, 1, "bnot")))?;
+    add(lua, &table, "bswap", |frame| push(frame, bits(frame, 1, "bswap").swap_bytes()))?;
+    add(lua, &table, "tohex", tohex)?;
     Ok(table)
 }
 
-/// Converts an argument as LuaBitOp does: rounded to the nearest integer, modulo 2^32.
-fn bits(lua: &Lua, args: &MultiValue, index: usize, name: &str) -> std::result::Result<u32, String> {
-    let value = args.get(index).cloned().unwrap_or(Value::Nil);
-    match lua.coerce_number(value) {
-        Ok(Some(number)) => Ok((number.round_ties_even().rem_euclid(4294967296.0)) as u32),
-        _ => Err(format!("bad argument #{} to '{name}' (number expected)", index + 1)),
+#[inline]
+fn bits(frame: &Frame, index: c_int, name: &str) -> u32 {
+    wrap(frame.number_argument(index, name))
+}
+
+/// Converts a number as LuaBitOp does: rounded to the nearest integer, modulo 2^32.
+#[inline]
+fn wrap(number: f64) -> u32 {
+    let integer = number as i64;
+    if integer as f64 == number && integer != i64::MAX {
+        integer as u32
+    } else {
+        number.round_ties_even().rem_euclid(4294967296.0) as u32
     }
 }
 
-fn to_lua_result(result: std::result::Result<u32, String>) -> Result<Value> {
-    match result {
-        Ok(bits) => Ok(Value::Number(f64::from(bits as i32))),
-        Err(text) => native::failure(text),
-    }
+#[inline]
+fn push(frame: &Frame, bits: u32) -> c_int {
+    frame.push_number(f64::from(bits as i32));
+    1
 }
 
-fn fold(lua: &Lua, table: &Table, name: &'static str, operation: fn(u32, u32) -> u32) -> Result<()> {
-    native::add(lua, table, name, move |lua, args: MultiValue| {
-        let rest = 1..if name == "tobit" { 1 } else { args.len() };
-        let result =
-            rest.fold(bits(lua, &args, 0, name), |left, index| Ok(operation(left?, bits(lua, &args, index, name)?)));
-        to_lua_result(result)
-    })
+#[inline]
+fn fold(frame: &Frame, name: &str, operation: impl Fn(u32, u32) -> u32) -> c_int {
+    let first = bits(frame, 1, name);
+    push(frame, (2..frame.top() + 1).map(|index| bits(frame, index, name)).fold(first, operation))
 }
 
-fn shift(lua: &Lua, table: &Table, name: &'static str, operation: fn(u32, u32) -> u32) -> Result<()> {
-    native::add(lua, table, name, move |lua, args: MultiValue| {
-        let result = bits(lua, &args, 0, name).and_then(|value| Ok(operation(value, bits(lua, &args, 1, name)? & 31)));
-        to_lua_result(result)
-    })
-}
-
-fn unary(lua: &Lua, table: &Table, name: &'static str, operation: fn(u32) -> u32) -> Result<()> {
-    native::add(lua, table, name, move |lua, args: MultiValue| to_lua_result(bits(lua, &args, 0, name).map(operation)))
+#[inline]
+fn shift(frame: &Frame, name: &str, operation: impl Fn(u32, u32) -> u32) -> c_int {
+    push(frame, operation(bits(frame, 1, name), bits(frame, 2, name) & 31))
 }
 
 /// Implements `tohex(x [, n])`, which returns the last `n` hex digits of `x` (8 by default). A negative `n` selects uppercase.
-fn tohex(lua: &Lua, args: MultiValue) -> Result<Value> {
-    let value = match bits(lua, &args, 0, "tohex") {
-        Ok(value) => value,
-        Err(text) => return native::failure(text),
-    };
-    let wanted = if args.len() > 1 { bits(lua, &args, 1, "tohex").unwrap_or(8) as i32 } else { 8 };
-    let digits = wanted.unsigned_abs().min(8) as usize;
-    let text = if wanted < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
-    lua.create_string(&text[8 - digits..]).map(Value::String)
+fn tohex(frame: &Frame) -> c_int {
+    let value = bits(frame, 1, "tohex");
+    let wanted = frame.number(2).map_or(8, wrap) as i32;
+    let digits = if wanted < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
+    let text: [u8; 8] = std::array::from_fn(|index| digits[(value >> (28 - 4 * index)) as usize & 15]);
+    frame.push(&text[8 - wanted.unsigned_abs().min(8) as usize..]);
+    1
 }

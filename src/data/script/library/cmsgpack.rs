@@ -1,39 +1,25 @@
 //! `cmsgpack`: MessagePack, compatible with Redis's lua-cmsgpack 0.4.
 
-use crate::native;
-use mlua::{Lua, MultiValue, Result, Table, Value};
+use crate::builtin::{Output, add};
+use crate::stack::{Frame, Kind};
+use mlua::{Lua, Result, Table};
+use std::ffi::c_int;
 
 /// The maximum nesting depth. Deeper tables are packed as nil.
 const MAX_DEPTH: usize = 16;
+const NIL: u8 = 0xc0;
+/// The most elements that an array reserves before they are read.
+const MAX_RESERVED: u64 = 1024;
 
 /// Creates the table of `cmsgpack` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
-    native::add(lua, &table, "pack", |lua, args: MultiValue| {
-        if args.is_empty() {
-            return native::failure("bad argument #0 to 'pack' (MessagePack pack needs input.)");
-        }
-        let mut out = Vec::new();
-        args.iter().try_for_each(|value| pack(value, &mut out, 0))?;
-        lua.create_string(out).map(Value::String)
+    add(lua, &table, "pack", pack_all)?;
+    add(lua, &table, "unpack", |frame| unpack(frame, None))?;
+    add(lua, &table, "unpack_one", |frame| unpack(frame, Some((1.0, frame.number(2).unwrap_or(0.0)))))?;
+    add(lua, &table, "unpack_limit", |frame| {
+        unpack(frame, Some((frame.number_argument(2, "unpack_limit"), frame.number(3).unwrap_or(0.0))))
     })?;
-    table.set("unpack", lua.create_function(|lua, args: MultiValue| unpack(lua, &args, None, false))?)?;
-    table.set(
-        "unpack_one",
-        lua.create_function(|lua, args: MultiValue| {
-            let offset = number(lua, &args, 1).unwrap_or(0.0);
-            unpack(lua, &args, Some((1.0, offset)), true)
-        })?,
-    )?;
-    table.set(
-        "unpack_limit",
-        lua.create_function(|lua, args: MultiValue| {
-            let Some(limit) = number(lua, &args, 1) else {
-                return native::failure("bad argument #2 to 'unpack_limit' (number expected)");
-            };
-            unpack(lua, &args, Some((limit, number(lua, &args, 2).unwrap_or(0.0))), true)
-        })?,
-    )?;
     Ok(table)
 }
 
@@ -47,22 +33,26 @@ pub fn values(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-fn number(lua: &Lua, args: &MultiValue, index: usize) -> Option<f64> {
-    args.get(index).and_then(|value| lua.coerce_number(value.clone()).ok().flatten())
+fn pack_all(frame: &Frame) -> c_int {
+    if frame.top() == 0 {
+        frame.reject(0, "pack", "MessagePack pack needs input.");
+    }
+    frame.reserve(2 * MAX_DEPTH as c_int + 2);
+    let mut out = Output::new(frame);
+    (1..=frame.top()).for_each(|index| pack(frame, index, &mut out, 0));
+    out.finish();
+    1
 }
 
-fn pack(value: &Value, out: &mut Vec<u8>, depth: usize) -> Result<()> {
-    super::check_output(out)?;
-    match value {
-        Value::String(text) => pack_text(&text.as_bytes(), out),
-        Value::Boolean(value) => out.push(if *value { 0xc3 } else { 0xc2 }),
-        Value::Integer(number) => pack_number(*number as f64, out),
-        Value::Number(number) => pack_number(*number, out),
-        Value::Table(_) if depth == MAX_DEPTH => out.push(0xc0),
-        Value::Table(table) => pack_table(table, out, depth + 1)?,
-        _ => out.push(0xc0),
+fn pack(frame: &Frame, index: c_int, out: &mut Output<'_>, depth: usize) {
+    out.check_size();
+    match frame.kind(index) {
+        Kind::Text => pack_text(frame.bytes(index), out),
+        Kind::Boolean(value) => out.push(if value { 0xc3 } else { 0xc2 }),
+        Kind::Number(number) => pack_number(number, out),
+        Kind::Table if depth < MAX_DEPTH => pack_table(frame, index, out, depth + 1),
+        _ => out.push(NIL),
     }
-    Ok(())
 }
 
 fn pack_text(text: &[u8], out: &mut Vec<u8>) {
@@ -82,7 +72,7 @@ fn pack_text(text: &[u8], out: &mut Vec<u8>) {
 }
 
 fn pack_number(number: f64, out: &mut Vec<u8>) {
-    if number.trunc() != number || number.abs() >= 9.2e18 {
+    if number as i64 as f64 != number || number.abs() >= 9.2e18 {
         if f64::from(number as f32) == number {
             out.push(0xca);
             out.extend((number as f32).to_be_bytes());
@@ -120,23 +110,35 @@ fn pack_number(number: f64, out: &mut Vec<u8>) {
     }
 }
 
-fn pack_table(table: &Table, out: &mut Vec<u8>, depth: usize) -> Result<()> {
-    if let Some(length) = array_length(table)? {
+/// Packs a table as an array if its keys are 1 to n, or it is empty.
+fn pack_table(frame: &Frame, table: c_int, out: &mut Output<'_>, depth: usize) {
+    let top = frame.top();
+    if let Some((length, _)) = super::indexes(frame, table).filter(|(count, greatest)| *count as f64 == *greatest) {
         pack_length(length, [0x90, 0xdc, 0xdd], out);
         for index in 1..=length {
-            pack(&table.raw_get::<Value>(index)?, out, depth)?;
+            frame.element(table, index);
+            pack(frame, top + 1, out, depth);
+            frame.truncate(top);
         }
-        return Ok(());
+        return;
     }
-    // Iterate twice instead of collecting, because mlua can hold only a few thousand handles at a time.
-    let count = table.pairs::<Value, Value>().count();
+    let start = out.len();
+    let mut count = 0;
+    out.push(0);
+    frame.push_nil();
+    while frame.next(table) {
+        pack(frame, top + 1, out, depth);
+        pack(frame, top + 2, out, depth);
+        frame.truncate(top + 1);
+        count += 1;
+    }
+    // Write the header at the end, and move it to the start. Usually it is the one byte that was left free there.
+    let end = out.len();
     pack_length(count, [0x80, 0xde, 0xdf], out);
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        pack(&key, out, depth)?;
-        pack(&value, out, depth)?;
-    }
-    Ok(())
+    let mark = out.remove(end);
+    out[start] = mark;
+    let extra = out.len() - end;
+    out[start + 1..].rotate_right(extra);
 }
 
 fn pack_length(length: usize, marks: [u8; 3], out: &mut Vec<u8>) {
@@ -153,138 +155,130 @@ fn pack_length(length: usize, marks: [u8; 3], out: &mut Vec<u8>) {
     }
 }
 
-/// Returns the table's length if its keys are 1 to n. An empty table counts as an array.
-fn array_length(table: &Table) -> Result<Option<usize>> {
-    let (mut longest, mut count) = (0.0_f64, 0_usize);
-    for pair in table.pairs::<Value, Value>() {
-        let (key, _) = pair?;
-        match native::number(&key) {
-            Some(number) if number >= 1.0 && number.trunc() == number => longest = longest.max(number),
-            _ => return Ok(None),
-        }
-        count += 1;
-    }
-    Ok((longest as usize == count).then_some(count))
-}
-
-/// Unpacks the values in the first argument. `window` is the maximum count and the start offset. With `with_offset`, the first
-/// result is the next offset, or -1 at the end of the input.
-fn unpack(lua: &Lua, args: &MultiValue, window: Option<(f64, f64)>, with_offset: bool) -> Result<MultiValue> {
-    let text = match args.front().map(|value| lua.coerce_string(value.clone())) {
-        Some(Ok(Some(text))) => text.as_bytes().to_vec(),
-        _ => return native::failure("bad argument #1 to 'unpack' (string expected)"),
-    };
+/// Unpacks the values in the first argument. With a `window`, which is the maximum count and the start offset, the first result is
+/// the next offset, or -1 at the end of the input.
+fn unpack(frame: &Frame, window: Option<(f64, f64)>) -> c_int {
+    let text = frame.text_argument(1, "unpack");
     let (limit, offset) = window.unwrap_or((0.0, 0.0));
     if limit < 0.0 || offset < 0.0 {
-        return native::failure(format!(
-            "Invalid request to unpack with offset of {offset} and limit of {}.",
-            text.len()
-        ));
+        frame.fail(format_args!("Invalid request to unpack with offset of {offset} and limit of {}.", text.len()));
     }
     if offset > text.len() as f64 {
-        return native::failure(format!("Start offset {offset} greater than input length {}.", text.len()));
+        frame.fail(format_args!("Start offset {offset} greater than input length {}.", text.len()));
     }
-    let limit = if limit == 0.0 { usize::MAX } else { limit as usize };
-    let mut reader = Reader { lua, text: &text, at: offset as usize };
-    let mut values = Vec::new();
-    while reader.at < text.len() && values.len() < limit {
-        values.push(reader.value(0)?);
+    let limit = if limit == 0.0 { c_int::MAX } else { limit as c_int };
+    let mut reader = Reader { frame, rest: &text[offset as usize..] };
+    let mut count = 0;
+    frame.truncate(1);
+    while !reader.rest.is_empty() && count < limit {
+        frame.reserve(2);
+        reader.value(0);
+        count += 1;
     }
-    if with_offset {
-        let next = if reader.at >= text.len() { -1.0 } else { reader.at as f64 };
-        values.insert(0, Value::Number(next));
+    if window.is_none() {
+        return count;
     }
-    Ok(values.into_iter().collect())
+    frame.push_number(if reader.rest.is_empty() { -1.0 } else { (text.len() - reader.rest.len()) as f64 });
+    frame.insert(2);
+    count + 1
 }
 
-struct Reader<'t> {
-    lua: &'t Lua,
-    text: &'t [u8],
-    at: usize,
+struct Reader<'f> {
+    frame: &'f Frame,
+    rest: &'f [u8],
 }
 
-impl Reader<'_> {
-    fn bytes(&mut self, length: usize) -> Result<&[u8]> {
-        match self.text[self.at..].get(..length) {
-            Some(bytes) => {
-                self.at += length;
-                Ok(bytes)
-            }
-            None => native::failure("Missing bytes in input."),
-        }
+impl<'f> Reader<'f> {
+    #[inline]
+    fn bytes(&mut self, length: u64) -> &'f [u8] {
+        self.rest.split_off(..length as usize).unwrap_or_else(|| self.frame.fail("Missing bytes in input."))
     }
 
-    fn unsigned(&mut self, size: usize) -> Result<u64> {
-        Ok(self.bytes(size)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    #[inline]
+    fn unsigned(&mut self, size: u64) -> u64 {
+        self.bytes(size).iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 
-    fn signed(&mut self, size: usize) -> Result<f64> {
-        let missing = 64 - 8 * size as u32;
-        Ok(((self.unsigned(size)? << missing) as i64 >> missing) as f64)
+    fn signed(&mut self, size: u64) -> f64 {
+        let missing = 64 - 8 * size;
+        ((self.unsigned(size) << missing) as i64 >> missing) as f64
     }
 
-    fn text(&mut self, length: u64) -> Result<Value> {
-        let lua = self.lua;
-        lua.create_string(self.bytes(length as usize)?).map(Value::String)
-    }
-
-    fn value(&mut self, depth: usize) -> Result<Value> {
+    /// Pushes the next value.
+    fn value(&mut self, depth: usize) {
+        let frame = self.frame;
         // Limit the nesting depth to approximately Lua's own recursion limit.
         if depth > 200 {
-            return native::failure("Bad data format in input.");
+            frame.fail("Bad data format in input.");
         }
-        let mark = self.unsigned(1)? as u8;
-        Ok(match mark {
-            0x00..=0x7f => Value::Number(f64::from(mark)),
-            0xe0..=0xff => Value::Number(f64::from(mark as i8)),
-            0x80..=0x8f => self.map(u64::from(mark & 15), depth)?,
-            0x90..=0x9f => self.array(u64::from(mark & 15), depth)?,
-            0xa0..=0xbf => self.text(u64::from(mark & 31))?,
-            0xc0 => Value::Nil,
-            0xc2 => Value::Boolean(false),
-            0xc3 => Value::Boolean(true),
-            0xca => Value::Number(f64::from(f32::from_bits(self.unsigned(4)? as u32))),
-            0xcb => Value::Number(f64::from_bits(self.unsigned(8)?)),
-            0xcc..=0xcf => Value::Number(self.unsigned(1 << (mark - 0xcc))? as f64),
-            0xd0..=0xd3 => Value::Number(self.signed(1 << (mark - 0xd0))?),
-            0xc4..=0xc6 => {
-                let length = self.unsigned(1 << (mark - 0xc4))?;
-                self.text(length)?
-            }
-            0xd9..=0xdb => {
-                let length = self.unsigned(1 << (mark - 0xd9))?;
-                self.text(length)?
+        let mark = self.unsigned(1) as u8;
+        match mark {
+            0x00..=0x7f | 0xe0..=0xff => frame.push_number(f64::from(mark as i8)),
+            0x80..=0x8f => self.map(u64::from(mark & 15), depth),
+            0x90..=0x9f => self.array(u64::from(mark & 15), depth),
+            0xa0..=0xbf => frame.push(self.bytes(u64::from(mark & 31))),
+            NIL => frame.push_nil(),
+            0xc2 | 0xc3 => frame.push_boolean(mark == 0xc3),
+            0xca => frame.push_number(f64::from(f32::from_bits(self.unsigned(4) as u32))),
+            0xcb => frame.push_number(f64::from_bits(self.unsigned(8))),
+            0xcc..=0xcf => frame.push_number(self.unsigned(1 << (mark - 0xcc)) as f64),
+            0xd0..=0xd3 => frame.push_number(self.signed(1 << (mark - 0xd0))),
+            0xc4..=0xc6 | 0xd9..=0xdb => {
+                let length = self.unsigned(1 << (mark - if mark < 0xd9 { 0xc4 } else { 0xd9 }));
+                frame.push(self.bytes(length));
             }
             0xdc | 0xdd => {
-                let length = self.unsigned(if mark == 0xdc { 2 } else { 4 })?;
-                self.array(length, depth)?
+                let length = self.unsigned(2 << (mark - 0xdc));
+                self.array(length, depth);
             }
             0xde | 0xdf => {
-                let length = self.unsigned(if mark == 0xde { 2 } else { 4 })?;
-                self.map(length, depth)?
+                let length = self.unsigned(2 << (mark - 0xde));
+                self.map(length, depth);
             }
-            _ => return native::failure("Bad data format in input."),
-        })
+            _ => frame.fail("Bad data format in input."),
+        }
     }
 
-    fn array(&mut self, length: u64, depth: usize) -> Result<Value> {
-        let table = self.lua.create_table()?;
+    fn array(&mut self, length: u64, depth: usize) {
+        let frame = self.frame;
+        frame.reserve(3);
+        frame.push_table(length.min(MAX_RESERVED) as usize, 0);
+        let mut has_holes = false;
+        for index in 1..=length as usize {
+            if self.rest.first() == Some(&NIL) && !std::mem::replace(&mut has_holes, true) {
+                self.unreserve(index - 1);
+            }
+            self.value(depth + 1);
+            frame.set_element(index);
+        }
+    }
+
+    /// Replaces the array on top with one that has grown element by element. With holes, `#` depends on that.
+    #[cold]
+    fn unreserve(&self, length: usize) {
+        let frame = self.frame;
+        let old = frame.top();
+        frame.push_table(0, 0);
         for index in 1..=length {
-            let value = self.value(depth + 1)?;
-            table.raw_set(index, value)?;
+            frame.element(old, index);
+            frame.set_element(index);
         }
-        Ok(Value::Table(table))
+        frame.insert(old);
+        frame.truncate(old);
     }
 
-    fn map(&mut self, length: u64, depth: usize) -> Result<Value> {
-        let table = self.lua.create_table()?;
+    fn map(&mut self, length: u64, depth: usize) {
+        let frame = self.frame;
+        frame.reserve(3);
+        frame.push_table(0, 0);
         for _ in 0..length {
-            let (key, value) = (self.value(depth + 1)?, self.value(depth + 1)?);
-            if key.is_nil() || native::number(&key).is_some_and(f64::is_nan) {
-                return native::failure("Bad data format in input.");
+            self.value(depth + 1);
+            self.value(depth + 1);
+            match frame.kind(-2) {
+                Kind::Nil => frame.fail("Bad data format in input."),
+                Kind::Number(key) if key.is_nan() => frame.fail("Bad data format in input."),
+                _ => frame.set(-3),
             }
-            table.raw_set(key, value)?;
         }
-        Ok(Value::Table(table))
     }
 }

@@ -5,9 +5,9 @@ pub mod cjson;
 pub mod cmsgpack;
 pub mod structs;
 
-use crate::native;
-use coreslot_base::simulation::Threshold;
+use crate::stack::{Kind, Stack};
 use mlua::{Lua, Result, Table};
+use std::ffi::c_int;
 
 /// Adds each library's functions to `functions` and its constants to `values`. Both tables are keyed by library name.
 pub fn add(lua: &Lua, functions: &Table, values: &Table) -> Result<()> {
@@ -19,8 +19,24 @@ pub fn add(lua: &Lua, functions: &Table, values: &Table) -> Result<()> {
     functions.set("struct", structs::functions(lua)?)
 }
 
-/// Fails if an encoder's output has grown too large. Tables that reference each other repeatedly can expand exponentially, and
-/// Lua's memory limit does not apply to the output until it is complete.
-fn check_output(out: &[u8]) -> Result<()> {
-    if out.len() > Threshold::ScriptOutput.get() { native::failure("not enough memory") } else { Ok(()) }
+/// If all keys of a table are positive integers, returns their number and the greatest. Needs two stack slots.
+fn indexes(stack: &Stack, table: c_int) -> Option<(usize, f64)> {
+    let top = stack.top();
+    let mut count = 0;
+    let mut greatest = 0.0_f64;
+    stack.push_nil();
+    while stack.next(table) {
+        count += 1;
+        match stack.kind(top + 1) {
+            Kind::Number(key) if key == count as f64 || key >= 1.0 && key.trunc() == key => {
+                greatest = greatest.max(key)
+            }
+            _ => {
+                stack.truncate(top);
+                return None;
+            }
+        }
+        stack.truncate(top + 1);
+    }
+    Some((count, greatest))
 }

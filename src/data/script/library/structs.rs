@@ -3,18 +3,22 @@
 //! Formats: `>` `<` `=` byte order, `!n` alignment, `x` a padding byte, `b/B` `h/H` `l/L` `T` `i/In` integers, `f` `d`
 //! floats, `s` a NUL-terminated string, `cn` n bytes (`c0`: the previous value is the length). Spaces are ignored.
 
-use crate::native;
-use mlua::{Lua, MultiValue, Result, Table, Value};
+use crate::builtin::{Output, add};
+use crate::stack::{Frame, Kind};
+use coreslot_base::double;
+use mlua::{Lua, Table};
+use std::ffi::c_int;
+use std::fmt;
 
 /// The maximum integer size and alignment, in bytes.
 const MAX_INT_SIZE: usize = 32;
 
 /// Creates the table of `struct` functions.
-pub fn functions(lua: &Lua) -> Result<Table> {
+pub fn functions(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    native::add(lua, &table, "pack", pack)?;
-    lua.create_function(unpack).and_then(|unpack| table.set("unpack", unpack))?;
-    native::add(lua, &table, "size", size)?;
+    add(lua, &table, "pack", pack)?;
+    add(lua, &table, "unpack", unpack)?;
+    add(lua, &table, "size", size)?;
     Ok(table)
 }
 
@@ -48,6 +52,26 @@ impl Item {
     }
 }
 
+/// An error in a format.
+#[derive(Clone, Copy)]
+enum Invalid {
+    Overflow,
+    Size(usize),
+    Alignment,
+    Option(u8),
+}
+
+impl fmt::Display for Invalid {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Invalid::Overflow => f.write_str("integral size overflow"),
+            Invalid::Size(size) => write!(f, "integral size {size} is larger than limit of {MAX_INT_SIZE}"),
+            Invalid::Alignment => f.write_str("alignment is not a power of 2"),
+            Invalid::Option(option) => write!(f, "invalid format option '{}'", option.escape_ascii()),
+        }
+    }
+}
+
 /// Reads a format, item by item.
 struct Format<'f> {
     rest: &'f [u8],
@@ -60,28 +84,29 @@ impl<'f> Format<'f> {
         Format { rest, little: cfg!(target_endian = "little"), align: 1 }
     }
 
-    fn number(&mut self) -> Result<Option<usize>> {
-        let digits = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        let (text, rest) = self.rest.split_at(digits);
-        self.rest = rest;
-        if digits == 0 {
-            return Ok(None);
+    fn number(&mut self) -> Result<Option<usize>, Invalid> {
+        let mut number = None;
+        while let [digit @ b'0'..=b'9', rest @ ..] = self.rest {
+            self.rest = rest;
+            let next = 10 * number.unwrap_or(0) + usize::from(digit - b'0');
+            if next > i32::MAX as usize {
+                return Err(Invalid::Overflow);
+            }
+            number = Some(next);
         }
-        match std::str::from_utf8(text).ok().and_then(|text| text.parse::<i32>().ok()) {
-            Some(number) => Ok(Some(number as usize)),
-            None => native::failure("integral size overflow"),
-        }
+        Ok(number)
     }
 
-    fn integer(&mut self, default: usize, signed: bool) -> Result<Option<Item>> {
+    fn integer(&mut self, default: usize, signed: bool) -> Result<Option<Item>, Invalid> {
         let size = self.number()?.unwrap_or(default);
         if size > MAX_INT_SIZE {
-            return native::failure(format!("integral size {size} is larger than limit of {MAX_INT_SIZE}"));
+            return Err(Invalid::Size(size));
         }
         Ok(Some(Item::Integer { size, signed }))
     }
 
-    fn next(&mut self) -> Result<Option<Item>> {
+    #[inline(always)]
+    fn next(&mut self) -> Result<Option<Item>, Invalid> {
         let integer = |size, signed| Ok(Some(Item::Integer { size, signed }));
         while let Some((option, rest)) = self.rest.split_first() {
             self.rest = rest;
@@ -102,7 +127,7 @@ impl<'f> Format<'f> {
                 b'!' => {
                     let align = self.number()?.unwrap_or(8);
                     if align == 0 || !align.is_power_of_two() {
-                        return native::failure("alignment is not a power of 2");
+                        return Err(Invalid::Alignment);
                     }
                     self.align = align.min(MAX_INT_SIZE);
                     continue;
@@ -120,7 +145,7 @@ impl<'f> Format<'f> {
                 b'd' => Ok(Some(Item::Double)),
                 b's' => Ok(Some(Item::Text)),
                 b'c' => Ok(Some(Item::Bytes(self.number()?.unwrap_or(1)))),
-                other => native::failure(format!("invalid format option '{}'", other.escape_ascii())),
+                other => Err(Invalid::Option(*other)),
             };
         }
         Ok(None)
@@ -136,149 +161,122 @@ impl<'f> Format<'f> {
     }
 }
 
-fn text_argument(lua: &Lua, args: &MultiValue, arg_index: usize, name: &str) -> Result<Vec<u8>> {
-    match args.get(arg_index).map(|value| lua.coerce_string(value.clone())) {
-        Some(Ok(Some(text))) => Ok(text.as_bytes().to_vec()),
-        _ => native::failure(format!("bad argument #{} to '{name}' (string expected)", arg_index + 1)),
-    }
-}
-
-fn number_argument(lua: &Lua, args: &MultiValue, arg_index: usize, name: &str) -> Result<f64> {
-    match args.get(arg_index).map(|value| lua.coerce_number(value.clone())) {
-        Some(Ok(Some(number))) => Ok(number),
-        _ => native::failure(format!("bad argument #{} to '{name}' (number expected)", arg_index + 1)),
-    }
-}
-
-fn pack(lua: &Lua, args: MultiValue) -> Result<Value> {
-    let text = text_argument(lua, &args, 0, "pack")?;
-    let mut format = Format::new(&text);
-    let (mut out, mut arg_index) = (Vec::new(), 0);
-    while let Some(item) = format.next()? {
-        super::check_output(&out)?;
-        out.resize(out.len() + format.padding(item, out.len()), 0);
-        if item != Item::Pad {
-            arg_index += 1;
-        }
-        match item {
-            Item::Pad => out.push(0),
-            Item::Integer { size, .. } => {
-                let number = number_argument(lua, &args, arg_index, "pack")?;
-                let number = if number < 0.0 { number as i64 as u64 } else { number as u64 };
-                let byte = |index: usize| if index < 8 { (number >> (8 * index)) as u8 } else { 0 };
-                if format.little {
-                    out.extend((0..size).map(byte));
-                } else {
-                    out.extend((0..size).rev().map(byte));
-                }
-            }
-            Item::Float => {
-                let bytes = (number_argument(lua, &args, arg_index, "pack")? as f32).to_le_bytes();
-                extend(&mut out, &bytes, format.little);
-            }
-            Item::Double => {
-                let bytes = number_argument(lua, &args, arg_index, "pack")?.to_le_bytes();
-                extend(&mut out, &bytes, format.little);
-            }
-            Item::Text => {
-                out.extend(text_argument(lua, &args, arg_index, "pack")?);
-                out.push(0);
-            }
-            Item::Bytes(size) => {
-                let bytes = text_argument(lua, &args, arg_index, "pack")?;
-                let size = if size == 0 { bytes.len() } else { size };
-                let Some(bytes) = bytes.get(..size) else {
-                    return native::failure(format!("bad argument #{} to 'pack' (string too short)", arg_index + 1));
-                };
-                out.extend_from_slice(bytes);
-            }
+fn pack(frame: &Frame) -> c_int {
+    let mut format = Format::new(frame.text_argument(1, "pack"));
+    let mut out = Output::new(frame);
+    let mut index = 1;
+    while let Some(item) = format.next().unwrap_or_else(|invalid| out.fail(invalid)) {
+        out.check_size();
+        let padded = out.len() + format.padding(item, out.len());
+        out.resize(padded, 0);
+        index += c_int::from(item != Item::Pad);
+        if let Err(reason) = pack_item(frame, index, item, format.little, &mut out) {
+            out.fail(format_args!("bad argument #{index} to 'pack' ({reason})"));
         }
     }
-    lua.create_string(out).map(Value::String)
+    out.finish();
+    1
 }
 
-fn extend(out: &mut Vec<u8>, little: &[u8], is_little: bool) {
-    if is_little { out.extend_from_slice(little) } else { out.extend(little.iter().rev()) }
+fn pack_item(frame: &Frame, index: c_int, item: Item, little: bool, out: &mut Vec<u8>) -> Result<(), &'static str> {
+    let number = || frame.number(index).ok_or("number expected");
+    let mut digits = double::Buffer::new();
+    let bits = match item {
+        Item::Pad => 0,
+        Item::Integer { .. } => {
+            number().map(|number| if number < 0.0 { number as i64 as u64 } else { number as u64 })?
+        }
+        Item::Float => (number()? as f32).to_bits().into(),
+        Item::Double => number()?.to_bits(),
+        Item::Text | Item::Bytes(_) => {
+            // Lua's own conversion of a number would allocate.
+            let text = match frame.kind(index) {
+                Kind::Text => frame.bytes(index),
+                Kind::Number(number) => digits.format_with(number, 14),
+                _ => return Err("string expected"),
+            };
+            out.extend_from_slice(if item.size() == 0 {
+                text
+            } else {
+                text.get(..item.size()).ok_or("string too short")?
+            });
+            out.extend((item == Item::Text).then_some(0));
+            return Ok(());
+        }
+    };
+    let start = out.len();
+    out.extend_from_slice(&bits.to_le_bytes());
+    out.resize(start + item.size(), 0);
+    if !little {
+        out[start..].reverse();
+    }
+    Ok(())
 }
 
-fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
-    let text = text_argument(lua, &args, 0, "unpack")?;
-    let data = text_argument(lua, &args, 1, "unpack")?;
-    let start = if args.len() > 2 { number_argument(lua, &args, 2, "unpack")? } else { 1.0 };
-    if start < 1.0 || start - 1.0 > data.len() as f64 {
-        return native::failure("offset must be 1 or greater");
+fn unpack(frame: &Frame) -> c_int {
+    let mut format = Format::new(frame.text_argument(1, "unpack"));
+    let data = frame.text_argument(2, "unpack");
+    let arguments = frame.top();
+    let start = if arguments > 2 { frame.number_argument(3, "unpack") } else { 1.0 };
+    if !(1.0..=data.len() as f64 + 1.0).contains(&start) {
+        frame.fail("offset must be 1 or greater");
     }
     let mut at = start as usize - 1;
-    let mut format = Format::new(&text);
-    let mut values: Vec<Value> = Vec::new();
-    while let Some(item) = format.next()? {
+    while let Some(item) = format.next().unwrap_or_else(|invalid| frame.fail(invalid)) {
         at += format.padding(item, at);
         let rest = data.get(at..).unwrap_or_default();
-        let Some(bytes) = rest.get(..item.size()) else { return native::failure("data string too short") };
-        at += item.size();
+        let first = |length: usize| rest.get(..length).unwrap_or_else(|| frame.fail("data string too short"));
+        let bytes = first(item.size());
+        at += bytes.len();
+        frame.reserve(2);
         match item {
             Item::Pad => {}
-            Item::Integer { size, signed } => values.push(Value::Number(integer(bytes, size, signed, format.little))),
-            Item::Float => {
-                let mut raw: [u8; 4] = std::array::from_fn(|index| bytes[index]);
-                if !format.little {
-                    raw.reverse();
-                }
-                values.push(Value::Number(f64::from(f32::from_le_bytes(raw))));
-            }
-            Item::Double => {
-                let mut raw: [u8; 8] = std::array::from_fn(|index| bytes[index]);
-                if !format.little {
-                    raw.reverse();
-                }
-                values.push(Value::Number(f64::from_le_bytes(raw)));
-            }
+            Item::Integer { size, signed } => frame.push_number(integer(bits(bytes, format.little), size, signed)),
+            Item::Float => frame.push_number(f32::from_bits(bits(bytes, format.little) as u32).into()),
+            Item::Double => frame.push_number(f64::from_bits(bits(bytes, format.little))),
             Item::Text => {
-                let Some(length) = memchr::memchr(0, rest) else { return native::failure("unfinished string in data") };
-                values.push(Value::String(lua.create_string(&rest[..length])?));
+                let length = memchr::memchr(0, rest).unwrap_or_else(|| frame.fail("unfinished string in data"));
+                frame.push(first(length));
                 at += length + 1;
             }
-            Item::Bytes(0) => {
-                let Some(length) =
-                    values.pop().and_then(|length| native::number(&length)).filter(|length| *length >= 0.0)
-                else {
-                    return native::failure("format 'c0' needs a previous size");
-                };
-                let Some(bytes) = rest.get(..length as usize) else { return native::failure("data string too short") };
-                at += bytes.len();
-                values.push(Value::String(lua.create_string(bytes)?));
-            }
-            Item::Bytes(_) => values.push(Value::String(lua.create_string(bytes)?)),
+            Item::Bytes(0) => match frame.kind(-1) {
+                Kind::Number(length) if length >= 0.0 && frame.top() > arguments => {
+                    frame.truncate(frame.top() - 1);
+                    frame.push(first(length as usize));
+                    at += length as usize;
+                }
+                _ => frame.fail("format 'c0' needs a previous size"),
+            },
+            Item::Bytes(_) => frame.push(bytes),
         }
     }
-    values.push(Value::Number(at as f64 + 1.0));
-    Ok(values.into_iter().collect())
+    frame.push_number(at as f64 + 1.0);
+    frame.top() - arguments
 }
 
-fn integer(bytes: &[u8], size: usize, signed: bool, little: bool) -> f64 {
-    let mut number: u64 = 0;
-    for index in 0..size.min(8) {
-        let byte = if little { bytes[index] } else { bytes[size - 1 - index] };
-        number |= u64::from(byte) << (8 * index);
-    }
-    let missing = 64 - 8 * size.min(8) as u32;
-    match (signed, missing) {
-        (_, 64) => 0.0,
-        (true, _) => ((number << missing) as i64 >> missing) as f64,
-        (false, _) => number as f64,
+/// Reads the lowest 64 bits of an integer.
+fn bits(bytes: &[u8], little: bool) -> u64 {
+    let add = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
+    if little { bytes.iter().rfold(0, add) } else { bytes.iter().fold(0, add) }
+}
+
+fn integer(bits: u64, size: usize, signed: bool) -> f64 {
+    match 64 - 8 * size.min(8) {
+        missing @ 0..64 if signed => ((bits << missing) as i64 >> missing) as f64,
+        _ => bits as f64,
     }
 }
 
-fn size(lua: &Lua, args: MultiValue) -> Result<Value> {
-    let text = text_argument(lua, &args, 0, "size")?;
-    let mut format = Format::new(&text);
+fn size(frame: &Frame) -> c_int {
+    let mut format = Format::new(frame.text_argument(1, "size"));
     let mut size = 0_usize;
-    while let Some(item) = format.next()? {
+    while let Some(item) = format.next().unwrap_or_else(|invalid| frame.fail(invalid)) {
         match item {
-            Item::Text => return native::failure("variable-size format in struct.size: 's'"),
-            Item::Bytes(0) => return native::failure("variable-size format in struct.size: 'c0'"),
+            Item::Text => frame.fail("variable-size format in struct.size: 's'"),
+            Item::Bytes(0) => frame.fail("variable-size format in struct.size: 'c0'"),
             item => size = size.saturating_add(format.padding(item, size)).saturating_add(item.size()),
         }
     }
-    Ok(Value::Number(size as f64))
+    frame.push_number(size as f64);
+    1
 }

@@ -1,0 +1,131 @@
+//! What the functions that work directly on the Lua stack have in common: their registration, arguments, errors and output.
+//!
+//! **Invariant:** a Lua error leaks nothing, and a finalizer that calls such a function changes nothing under another call. An
+//! [`Output`] therefore gives its bytes to the bridge before Lua allocates. `exploits.rs` checks this.
+
+use crate::bridge::Bridge;
+use crate::convert;
+use crate::stack::{Frame, Stack};
+use coreslot_base::simulation::Threshold;
+use mlua::{IntoLuaMulti, Lua, Result, Table};
+use std::ffi::c_int;
+use std::fmt;
+use std::io::Write;
+use std::mem::{ManuallyDrop, take};
+use std::ops::{Deref, DerefMut};
+use std::rc::Rc;
+
+/// Adds a function to a table. See [`Stack::native`].
+pub(crate) fn add(lua: &Lua, table: &Table, name: &str, function: impl Fn(&Frame) -> c_int + Copy) -> Result<()> {
+    add_with(lua, table, name, (), function)
+}
+
+/// Like `add`, for a function with upvalues.
+pub(crate) fn add_with(
+    lua: &Lua,
+    table: &Table,
+    name: &str,
+    upvalues: impl IntoLuaMulti,
+    function: impl Fn(&Frame) -> c_int + Copy,
+) -> Result<()> {
+    table.set(name, Stack::native(lua, Rc::as_ptr(&bridge_of(lua)), upvalues, function)?)
+}
+
+/// Returns an interpreter's bridge, which is created if it has none.
+pub(crate) fn bridge_of(lua: &Lua) -> Rc<Bridge> {
+    let known = lua.app_data_ref::<Rc<Bridge>>().as_deref().cloned();
+    known.unwrap_or_else(|| {
+        let bridge = Rc::new(Bridge::new(|| 0));
+        lua.set_app_data(bridge.clone());
+        bridge
+    })
+}
+
+impl Frame {
+    /// Raises an error reply with the code ERR.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn fail(&self, message: impl fmt::Display + Copy) -> ! {
+        let mut text = self.bridge().buffer();
+        write!(text, "ERR {message}").expect("a vector accepts all writes");
+        let text = self.bridge().lend(text);
+        self.reserve(4);
+        convert::push_field(self, "err", text.bytes);
+        self.bridge().give_back(text);
+        self.raise()
+    }
+
+    /// Raises the error for an invalid argument of `function`.
+    #[cold]
+    pub(crate) fn reject(&self, index: c_int, function: &str, reason: &str) -> ! {
+        self.fail(format_args!("bad argument #{index} to '{function}' ({reason})"))
+    }
+
+    #[inline]
+    pub(crate) fn number_argument(&self, index: c_int, function: &str) -> f64 {
+        self.number(index).unwrap_or_else(|| self.reject(index, function, "number expected"))
+    }
+
+    #[inline]
+    pub(crate) fn text_argument(&self, index: c_int, function: &str) -> &[u8] {
+        self.text(index).unwrap_or_else(|| self.reject(index, function, "string expected"))
+    }
+}
+
+/// A string that is being built. Until it is finished, nothing may allocate in Lua, except through these methods.
+pub(crate) struct Output<'f> {
+    frame: &'f Frame,
+    bytes: ManuallyDrop<Vec<u8>>,
+}
+
+impl<'f> Output<'f> {
+    pub fn new(frame: &'f Frame) -> Output<'f> {
+        Output { frame, bytes: ManuallyDrop::new(frame.bridge().buffer()) }
+    }
+
+    /// Reserves stack slots. That can fail, but runs no finalizer.
+    pub fn reserve_slots(&mut self, slots: c_int) {
+        let bridge = self.frame.bridge();
+        bridge.exchange_spare(&mut self.bytes);
+        self.frame.reserve(slots);
+        bridge.exchange_spare(&mut self.bytes);
+    }
+
+    /// Fails if the output has grown too large. Tables that reference each other repeatedly can expand exponentially, and Lua's
+    /// memory limit does not apply to the output until it is complete.
+    #[inline]
+    pub fn check_size(&mut self) {
+        if self.bytes.len() > Threshold::ScriptOutput.get() {
+            self.fail("not enough memory");
+        }
+    }
+
+    /// Discards the output, and raises an error.
+    #[cold]
+    pub fn fail(&mut self, message: impl fmt::Display + Copy) -> ! {
+        self.frame.bridge().recycle(take(&mut self.bytes));
+        self.frame.fail(message)
+    }
+
+    /// Pushes the string.
+    pub fn finish(self) {
+        let bridge = self.frame.bridge();
+        let text = bridge.lend(ManuallyDrop::into_inner(self.bytes));
+        self.frame.push(text.bytes);
+        bridge.give_back(text);
+    }
+}
+
+impl Deref for Output<'_> {
+    type Target = Vec<u8>;
+
+    fn deref(&self) -> &Vec<u8> {
+        &self.bytes
+    }
+}
+
+impl DerefMut for Output<'_> {
+    fn deref_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+}

@@ -1,0 +1,85 @@
+//! Wrappers of the standard functions that scripts call most, which would be slow in `prelude.lua`.
+
+use crate::builtin::{add, add_with};
+use crate::stack::{Frame, Kind};
+use mlua::{Function, Lua, Result, Table, Value};
+use std::ffi::c_int;
+
+/// The length up to which a pattern needs no check.
+const SHALLOW_PATTERN: usize = 64;
+/// The most values on the stack of a C function, `LUAI_MAXCSTACK`.
+const MAX_RESULTS: f64 = 8000.0;
+
+/// Adds the wrappers to the table that `prelude.lua` receives.
+pub(crate) fn add_all(lua: &Lua, native: &Table) -> Result<()> {
+    add(lua, native, "protect", |frame| {
+        frame.make_readonly(1);
+        frame.top()
+    })?;
+    add(lua, native, "set_protected", |frame| {
+        frame.set_in_readonly(1);
+        0
+    })?;
+    add_with(lua, native, "pcall", native.get::<Value>("problem")?, pcall)?;
+    add_with(lua, native, "unpack", lua.globals().get::<Value>("unpack")?, unpack)?;
+    let guard = |lua: &Lua, functions: (Function, Function)| {
+        let holder = lua.create_table()?;
+        add_with(lua, &holder, "guarded", functions, with_pattern)?;
+        holder.get::<Function>("guarded")
+    };
+    native.set("guard_pattern", lua.create_function(guard)?)
+}
+
+/// Returns an error's message instead of its table, as before Redis 7. A script that was killed cannot catch that error. The upvalue
+/// converts the errors of mlua's functions to tables.
+fn pcall(frame: &Frame) -> c_int {
+    if frame.top() == 0 {
+        frame.raise_text(c"bad argument #1 to 'pcall' (value expected)");
+    }
+    frame.push_boolean(true);
+    frame.insert(1);
+    if frame.call_from(2) {
+        return frame.top();
+    }
+    if frame.bridge().killed.get() {
+        frame.raise();
+    }
+    if frame.kind(2) == Kind::Other {
+        frame.push_upvalue(1);
+        frame.insert(2);
+        frame.call_from(2);
+    }
+    if frame.kind(2) == Kind::Table && frame.field(2, "err") != Kind::Text {
+        frame.truncate(2);
+    }
+    frame.push_boolean(false);
+    frame.insert(frame.top() - 1);
+    2
+}
+
+/// Lua 5.1 counts the results in an int that can overflow, and then writes beyond its stack (CVE-2025-46817). It also casts both
+/// bounds to int unchecked, so they must already be in range.
+fn unpack(frame: &Frame) -> c_int {
+    if frame.kind(1) == Kind::Table {
+        let first = frame.number(2).unwrap_or(1.0);
+        let last = frame.number(3).unwrap_or_else(|| frame.length(1) as f64);
+        if first > last {
+            return 0;
+        }
+        if !(last - first < MAX_RESULTS && first >= i32::MIN.into() && last <= i32::MAX.into()) {
+            frame.raise_text(c"too many results to unpack");
+        }
+    }
+    frame.delegate(1)
+}
+
+/// Calls a function of the string library directly, or for a long pattern, the second upvalue instead.
+fn with_pattern(frame: &Frame) -> c_int {
+    if frame.bytes(2).len() <= SHALLOW_PATTERN {
+        return frame.delegate(1);
+    }
+    frame.push_upvalue(2);
+    frame.insert(1);
+    frame.call_unprotected();
+    frame.top()
+}
