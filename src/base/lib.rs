@@ -33,6 +33,8 @@ pub mod shared_map;
 pub mod shared_vec;
 #[doc(hidden)]
 pub mod silence;
+#[doc(hidden)]
+pub mod simd;
 pub mod simulation;
 pub mod text_file;
 pub mod user_data;

@@ -4,6 +4,7 @@ use crate::exec::Exec;
 use crate::string::{missed, read};
 use coreslot_base::bytes::to_lower;
 use coreslot_base::notify::Class;
+use coreslot_base::simd::Width;
 use coreslot_resp::Error;
 use coreslot_storage::store::Deadline;
 use coreslot_storage::types::value::Kind;
@@ -89,7 +90,7 @@ impl Combined {
             self.result.resize(other.len(), 0);
         }
         let (common, beyond) = self.result.split_at_mut(other.len());
-        common.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, *other));
+        combine_bytes(common, other, &combine, Width::BEST);
         // For most operations, the zero padding leaves the remaining bytes unchanged.
         if combine(u8::MAX, 0) == 0 {
             beyond.fill(0);
@@ -105,6 +106,17 @@ impl Combined {
         }
         self.result
     }
+}
+
+fn combine_bytes(bytes: &mut [u8], others: &[u8], combine: impl Fn(u8, u8) -> u8, width: Width) {
+    width.run(
+        #[inline(always)]
+        || {
+            for (byte, other) in bytes.iter_mut().zip(others) {
+                *byte = combine(*byte, *other);
+            }
+        },
+    )
 }
 
 /// `BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key [key ...]`
@@ -141,4 +153,21 @@ pub fn bitop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     exec.reply.int(length as i64);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn every_variant_matches_a_scalar_loop(pairs in prop::collection::vec(any::<(u8, u8)>(), 0..700)) {
+            for width in Width::ALL {
+                let (mut bytes, others): (Vec<u8>, Vec<u8>) = pairs.iter().copied().unzip();
+                combine_bytes(&mut bytes, &others, |byte, other| byte & !other, width);
+                prop_assert!(bytes.into_iter().eq(pairs.iter().map(|(byte, other)| byte & !other)));
+            }
+        }
+    }
 }

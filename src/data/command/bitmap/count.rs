@@ -4,6 +4,7 @@ use super::mask;
 use crate::exec::Exec;
 use crate::string::{missed, read};
 use coreslot_base::number::parse_i64;
+use coreslot_base::simd::Width;
 use coreslot_resp::Error;
 use std::ops::RangeInclusive;
 
@@ -95,25 +96,57 @@ fn range(start: i64, end: i64, by_bit: bool, length: usize) -> Option<RangeInclu
 fn count(bytes: &[u8], bits: RangeInclusive<u64>) -> u64 {
     let (start, end) = (*bits.start(), *bits.end());
     let whole = &bytes[(start >> 3) as usize..=(end >> 3) as usize];
-    let mut words = whole.chunks_exact(8);
-    let mut count: u64 = words.by_ref().map(|word| u64::from(ones(word))).sum();
-    count += u64::from(ones(words.remainder()));
+    let count = ones(whole, Width::BEST);
     // Subtract the bits of the first and last bytes that are outside the range.
     let before = whole[0] & !(0xFF >> (start & 7));
     let after = whole[whole.len() - 1] & !(0xFFu16 << (7 - (end & 7))) as u8;
     count - u64::from(before.count_ones()) - u64::from(after.count_ones())
 }
 
-/// Counts the set bits in up to eight bytes.
-fn ones(bytes: &[u8]) -> u32 {
-    let mut word = [0; 8];
-    word[..bytes.len()].copy_from_slice(bytes);
-    u64::from_ne_bytes(word).count_ones()
+/// Counts the set bits.
+fn ones(bytes: &[u8], width: Width) -> u64 {
+    let (words, rest) = bytes.as_chunks();
+    width.run(
+        #[inline(always)]
+        || {
+            let mut count = 0;
+            for word in words {
+                count += u64::from(u64::from_ne_bytes(*word).count_ones());
+            }
+            for byte in rest {
+                count += u64::from(byte.count_ones());
+            }
+            count
+        },
+    )
+}
+
+/// Returns the number of leading bytes that equal `skipped`.
+fn run_length(bytes: &[u8], skipped: u8, width: Width) -> usize {
+    const BLOCK: usize = 256;
+    let pattern = u64::from_ne_bytes([skipped; 8]);
+    let start = width.run(
+        #[inline(always)]
+        || {
+            let mut start = 0;
+            for block in bytes.as_chunks::<BLOCK>().0 {
+                let mut differences = 0;
+                for word in block.as_chunks().0 {
+                    differences |= u64::from_ne_bytes(*word) ^ pattern;
+                }
+                if differences != 0 {
+                    break;
+                }
+                start += BLOCK;
+            }
+            start
+        },
+    );
+    start + bytes[start..].iter().take_while(|byte| **byte == skipped).count()
 }
 
 /// Returns the offset of the first bit in the range that equals `wanted`.
 fn find(bytes: &[u8], bits: RangeInclusive<u64>, wanted: bool) -> Option<u64> {
-    const STRIDE: usize = 64;
     let (start, end) = (*bits.start(), *bits.end());
     let skipped_byte = if wanted { 0 } else { 0xFF };
     let is_match = |bit: &u64| (bytes[(bit >> 3) as usize] & mask(*bit) != 0) == wanted;
@@ -123,12 +156,8 @@ fn find(bytes: &[u8], bits: RangeInclusive<u64>, wanted: bool) -> Option<u64> {
         return Some(bit);
     }
     let last = (end >> 3) as usize + 1;
-    let mut byte = (boundary >> 3) as usize;
-    while byte + STRIDE <= last && bytes[byte..byte + STRIDE] == [skipped_byte; STRIDE] {
-        byte += STRIDE;
-    }
-    byte += bytes[byte.min(last)..last].iter().position(|byte| *byte != skipped_byte).unwrap_or(last);
-    let first = 8 * byte as u64;
+    let next = ((boundary >> 3) as usize).min(last);
+    let first = 8 * (next + run_length(&bytes[next..last], skipped_byte, Width::BEST)) as u64;
     (first.max(boundary)..(first + 8).min(end + 1)).find(is_match)
 }
 
@@ -138,6 +167,15 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
+        #[test]
+        fn every_variant_matches_a_scalar_loop(run in 0..1500_usize, skipped in prop_oneof![Just(0u8), Just(255)], rest: Vec<u8>) {
+            let bytes = [vec![skipped; run], rest].concat();
+            for width in Width::ALL {
+                prop_assert_eq!(ones(&bytes, width), bytes.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>());
+                prop_assert_eq!(run_length(&bytes, skipped, width), bytes.iter().take_while(|byte| **byte == skipped).count());
+            }
+        }
+
         #[test]
         fn count_and_find_match_naive_scan(
             mut bytes in prop::collection::vec(prop_oneof![Just(0u8), Just(255), any::<u8>()], 1..300),

@@ -1,6 +1,7 @@
 //! The dense encoding: packed 6-bit registers, least significant bit first.
 
 use super::REGISTERS;
+use coreslot_base::simd::Width;
 
 const BITS: usize = 6;
 const MASK: u16 = (1 << BITS) - 1;
@@ -34,27 +35,88 @@ fn pair(registers: &[u8], byte: usize) -> u16 {
     u16::from_le_bytes([registers[byte], registers.get(byte + 1).copied().unwrap_or(0)])
 }
 
-/// Raises each byte of `merged` to its register. Eight registers are spread to bytes at a time.
-pub(super) fn merge_into(merged: &mut [u8; REGISTERS], registers: &[u8]) {
-    for (merged, packed) in merged.as_chunks_mut::<64>().0.iter_mut().zip(registers.as_chunks::<48>().0) {
-        let spread: [[u8; 8]; 8] = std::array::from_fn(|index| {
-            let mut bytes = [0; 8];
-            bytes[..6].copy_from_slice(&packed[6 * index..][..6]);
-            let word = u64::from_le_bytes(bytes);
-            STAGES.iter().fold(word, |word, (low, shift)| word & low | (word & !low) << shift).to_le_bytes()
-        });
-        merged.iter_mut().zip(spread.as_flattened()).for_each(|(max, value)| *max = (*max).max(*value));
-    }
+/// Raises each byte of `merged` to its register.
+pub(super) fn merge_into(merged: &mut [u8; REGISTERS], registers: &[u8], width: Width) {
+    width.run(
+        #[inline(always)]
+        || {
+            for (merged, [a, b, c]) in merged.as_chunks_mut::<4>().0.iter_mut().zip(registers.as_chunks().0) {
+                merged[0] = merged[0].max(a & 63);
+                merged[1] = merged[1].max((a >> 6 | b << 2) & 63);
+                merged[2] = merged[2].max((b >> 4 | c << 4) & 63);
+                merged[3] = merged[3].max(c >> 2);
+            }
+        },
+    )
 }
 
 /// Overwrites all registers.
-pub(super) fn pack(values: &[u8; REGISTERS], registers: &mut [u8]) {
-    for (values, packed) in values.as_chunks().0.iter().zip(registers.as_chunks_mut::<6>().0) {
-        let word =
-            STAGES.iter().rfold(u64::from_le_bytes(*values), |word, (low, shift)| word & low | (word & !low) >> shift);
-        packed.copy_from_slice(&word.to_le_bytes()[..6]);
-    }
+pub(super) fn pack(values: &[u8; REGISTERS], registers: &mut [u8], width: Width) {
+    width.run(
+        #[inline(always)]
+        || {
+            for ([a, b, c, d], packed) in values.as_chunks().0.iter().zip(registers.as_chunks_mut::<3>().0) {
+                packed[0] = a | b << 6;
+                packed[1] = b >> 2 | c << 4;
+                packed[2] = c >> 4 | d << 2;
+            }
+        },
+    )
 }
 
-/// The steps from eight packed registers to eight bytes: the bits that stay, and how far the others move.
-const STAGES: [(u64, u32); 3] = [(0xff_ffff, 8), (0x0000_0fff_0000_0fff, 4), (0x003f_003f_003f_003f, 2)];
+/// Counts the registers with each value. Nearly all are close to the lowest, so one vector pass for each value up to the highest
+/// is faster than an increment for each register.
+pub(super) fn histogram(values: &[u8; REGISTERS], width: Width) -> [u32; 64] {
+    const LANES: usize = 128;
+    width.run(
+        #[inline(always)]
+        || {
+            let mut lowest = 63;
+            for value in values {
+                lowest = lowest.min(value & 63);
+            }
+            let mut histogram = [0; 64];
+            let mut left = REGISTERS as u32;
+            for wanted in lowest..64 {
+                let mut counts = [0_u8; LANES];
+                for row in values.as_chunks::<LANES>().0 {
+                    for lane in 0..LANES {
+                        counts[lane] = counts[lane].wrapping_add(u8::from(row[lane] & 63 == wanted));
+                    }
+                }
+                for count in counts {
+                    histogram[usize::from(wanted)] += u32::from(count);
+                }
+                left -= histogram[usize::from(wanted)];
+                if left == 0 {
+                    break;
+                }
+            }
+            histogram
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(8))]
+        #[test]
+        fn every_variant_matches_a_scalar_loop(pairs in (0..60_u8).prop_flat_map(|low| prop::collection::vec((low..64, 0..64_u8), REGISTERS))) {
+            let values: [u8; REGISTERS] = std::array::from_fn(|index| pairs[index].0);
+            for width in Width::ALL {
+                let mut registers = [0xff; SIZE];
+                pack(&values, &mut registers, width);
+                prop_assert!((0..REGISTERS).all(|index| get(&registers, index) == values[index]));
+                let mut merged = std::array::from_fn(|index| pairs[index].1);
+                merge_into(&mut merged, &registers, width);
+                prop_assert!(merged.into_iter().eq(pairs.iter().map(|(one, other)| *one.max(other))));
+                let counts = std::array::from_fn(|wanted| values.iter().filter(|it| usize::from(**it) == wanted).count() as u32);
+                prop_assert_eq!(histogram(&values, width), counts);
+            }
+        }
+    }
+}

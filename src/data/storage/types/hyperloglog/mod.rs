@@ -15,6 +15,8 @@ pub mod sparse;
 #[cfg(test)]
 mod tests;
 
+use coreslot_base::simd::Width;
+
 /// The number of hash bits that select the register.
 const INDEX_BITS: u32 = 14;
 /// The number of registers.
@@ -149,14 +151,16 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
 /// Merges `bytes` into `merged` by taking the maximum of each register. `bytes` must have a valid header.
 pub fn merge_into(merged: &mut [u8; REGISTERS], bytes: &[u8]) -> Result<(), Corrupt> {
     if bytes[4] == DENSE {
-        dense::merge_into(merged, registers(bytes));
+        dense::merge_into(merged, registers(bytes), Width::BEST);
         return Ok(());
     }
     // Validate all runs before modifying anything.
     sparse::runs(registers(bytes)).try_for_each(|run| run.map(drop))?;
     let mut index = 0;
     for run in sparse::runs(registers(bytes)).flatten() {
-        merged[index..index + run.length].iter_mut().for_each(|max| *max = (*max).max(run.value));
+        if run.value > 0 {
+            merged[index..index + run.length].iter_mut().for_each(|max| *max = (*max).max(run.value));
+        }
         index += run.length;
     }
     Ok(())
@@ -167,7 +171,7 @@ pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = [0; 64];
     if bytes[4] == DENSE {
         let mut values = [0; REGISTERS];
-        dense::merge_into(&mut values, registers(bytes));
+        dense::merge_into(&mut values, registers(bytes), Width::BEST);
         return Ok(count_registers(&values));
     }
     for run in sparse::runs(registers(bytes)) {
@@ -182,17 +186,12 @@ pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
 pub fn set_dense(bytes: &mut Vec<u8>, values: &[u8; REGISTERS]) {
     bytes.resize(DENSE_SIZE, 0);
     bytes[4] = DENSE;
-    dense::pack(values, &mut bytes[HEADER..]);
+    dense::pack(values, &mut bytes[HEADER..], Width::BEST);
 }
 
 /// Estimates the cardinality from unpacked, one-byte registers.
 pub fn count_registers(registers: &[u8; REGISTERS]) -> u64 {
-    // Most registers have the same few values, so increments of one histogram would wait for each other.
-    let mut histograms = [[0; 64]; 8];
-    for values in registers.as_chunks::<8>().0 {
-        histograms.iter_mut().zip(values).for_each(|(histogram, value)| histogram[usize::from(value & 63)] += 1);
-    }
-    estimate(&std::array::from_fn(|value| histograms.iter().map(|histogram| histogram[value]).sum()))
+    estimate(&dense::histogram(registers, Width::BEST))
 }
 
 /// Returns an element's register index, and the length of its run of zeroes plus one.
