@@ -70,6 +70,8 @@ struct Outcome {
     updated: u64,
     /// The last score that was set, or `None` if the options prevented every update.
     score: Option<f64>,
+    /// Whether INCR, which takes one pair, gave no number.
+    is_nan: bool,
 }
 
 fn add(exec: &mut Exec<'_>, args: &[&[u8]], mut options: Options) -> Result<(), Error> {
@@ -124,27 +126,34 @@ fn add_all<'m>(
 ) -> Result<Outcome, Error> {
     let mut outcome = Outcome::default();
     for (member, score) in pairs {
-        let old = zset.score(member);
+        zset.update(member, limits, |old| outcome.decide(old, score, options));
+    }
+    if outcome.is_nan { Err(Error::new("ERR resulting score is not a number (NaN)")) } else { Ok(outcome) }
+}
+
+impl Outcome {
+    /// Records the effect of one pair on a member with the score `old`. Returns its new score, if that differs.
+    fn decide(&mut self, old: Option<f64>, score: f64, options: Options) -> Option<f64> {
         let score = match old {
             Some(old) if options.increment => old + score,
             _ => score,
         };
-        let allowed = match old {
-            Some(_) if options.only_new => false,
-            Some(_) if score.is_nan() => return Err(Error::new("ERR resulting score is not a number (NaN)")),
-            Some(old) => !(options.only_less && score >= old || options.only_greater && score <= old),
+        let is_allowed = match old {
+            Some(old) => {
+                !(options.only_new || options.only_less && score >= old || options.only_greater && score <= old)
+            }
             None => !options.only_existing,
         };
-        if !allowed {
-            continue;
+        self.is_nan = is_allowed && score.is_nan();
+        if !is_allowed || self.is_nan {
+            return None;
         }
-        outcome.score = Some(score);
+        self.score = Some(score);
         match old {
-            None => outcome.added += 1,
-            Some(old) if old != score => outcome.updated += 1,
-            Some(_) => continue,
+            None => self.added += 1,
+            Some(old) if old != score => self.updated += 1,
+            Some(_) => return None,
         }
-        zset.set(member, score, limits);
+        Some(score)
     }
-    Ok(outcome)
 }

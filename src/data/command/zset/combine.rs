@@ -137,14 +137,13 @@ fn reply_combined(exec: &mut Exec<'_>, args: &[&[u8]], operation: Operation, nam
 fn store_combined(exec: &mut Exec<'_>, args: &[&[u8]], operation: Operation, name: &'static str) -> Result<(), Error> {
     let (sources, rest) = Sources::find(exec, &args[2..], name)?;
     let options = Options::parse(rest, sources.0.len(), operation, false)?;
-    let mut zset = Zset::default();
     let sources = sources.read(exec.stores, &options.weights);
-    for (member, score) in combine(&sources, operation, options.aggregate, exec.scratch) {
-        if zset.len() == MAX_ZSET_MEMBERS {
-            return Err(Error::new(TOO_MANY));
-        }
-        zset.set(member, score, &exec.settings.encodings);
+    let pairs = combine(&sources, operation, options.aggregate, exec.scratch);
+    if pairs.len() > MAX_ZSET_MEMBERS {
+        return Err(Error::new(TOO_MANY));
     }
+    let pairs = pairs.into_iter().map(|(member, score)| (Entry::Bytes(member), score));
+    let zset = Zset::from_sorted(pairs, &exec.settings.encodings);
     exec.reply.int(zset.len() as i64);
     let key = exec.key(args[1]);
     if matches!(options.aggregate, Aggregate::Count) {
@@ -307,7 +306,8 @@ fn combine<'s>(
     let mut result: Vec<(&[u8], f64)> = Vec::new();
     match operation {
         Operation::Union => {
-            let mut scores = HashMap::default();
+            let largest = inputs.iter().map(|input| input.source.len()).max().unwrap_or(0);
+            let mut scores = HashMap::with_capacity_and_hasher(largest, Default::default());
             for input in smallest_first(inputs) {
                 for (member, score) in input.source.iter() {
                     let score = no_nan(aggregate.weigh(score, input.weight));

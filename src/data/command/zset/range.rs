@@ -2,7 +2,7 @@
 
 use super::bounds::{Bounds, Limit, replicate_by_rank};
 use super::{Shape, store_result, write_pairs};
-use crate::collection::{missed, read};
+use crate::collection::{missed, read, write_entry};
 use crate::exec::Exec;
 use coreslot_base::bytes::to_lower;
 use coreslot_base::number::parse_i64;
@@ -53,13 +53,9 @@ pub fn zrangestore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let settings = exec.settings;
     let limits = &settings.encodings;
     let source = read::<Zset>(exec.stores, exec.db, &from, exec.now)?;
-    let mut result = Zset::default();
     let ambiguous = source.filter(|zset| range.bounds.is_ambiguous(zset)).map(|zset| range.ranks(zset));
-    if let Some(zset) = source {
-        for (member, score) in zset.range(range.ranks(zset), false) {
-            result.set(member.text(&mut itoa::Buffer::new()), score, limits);
-        }
-    }
+    let result =
+        source.map_or_else(Zset::default, |zset| Zset::from_sorted(zset.range(range.ranks(zset), false), limits));
     exec.reply.int(result.len() as i64);
     if source.is_none() {
         missed(exec, &from);
@@ -78,7 +74,13 @@ fn reply_range(exec: &mut Exec<'_>, args: &[&[u8]], by: Option<By>, reverse: Opt
     match read::<Zset>(exec.stores, exec.db, &key, exec.now)? {
         Some(zset) => {
             let shape = Shape::of(range.with_scores, &exec.reply);
-            write_pairs(&mut exec.reply, shape, zset.range(range.ranks(zset), range.reverse));
+            let elements = zset.range(range.ranks(zset), range.reverse);
+            if range.with_scores {
+                write_pairs(&mut exec.reply, shape, elements);
+            } else {
+                exec.reply.array(elements.len());
+                elements.for_each_member(|member| write_entry(&mut exec.reply, member));
+            }
         }
         None => {
             exec.reply.array(0);

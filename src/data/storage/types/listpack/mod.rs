@@ -229,6 +229,28 @@ impl Listpack {
         self.insert_before(Place(after), text)
     }
 
+    /// Inserts two entries before `place`, or at the end.
+    pub(crate) fn insert_pair(&mut self, place: Option<Place>, first: &[u8], second: Entry<'_>) {
+        let first = Encoded::text(first);
+        let second = match second {
+            Entry::Int(value) => Encoded::int(value),
+            Entry::Bytes(text) => Encoded::text(text),
+        };
+        let gap = self.make_gap(place.map_or(self.end(), |place| place.0), 0, first.size() + second.size(), 2);
+        let (front, back) = gap.split_at_mut(first.size());
+        first.write(front);
+        second.write(back);
+    }
+
+    /// Returns the position `count` entries after `place`.
+    #[inline]
+    pub(crate) fn skip(&self, place: Place, count: usize) -> Option<Place> {
+        let entries = &self.bytes[..self.end()];
+        (0..count)
+            .try_fold(place.0, |at, _| Some(at + entry_size(&entries[at..])).filter(|at| *at < entries.len()))
+            .map(Place)
+    }
+
     /// Replaces the entry at `place` with `text`. `place` remains valid.
     pub fn replace(&mut self, place: Place, text: &[u8]) {
         self.splice(place.0, self.after(place.0) - place.0, &Encoded::text(text), 0);
@@ -318,6 +340,13 @@ impl Listpack {
     /// Searches for `text` starting at `place`, skipping `skip` entries after each comparison.
     #[inline]
     pub fn find(&self, place: Place, text: &[u8], skip: usize) -> Option<Place> {
+        self.find_counting(place, text, skip).map(|(place, _)| place)
+    }
+
+    /// Like `find`, and also returns the number of earlier comparisons.
+    #[inline(always)]
+    pub(crate) fn find_counting(&self, place: Place, text: &[u8], skip: usize) -> Option<(Place, usize)> {
+        let mut count = 0;
         let (entries, number) = (&self.as_bytes()[..self.end()], parse_i64(text));
         let mut at = place.0;
         while let Some(first) = entries.get(at) {
@@ -329,8 +358,9 @@ impl Listpack {
                 (_, None) => false,
             };
             if found {
-                return Some(Place(at));
+                return Some((Place(at), count));
             }
+            count += 1;
             at += size;
             for _ in 0..skip {
                 if at < entries.len() {

@@ -4,6 +4,7 @@ use super::search::Cut;
 use crate::types::listpack::{Entry, Iter, Listpack, Place};
 use coreslot_base::double;
 use coreslot_base::heap::{Defrag, Relocator};
+use coreslot_contract::settings::EncodingLimits;
 use std::ops::Range;
 
 /// Integral scores up to this magnitude are stored as integers instead of in `%.17g` format. Source: Redis 7.0 `double2ll`.
@@ -45,45 +46,29 @@ impl Compact {
         self.0.heap_bytes()
     }
 
-    /// Returns whether a member of this length can be added.
-    pub fn may_add(&self, length: usize) -> bool {
-        self.0.may_add(length)
+    /// Returns whether a new member keeps the set within the limits of this encoding.
+    pub fn has_room(&self, member: &[u8], limits: &EncodingLimits) -> bool {
+        self.len() < limits.zset_entries && member.len() <= limits.zset_value && self.0.may_add(member.len())
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.find(member).map(|(_, score)| score)
     }
 
-    /// Sets a member's score. Returns the previous score, if any.
-    pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
-        let found = self.find(member);
-        if let Some((place, old)) = found {
-            if old == score {
-                return Some(old);
-            }
+    /// Gives a member that is at `place`, or missing, a new score.
+    pub fn put(&mut self, place: Option<Place>, member: &[u8], score: f64) {
+        if let Some(place) = place {
             self.0.delete_at(place, 2);
         }
-        self.insert(member, score);
-        found.map(|(_, old)| old)
+        self.insert_at(self.seek(Cut::BeforeKey(score, member)).0, member, score);
     }
 
-    fn insert(&mut self, member: &[u8], score: f64) {
-        let (mut integer, mut double) = (itoa::Buffer::new(), double::Buffer::new());
-        let text = if score.abs() <= LARGEST_INTEGER && score.trunc() == score {
-            integer.format(score as i64).as_bytes()
-        } else {
-            double.format(score)
-        };
-        match self.place_at(self.count_before(Cut::BeforeKey(score, member))) {
-            Some(place) => {
-                let place = self.0.insert_before(place, member);
-                self.0.insert_after(place, text);
-            }
-            None => {
-                self.0.push_back(member);
-                self.0.push_back(text);
-            }
-        }
+    /// Inserts an element before `place`, or at the end.
+    pub fn insert_at(&mut self, place: Option<Place>, member: &[u8], score: f64) {
+        let mut text = double::Buffer::new();
+        let is_integer = score.abs() <= LARGEST_INTEGER && score as i64 as f64 == score;
+        let score = if is_integer { Entry::Int(score as i64) } else { Entry::Bytes(text.format(score)) };
+        self.0.insert_pair(place, member, score);
     }
 
     /// Removes a member. Returns its score if it existed.
@@ -100,16 +85,47 @@ impl Compact {
 
     /// Returns the zero-based rank of `member`, if it exists.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
-        self.0.iter().step_by(2).position(|entry| entry.is(member))
+        Some(self.0.find_counting(self.0.first()?, member, 1)?.1)
     }
 
     /// Returns the number of elements before `cut`.
     pub fn count_before(&self, cut: Cut<'_>) -> usize {
-        let is_before = |(member, score): &(Entry<'_>, Entry<'_>)| {
+        match cut {
+            Cut::Start => 0,
+            Cut::End => self.len(),
+            // The scores may differ, so only a scan finds the first member that Redis finds.
+            Cut::BeforeMember(_) | Cut::AfterMember(_) => {
+                let is_before = |member: &Entry<'_>| {
+                    let mut buffer = itoa::Buffer::new();
+                    cut.follows(0.0, || member.text(&mut buffer))
+                };
+                self.0.iter().step_by(2).take_while(is_before).count()
+            }
+            _ => self.seek(cut).1,
+        }
+    }
+
+    /// Returns the position and rank of the first element after `cut`. It jumps ahead in shrinking steps, because skipping an entry
+    /// costs much less than parsing a score.
+    fn seek(&self, cut: Cut<'_>) -> (Option<Place>, usize) {
+        let is_before = |place: &Place| {
             let mut buffer = itoa::Buffer::new();
-            cut.follows(known_score(*score), || member.text(&mut buffer))
+            cut.follows(self.score_at(*place), || self.0.get(*place).text(&mut buffer))
         };
-        self.pairs().take_while(is_before).count()
+        let Some(mut last) = self.0.first().filter(is_before) else { return (self.0.first(), 0) };
+        let mut rank = 1;
+        let mut end = self.len();
+        for step in [16, 4, 1] {
+            while rank + step <= end {
+                let Some(next) = self.0.skip(last, 2 * step).filter(is_before) else {
+                    end = rank + step - 1;
+                    break;
+                };
+                last = next;
+                rank += step;
+            }
+        }
+        (self.0.skip(last, 2), rank)
     }
 
     /// Iterates from `rank`, in descending order if `reverse` is set.
@@ -132,15 +148,14 @@ impl Compact {
     }
 
     /// Returns a member's position in the listpack, and its score.
-    fn find(&self, member: &[u8]) -> Option<(Place, f64)> {
+    pub fn find(&self, member: &[u8]) -> Option<(Place, f64)> {
         let place = self.0.find(self.0.first()?, member, 1)?;
-        let score = self.0.next(place)?;
-        Some((place, known_score(self.0.get(score))))
+        Some((place, self.score_at(place)))
     }
 
-    /// Returns the listpack position of the member at `rank`.
-    fn place_at(&self, rank: usize) -> Option<Place> {
-        self.0.seek(2 * rank as i64)
+    /// Returns the score of the member at `place`.
+    fn score_at(&self, place: Place) -> f64 {
+        known_score(self.0.get(self.0.next(place).expect("each member has a score")))
     }
 }
 
@@ -163,17 +178,25 @@ pub struct CompactWalk<'z> {
     reverse: bool,
 }
 
+impl<'z> CompactWalk<'z> {
+    /// Returns the next member, and its score as it is stored.
+    #[inline(always)]
+    pub fn next_stored(&mut self) -> Option<(Entry<'z>, Entry<'z>)> {
+        if self.reverse {
+            let score = self.entries.next_back()?;
+            Some((self.entries.next_back()?, score))
+        } else {
+            Some((self.entries.next()?, self.entries.next()?))
+        }
+    }
+}
+
 impl<'z> Iterator for CompactWalk<'z> {
     type Item = (Entry<'z>, f64);
 
+    #[inline]
     fn next(&mut self) -> Option<(Entry<'z>, f64)> {
-        let (member, score) = if self.reverse {
-            let score = self.entries.next_back()?;
-            (self.entries.next_back()?, score)
-        } else {
-            (self.entries.next()?, self.entries.next()?)
-        };
-        Some((member, known_score(score)))
+        self.next_stored().map(|(member, score)| (member, known_score(score)))
     }
 }
 

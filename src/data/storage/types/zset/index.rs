@@ -45,6 +45,23 @@ impl Probe<'_> {
 }
 
 impl Index {
+    /// Indexes all `elements`, with the tables that insertions would have created.
+    pub fn of(elements: &Elements) -> Index {
+        let mut index = Index { length: elements.len(), ..Index::default() };
+        let hashes = Vec::from_iter((0..elements.len()).map(|id| index.hash(elements.get(id as Id).member())));
+        let mut sizes = vec![0; hashes.len().div_ceil(TARGET)];
+        let count = sizes.len();
+        hashes.iter().for_each(|hash| sizes[shard_of(*hash, count)] += 1);
+        for table in sizes.into_iter().map(HashTable::with_capacity) {
+            index.bytes += rounded(table.allocation_size());
+            index.shards.push(table);
+        }
+        for (id, hash) in (0..).zip(&hashes) {
+            index.shards[shard_of(*hash, count)].insert_unique(*hash, id, |id| hashes[*id as usize]);
+        }
+        index
+    }
+
     pub fn hash(&self, member: &[u8]) -> u64 {
         let mut hasher = self.state.build_hasher();
         hasher.write(member);

@@ -2,6 +2,7 @@
 //!
 //! Each member is stored once, in [`Elements`]. The index and the tree refer to it by ID.
 
+use super::Pair;
 use super::elements::{Element, Elements, Id};
 use super::index::{Index, Probe};
 use super::iter::Walk;
@@ -22,6 +23,15 @@ pub struct Large {
 }
 
 impl Large {
+    /// Builds a set from distinct members in ascending order.
+    pub fn from_sorted<'z>(pairs: impl Iterator<Item = Pair<'z>>) -> Large {
+        let mut elements = Elements::default();
+        for (member, score) in pairs {
+            elements.push(Element::new(member.text(&mut itoa::Buffer::new()), score));
+        }
+        Large { index: Index::of(&elements), tree: Tree::of_sorted(&elements), elements }
+    }
+
     pub fn len(&self) -> usize {
         self.elements.len()
     }
@@ -50,22 +60,26 @@ impl Large {
         self.find(member).map(|id| self.elements.get(id).score)
     }
 
-    /// Sets a member's score. Returns the previous score, if any.
-    pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
+    pub fn set(&mut self, member: &[u8], score: f64) {
+        self.update(member, |_| Some(score));
+    }
+
+    /// Passes a member's score, if it has one, to `change`, which may return a new one.
+    pub fn update(&mut self, member: &[u8], change: impl FnOnce(Option<f64>) -> Option<f64>) {
         let hash = self.index.hash(member);
-        let Some(id) = self.index.find(hash, member, &self.elements) else {
+        let found = self.index.find(hash, member, &self.elements);
+        let old = found.map(|id| self.elements.get(id).score);
+        let Some(score) = change(old) else { return };
+        let Some(id) = found else {
             let id = self.elements.push(Element::new(member, score));
             self.index.insert(hash, id, &self.elements);
-            self.tree.insert(id, &self.elements);
-            return None;
+            return self.tree.insert(id, &self.elements);
         };
-        let old = self.elements.get(id).score;
-        let moves = old != score && self.tree.remove(id, Some(score), &self.elements);
+        let moves = old != Some(score) && self.tree.remove(id, Some(score), &self.elements);
         self.elements.set_score(id, score);
         if moves {
             self.tree.insert(id, &self.elements);
         }
-        Some(old)
     }
 
     /// Removes a member. Returns its score if it existed.
@@ -251,6 +265,28 @@ mod tests {
                }
            }
        }
+
+    #[test]
+    fn a_set_built_from_sorted_input_can_be_changed() {
+        for length in [1, 63, 64, 129, 2016, 2017, 5000] {
+            let mut model = Model::default();
+            (0..length).for_each(|number| model.set(&member(number), i32::from(number % 50)));
+            let pairs = model
+                .order
+                .keys()
+                .map(|(score, member)| (crate::types::listpack::Entry::Bytes(member), f64::from(*score)));
+            let mut large = Large::from_sorted(pairs);
+            assert_same(&large, &model);
+            for number in 0..length {
+                large.set(&member(number / 2 + length), 25.0);
+                model.set(&member(number / 2 + length), 25);
+                assert_eq!(large.remove(&member(number)), model.remove(&member(number)).map(f64::from));
+            }
+            assert_same(&large, &model);
+            large.remove_ranks(0..large.len());
+            assert_eq!(large.tree.heap_bytes(), 0);
+        }
+    }
 
     #[test]
     fn survives_ordered_inserts_and_full_removal() {

@@ -109,27 +109,46 @@ impl Zset {
 
     /// Sets a member's score. Returns the previous score, if any.
     pub fn set(&mut self, member: &[u8], score: f64, limits: &EncodingLimits) -> Option<f64> {
-        debug_assert!(!score.is_nan());
-        if let Form::Compact(compact) = &self.0 {
-            let full = compact.len() >= limits.zset_entries;
-            let too_long = member.len() > limits.zset_value || !compact.may_add(member.len());
-            if (full || too_long) && compact.score(member).is_none() {
-                self.enlarge();
-            }
-        }
-        match &mut self.0 {
-            Form::Compact(compact) => compact.set(member, score),
-            Form::Large(large) => large.set(member, score),
-        }
+        let mut previous = None;
+        self.update(member, limits, |old| {
+            previous = old;
+            Some(score)
+        });
+        previous
     }
 
-    /// Converts to the large encoding.
-    fn enlarge(&mut self) {
-        let mut large = Box::<Large>::default();
-        for (member, score) in self.iter() {
-            large.set(member.text(&mut itoa::Buffer::new()), score);
+    /// Passes a member's score, if it has one, to `change`, which may return a new one.
+    #[doc(hidden)]
+    pub fn update(&mut self, member: &[u8], limits: &EncodingLimits, change: impl FnOnce(Option<f64>) -> Option<f64>) {
+        let change = |old| change(old).inspect(|score| debug_assert!(!score.is_nan()));
+        let compact = match &mut self.0 {
+            Form::Compact(compact) => compact,
+            Form::Large(large) => return large.update(member, change),
+        };
+        let (place, old) = compact.find(member).unzip();
+        let Some(score) = change(old).filter(|score| Some(*score) != old) else { return };
+        if place.is_some() || compact.has_room(member, limits) {
+            return compact.put(place, member, score);
         }
-        self.0 = Form::Large(large);
+        let mut large = Large::from_sorted(self.iter());
+        large.set(member, score);
+        self.0 = Form::Large(Box::new(large));
+    }
+
+    /// Builds the set that `set` would, from distinct members in ascending order.
+    #[doc(hidden)]
+    pub fn from_sorted<'z>(mut pairs: impl Iterator<Item = Pair<'z>>, limits: &EncodingLimits) -> Zset {
+        let mut compact = Compact::default();
+        while let Some((member, score)) = pairs.next() {
+            let mut buffer = itoa::Buffer::new();
+            let text = member.text(&mut buffer);
+            if !compact.has_room(text, limits) {
+                let rest = std::iter::once((member, score)).chain(pairs).map(|pair| -> Pair<'_> { pair });
+                return Zset(Form::Large(Box::new(Large::from_sorted(compact.walk(0, false).chain(rest)))));
+            }
+            compact.insert_at(None, text, score);
+        }
+        Zset(Form::Compact(compact))
     }
 
     /// Removes a member. Returns its score if it existed.
@@ -245,6 +264,20 @@ pub struct Elements<'z> {
 enum AnyWalk<'z> {
     Compact(CompactWalk<'z>),
     Large(Walk<'z>),
+}
+
+impl<'z> Elements<'z> {
+    /// Iterates over the members, without decoding their scores.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn for_each_member(self, mut visit: impl FnMut(Entry<'z>)) {
+        match self.walk {
+            AnyWalk::Compact(mut walk) => {
+                std::iter::from_fn(|| walk.next_stored()).take(self.left).for_each(|(member, _)| visit(member))
+            }
+            AnyWalk::Large(walk) => walk.for_each(|element| visit(Entry::Bytes(element.member()))),
+        }
+    }
 }
 
 impl<'z> Iterator for Elements<'z> {

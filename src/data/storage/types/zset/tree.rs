@@ -58,6 +58,28 @@ pub(super) struct Child {
 }
 
 impl Tree {
+    /// Builds the tree from the leaves up. The IDs of `elements` must be in key order.
+    pub fn of_sorted(elements: &Elements) -> Tree {
+        let leaf = |start: usize| {
+            let ids = start as Id..elements.len().min(start + LEAF) as Id;
+            Node::Leaf(Box::new(Leaf {
+                scores: ids.clone().map(|id| elements.get(id).score).collect(),
+                ids: ids.collect(),
+            }))
+        };
+        let mut level = Vec::from_iter((0..elements.len()).step_by(LEAF).map(leaf));
+        let mut tree = Tree { leaves: level.len(), ..Tree::default() };
+        while level.len() > 1 {
+            let parents = level.len().div_ceil(INNER);
+            let mut children = level.into_iter().map(|node| Child::of(node, elements));
+            let parent = |_| Node::Inner(Box::new(Inner { children: children.by_ref().take(INNER).collect() }));
+            level = (0..parents).map(parent).collect();
+            tree.inners += parents;
+        }
+        tree.root = level.pop();
+        tree
+    }
+
     /// Returns the number of keys before `cut`.
     pub fn rank(&self, cut: Cut<'_>, elements: &Elements) -> usize {
         let mut rank = 0;
