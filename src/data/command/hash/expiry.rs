@@ -208,15 +208,17 @@ fn set_expiry_times(
     let (db, now, hasher) = (exec.db, exec.field_clock(), exec.hasher);
     let (deletes, deadline) = (exec.expires_at_once(deadline), deadline.max(1));
     let replies = exec.store(key.slot).edit(db, key, now, |hash: &mut Hash| {
-        let mut set = |field: &[u8]| match hash.at(now).contains(field) {
-            false => MISSING,
-            true if !condition.allows(hash.deadline(field), deadline) => 0,
-            true if deletes => {
+        let mut set = |field: &[u8]| match hash.at(now).deadline(field) {
+            None => MISSING,
+            Some(old) if !condition.allows(old, deadline) => 0,
+            Some(_) if deletes => {
                 hash.remove(field);
                 2
             }
-            true => {
-                hash.set_deadline(field, deadline, hasher);
+            Some(old) => {
+                if old != Some(deadline) {
+                    hash.set_deadline(field, deadline, hasher);
+                }
                 1
             }
         };
@@ -276,9 +278,9 @@ fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], convert: fn(u64, u64) -> u6
     let hash = read::<Hash>(exec.stores, exec.db, &key, now)?;
     exec.reply.array(fields.len());
     for field in fields {
-        exec.reply.int(match hash.filter(|hash| hash.at(now).contains(field)) {
+        exec.reply.int(match hash.and_then(|hash| hash.at(now).deadline(field)) {
             None => MISSING,
-            Some(hash) => hash.deadline(field).map_or(NO_TTL, |deadline| convert(deadline, time) as i64),
+            Some(deadline) => deadline.map_or(NO_TTL, |deadline| convert(deadline, time) as i64),
         });
     }
     if hash.is_none() {

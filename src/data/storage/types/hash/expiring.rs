@@ -2,61 +2,57 @@
 //!
 //! An expired field remains until `expire_some` removes it. Client reads use [`Hash::at`](super::Hash::at), which hides such
 //! fields. A hash reverts to the plain form when its last TTL is removed, so hashes without TTLs have no overhead.
+//!
+//! **Invariant:** times are stored by position only while the hash is a listpack of at most [`MAX_POSITIONS`] fields. Every change of
+//! the plain hash therefore goes through [`Expiring`]. The model test below checks this.
 
+pub use super::expiry_index::Moment;
+
+use super::expiry_index::ExpiryIndex;
 use super::{Hash, Pair};
 use crate::key::KeyHasher;
-use crate::types::dict::{Dict, Raw, Value};
+use crate::types::EncodingConfig;
 use crate::types::listpack::Entry;
-use coreslot_base::heap::{Defrag, Relocator};
-use coreslot_base::shared_vec::SharedVec;
+use coreslot_base::heap::{Defrag, Relocator, rounded};
 
-/// The approximate bytes of `Expiring::order`: its root, and each entry.
-const ORDER_BYTES: (usize, usize) = (88, 24);
-/// The entries of `Expiring::order` that one step of defragmentation visits.
-const DEFRAG_ENTRIES: usize = 64;
+/// The most fields whose times are found by searching the listpack.
+const MAX_POSITIONS: usize = 64;
+/// Stands for no TTL. Real times have at most 63 bits.
+const NEVER: u64 = u64::MAX;
 
-/// A dict value that holds a Unix time in milliseconds.
-#[derive(Clone, Copy, Debug)]
-pub struct Moment;
-
-impl Value for Moment {
-    type Of<'v> = u64;
-    const SIZE: Option<usize> = Some(8);
-
-    fn read(bytes: &[u8]) -> u64 {
-        bytes.try_into().map_or(u64::MAX, u64::from_le_bytes)
-    }
-}
-
-impl Raw for u64 {
-    type Bytes = [u8; 8];
-
-    fn raw(self) -> [u8; 8] {
-        self.to_le_bytes()
-    }
-}
-
-/// A plain hash with a separate dict of field expiry times.
+/// A plain hash and the expiry times of its fields.
 #[derive(Clone, Debug)]
 pub struct Expiring {
     /// All fields, including expired ones.
-    pub(super) plain: Hash,
-    expiry_times: Dict<Moment>,
-    /// The expiry time and hash of each field that has a TTL, sorted.
-    order: SharedVec<(u64, u64)>,
-    /// The first time in `order`.
+    plain: Hash,
+    times: Times,
     earliest: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Times {
+    /// The time of each field, in the listpack's order. It can be shorter or longer than the hash.
+    ByPosition(Box<[u64]>),
+    ByField(Box<ExpiryIndex>),
 }
 
 impl Expiring {
     /// Wraps a hash that has no TTLs yet.
     pub(super) fn new(plain: Hash, hasher: KeyHasher) -> Expiring {
-        Expiring { plain, expiry_times: Dict::new(hasher), order: SharedVec::default(), earliest: u64::MAX }
+        let mut expiring = Expiring { plain, times: Times::ByPosition(Box::default()), earliest: NEVER };
+        if !matches!(expiring.plain, Hash::Listpack(_)) || expiring.plain.len() > MAX_POSITIONS {
+            expiring.index(hasher);
+        }
+        expiring
     }
 
     /// Returns the underlying hash, including expired fields.
     pub fn plain(&self) -> &Hash {
         &self.plain
+    }
+
+    pub(super) fn take_plain(&mut self) -> Hash {
+        std::mem::take(&mut self.plain)
     }
 
     /// Returns the earliest expiry time.
@@ -66,7 +62,18 @@ impl Expiring {
 
     /// Returns the expiry time of `field`, if it has one.
     pub fn deadline(&self, field: &[u8]) -> Option<u64> {
-        self.expiry_times.get(field)
+        match &self.times {
+            Times::ByPosition(times) => time_at(times, position(&self.plain, field)?),
+            Times::ByField(index) => index.get(field),
+        }
+    }
+
+    /// Like `deadline`, but returns `None` if the field is missing.
+    pub(super) fn find(&self, field: &[u8]) -> Option<Option<u64>> {
+        match &self.times {
+            Times::ByPosition(times) => Some(time_at(times, position(&self.plain, field)?)),
+            Times::ByField(index) => index.get(field).map(Some).or_else(|| self.plain.contains(field).then_some(None)),
+        }
     }
 
     /// Like `deadline`, for a field that was read from the hash.
@@ -74,54 +81,104 @@ impl Expiring {
         self.deadline(field.text(&mut itoa::Buffer::new()))
     }
 
-    pub(super) fn set_deadline(&mut self, field: &[u8], deadline: u64) {
-        self.unlist(field);
-        self.expiry_times.insert(field, deadline);
-        let entry = (deadline, self.expiry_times.hash(field));
-        self.order.insert(self.order.partition_point(|other| *other < entry), entry);
-        self.earliest = self.earliest.min(deadline);
+    /// Returns the expiry time of the field that is number `index` of an iteration.
+    pub(crate) fn deadline_at(&self, index: usize, field: Entry<'_>) -> Option<u64> {
+        match &self.times {
+            Times::ByPosition(times) => time_at(times, index),
+            Times::ByField(_) => self.deadline_of(field),
+        }
     }
 
-    /// Removes `field` from `order`. Returns false if it has no TTL.
-    fn unlist(&mut self, field: &[u8]) -> bool {
-        let Some(deadline) = self.deadline(field) else { return false };
-        let entry = (deadline, self.expiry_times.hash(field));
-        let index =
-            if self.order.first() == Some(&entry) { 0 } else { self.order.partition_point(|other| *other < entry) };
-        let removed = self.order.remove(index);
-        debug_assert_eq!(removed, entry, "each TTL is listed");
-        self.earliest = self.order.first().map_or(u64::MAX, |(time, _)| *time);
-        true
+    /// Sets or removes the expiry time of `field`, and returns the previous one.
+    pub(super) fn replace_deadline(&mut self, field: &[u8], deadline: Option<u64>) -> Option<u64> {
+        let times = match &mut self.times {
+            Times::ByPosition(times) => times,
+            Times::ByField(index) => {
+                let old = index.replace(field, deadline);
+                self.earliest = index.earliest().unwrap_or(NEVER);
+                return old;
+            }
+        };
+        let at = position(&self.plain, field)?;
+        if at >= times.len() {
+            deadline?;
+            let mut longer = vec![NEVER; rounded(8 * self.plain.len()) / 8];
+            longer[..times.len()].copy_from_slice(times);
+            *times = longer.into();
+        }
+        let old = std::mem::replace(&mut times[at], deadline.unwrap_or(NEVER));
+        self.earliest = match old == self.earliest && !times[at..].contains(&old) {
+            true => times.iter().fold(NEVER, |earliest, time| earliest.min(*time)),
+            false => self.earliest.min(times[at]),
+        };
+        (old != NEVER).then_some(old)
+    }
+
+    /// Returns the plain hash for a change that may add a field or convert it, but removes nothing. `is_short` promises that the
+    /// change fits the limits on a listpack's values.
+    pub(super) fn growing(&mut self, is_short: bool, encoding: EncodingConfig<'_>) -> &mut Hash {
+        if !is_short || self.plain.len() >= MAX_POSITIONS.min(encoding.limits.hash_entries) {
+            self.index(encoding.hasher);
+        }
+        &mut self.plain
+    }
+
+    /// Stores the times by field.
+    fn index(&mut self, hasher: KeyHasher) {
+        if let Times::ByPosition(times) = &self.times {
+            let mut index = ExpiryIndex::new(hasher);
+            for (at, (field, _)) in self.plain.iter().take(times.len()).enumerate() {
+                index.replace(field.text(&mut itoa::Buffer::new()), time_at(times, at));
+            }
+            self.times = Times::ByField(Box::new(index));
+        }
+    }
+
+    /// Removes `field` and its TTL. Returns whether it existed.
+    pub(super) fn remove(&mut self, field: &[u8]) -> bool {
+        self.replace_deadline(field, None);
+        if let Times::ByPosition(times) = &mut self.times
+            && let Some(at) = position(&self.plain, field).filter(|at| *at < times.len())
+        {
+            times[at..].rotate_left(1);
+        }
+        self.plain.remove(field)
     }
 
     /// Returns the number of expired fields.
     pub(super) fn expired(&self, now: u64) -> usize {
-        self.order.partition_point(|(time, _)| *time <= now)
-    }
-
-    /// Removes the TTL of `field`. Returns false if it had none.
-    pub(super) fn clear_deadline(&mut self, field: &[u8]) -> bool {
-        self.unlist(field) && self.expiry_times.remove(field)
+        match &self.times {
+            Times::ByPosition(times) => times.iter().filter(|time| **time <= now && **time != NEVER).count(),
+            Times::ByField(index) => index.expired(now),
+        }
     }
 
     /// Returns whether no field has a TTL.
     pub(super) fn is_plain(&self) -> bool {
-        self.expiry_times.is_empty()
+        self.earliest == NEVER
     }
 
     /// Iterates over the unexpired fields and their values.
     pub(super) fn unexpired(&self, now: u64) -> impl Iterator<Item = Pair<'_>> {
-        self.plain.iter().filter(move |(field, _)| self.deadline_of(*field).is_none_or(|deadline| deadline > now))
+        let pairs = self.plain.iter().enumerate();
+        pairs
+            .filter(move |(at, (field, _))| self.deadline_at(*at, *field).is_none_or(|time| time > now))
+            .map(|(_, pair)| pair)
     }
 
     /// Removes up to `budget` expired fields, oldest first. Returns their names and their number.
     pub(super) fn expire_some(&mut self, now: u64, budget: usize) -> (Vec<Box<[u8]>>, usize) {
         let mut expired: Vec<Box<[u8]>> = Vec::new();
-        while let Some(&(time, hash)) = self.order.first().filter(|(time, _)| *time <= now && expired.len() < budget) {
-            let found = self.expiry_times.with_hash(hash).find(|(_, deadline)| *deadline == time);
-            let field: Box<[u8]> = found.expect("each listed field has its TTL").0.into();
-            self.plain.remove(&field);
-            self.clear_deadline(&field);
+        while !self.is_plain() && self.earliest <= now && expired.len() < budget {
+            let field = match &self.times {
+                Times::ByPosition(times) => {
+                    let first = self.plain.iter().zip(times).find(|(_, time)| **time == self.earliest);
+                    first.map(|((field, _), _)| field.to_vec().into())
+                }
+                Times::ByField(index) => index.first().map(Box::from),
+            };
+            let field: Box<[u8]> = field.expect("a field has the earliest time");
+            self.remove(&field);
             expired.push(field);
         }
         let count = expired.len();
@@ -130,30 +187,89 @@ impl Expiring {
 
     /// Returns the heap usage in bytes. O(1).
     pub(super) fn heap_bytes(&self) -> usize {
-        let order = ORDER_BYTES.0 + self.order.len() * ORDER_BYTES.1;
-        size_of::<Expiring>() + order + self.plain.heap_bytes() + self.expiry_times.heap_bytes()
+        let times = match &self.times {
+            Times::ByPosition(times) => size_of_val(&**times),
+            Times::ByField(index) => index.heap_bytes(),
+        };
+        rounded(size_of::<Expiring>()) + self.plain.heap_bytes() + times
     }
 
     /// Frees up to about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
-        self.order.release(&mut budget.saturating_mul(16), &|_, _| false)
-            || self.expiry_times.release(budget)
-            || self.plain.release(budget)
+        let has_times = match &mut self.times {
+            Times::ByPosition(_) => false,
+            Times::ByField(index) => index.release(budget),
+        };
+        has_times || self.plain.release(budget)
     }
+}
+
+fn position(plain: &Hash, field: &[u8]) -> Option<usize> {
+    let Hash::Listpack(listpack) = plain else { unreachable!("only the fields of a listpack have positions") };
+    Some(listpack.find_counting(listpack.first()?, field, 1)?.1)
+}
+
+fn time_at(times: &[u64], position: usize) -> Option<u64> {
+    times.get(position).copied().filter(|time| *time != NEVER)
 }
 
 impl Defrag for Expiring {
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
-        let end = self.order.len().min((part + 1) * DEFRAG_ENTRIES);
-        (part * DEFRAG_ENTRIES..end).for_each(|index| _ = self.order.defrag_path(index, relocator));
-        (end < self.order.len()) | self.plain.defrag(part, relocator) | self.expiry_times.defrag(part, relocator)
+        let has_more = match &mut self.times {
+            Times::ByPosition(times) => {
+                relocator.slice(times);
+                false
+            }
+            Times::ByField(index) => index.defrag(part, relocator),
+        };
+        has_more | self.plain.defrag(part, relocator)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::EncodingConfig;
+    use coreslot_contract::settings::EncodingLimits;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    proptest! {
+        #[test]
+        fn times_follow_their_fields(
+            hash_entries in prop_oneof![Just(5), Just(128)],
+            fields in 1..100_u8,
+            steps in prop::collection::vec((any::<u8>(), 0..200_u8, 1..20_u64), 0..500),
+        ) {
+            let limits = EncodingLimits { hash_entries, ..EncodingLimits::default() };
+            let encoding = EncodingConfig { limits: &limits, hasher: KeyHasher::new(1) };
+            let mut hash = Hash::new();
+            let mut model = BTreeMap::<Vec<u8>, Option<u64>>::new();
+            for (field, action, time) in steps {
+                let field = (field % fields).to_string().into_bytes();
+                match action {
+                    0 if time < 5 => prop_assert_eq!(hash.set(&field, &[b'v'; 100], encoding), model.insert(field, None).is_none()),
+                    0..20 => prop_assert_eq!(hash.set(&field, b"v", encoding), model.insert(field, None).is_none()),
+                    20..40 => prop_assert_eq!(hash.remove(&field), model.remove(&field).is_some()),
+                    40..50 => prop_assert_eq!(hash.clear_deadline(&field), model.get_mut(&field).and_then(Option::take).is_some()),
+                    50..53 => {
+                        let expired = hash.expire_some(time, 3).0.into_iter().map(|field| model.remove(&*field).unwrap().unwrap());
+                        let expired = Vec::from_iter(expired);
+                        prop_assert!(expired.is_sorted() && expired.iter().all(|expiry| *expiry <= time));
+                        prop_assert!(expired.len() == 3 || !hash.has_dead(time));
+                    }
+                    _ => {
+                        hash.set_keeping(&field, b"w", encoding);
+                        hash.set_deadline(&field, time, encoding.hasher);
+                        model.insert(field, Some(time));
+                    }
+                }
+                prop_assert_eq!(hash.expiring().map(Expiring::earliest), model.values().flatten().min().copied());
+            }
+            prop_assert!(model.iter().all(|(field, time)| hash.at(0).deadline(field) == Some(*time)));
+            let living = model.values().filter(|time| time.is_none_or(|time| time > 10)).count();
+            prop_assert_eq!([hash.at(10).len(), hash.at(10).iter().count()], [living; 2]);
+        }
+    }
 
     #[test]
     fn expiry_visits_only_the_expired_fields() {

@@ -2,6 +2,7 @@
 //! identical fields share the field names ([`record`]).
 
 pub mod expiring;
+mod expiry_index;
 pub mod record;
 pub(crate) mod template;
 
@@ -128,7 +129,7 @@ impl Hash {
     /// Converts a loaded hash to a dict if it exceeds the listpack limits.
     pub fn fit(&mut self, encoding: EncodingConfig<'_>) {
         if let FormMut::Expiring(expiring) = self.form_mut() {
-            return expiring.plain.fit(encoding);
+            return expiring.growing(false, encoding).fit(encoding);
         }
         if let Hash::Listpack(listpack) = self
             && (listpack.len() / 2 > encoding.limits.hash_entries
@@ -163,14 +164,14 @@ impl Hash {
             *self = Hash::Large(Box::new(Large::Expiring(expiring)));
         }
         if let FormMut::Expiring(expiring) = self.form_mut() {
-            expiring.set_deadline(field, deadline);
+            expiring.replace_deadline(field, Some(deadline.min(i64::MAX as u64)));
         }
     }
 
     /// Removes the TTL of `field`. Returns false if it had none.
     pub fn clear_deadline(&mut self, field: &[u8]) -> bool {
         let FormMut::Expiring(expiring) = self.form_mut() else { return false };
-        let had_ttl = expiring.clear_deadline(field);
+        let had_ttl = expiring.replace_deadline(field, None).is_some();
         self.simplify();
         had_ttl
     }
@@ -201,7 +202,7 @@ impl Hash {
         if let FormMut::Expiring(expiring) = self.form_mut()
             && expiring.is_plain()
         {
-            *self = std::mem::take(&mut expiring.plain);
+            *self = expiring.take_plain();
         }
     }
 
@@ -256,7 +257,10 @@ impl Hash {
     /// Like `set`, but keeps the field's TTL.
     pub fn set_keeping(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> bool {
         match self.form_mut() {
-            FormMut::Expiring(expiring) => expiring.plain.set(field, value, encoding),
+            FormMut::Expiring(expiring) => {
+                let is_short = expiring.plain().takes(field, value, encoding);
+                expiring.growing(is_short, encoding).set(field, value, encoding)
+            }
             _ => self.set(field, value, encoding),
         }
     }
@@ -264,9 +268,7 @@ impl Hash {
     /// Sets `field` and clears its TTL. Returns true if the field is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> bool {
         let is_short = field.len().max(value.len()) <= encoding.limits.hash_value;
-        if let Hash::Listpack(listpack) = self
-            && !(is_short && listpack.may_add(field.len() + value.len()))
-        {
+        if matches!(self, Hash::Listpack(_)) && !self.takes(field, value, encoding) {
             self.make_dict(encoding);
         }
         match self.form_mut() {
@@ -278,9 +280,11 @@ impl Hash {
                 self.set(field, value, encoding)
             }
             FormMut::Dict(dict) => dict.insert(field, value),
-            FormMut::Expiring(expiring) => {
-                let is_new = expiring.plain.set(field, value, encoding);
-                self.clear_deadline(field);
+            FormMut::Expiring(_) => {
+                let is_new = self.set_keeping(field, value, encoding);
+                if !is_new {
+                    self.clear_deadline(field);
+                }
                 is_new
             }
             FormMut::Listpack(listpack) => {
@@ -288,14 +292,19 @@ impl Hash {
                     listpack.replace(place, value);
                     return false;
                 }
-                listpack.push_back(field);
-                listpack.push_back(value);
+                listpack.insert_pair(None, field, Entry::Bytes(value));
                 if listpack.len() / 2 > encoding.limits.hash_entries {
                     self.make_dict(encoding);
                 }
                 true
             }
         }
+    }
+
+    /// Returns whether the hash is a listpack, and the field and value are short enough for it.
+    fn takes(&self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> bool {
+        field.len().max(value.len()) <= encoding.limits.hash_value
+            && matches!(self, Hash::Listpack(listpack) if listpack.may_add(field.len() + value.len()))
     }
 
     /// Adds a field without keeping two copies of a long value in memory. Returns false if the field exists.
@@ -305,7 +314,7 @@ impl Hash {
         }
         match self.form_mut() {
             FormMut::Dict(dict) => dict.add_owned(field, value),
-            FormMut::Expiring(expiring) => expiring.plain.add_owned(field, value, encoding),
+            FormMut::Expiring(expiring) => expiring.growing(false, encoding).add_owned(field, value, encoding),
             _ => self.set(field, &value, encoding),
         }
     }
@@ -320,8 +329,8 @@ impl Hash {
             }
             FormMut::Dict(dict) => dict.remove(field),
             FormMut::Expiring(expiring) => {
-                let existed = expiring.plain.remove(field);
-                self.clear_deadline(field);
+                let existed = expiring.remove(field);
+                self.simplify();
                 existed
             }
             FormMut::Listpack(listpack) => match find(listpack, field) {
@@ -467,6 +476,15 @@ impl<'h> HashAt<'h> {
         !self.hides(field) && self.hash.contains(field)
     }
 
+    /// Returns the expiry time of `field`, if it has one. Returns `None` if the field is missing or has expired.
+    #[doc(hidden)]
+    pub fn deadline(self, field: &[u8]) -> Option<Option<u64>> {
+        match self.hash.expiring() {
+            Some(expiring) => expiring.find(field).filter(|time| time.is_none_or(|time| time > self.now)),
+            None => self.hash.contains(field).then_some(None),
+        }
+    }
+
     /// Returns whether `field` has expired.
     #[inline]
     pub fn hides(self, field: &[u8]) -> bool {
@@ -476,8 +494,10 @@ impl<'h> HashAt<'h> {
 
     /// Iterates over the unexpired fields and their values.
     pub fn iter(self) -> impl Iterator<Item = Pair<'h>> {
-        let pairs = self.hash.iter();
-        pairs.filter(move |(field, _)| self.expiring.is_none() || !self.hides(field.text(&mut itoa::Buffer::new())))
+        let is_living = move |(index, (field, _)): &(usize, Pair<'h>)| {
+            self.expiring.and_then(|expiring| expiring.deadline_at(*index, *field)).is_none_or(|time| time > self.now)
+        };
+        self.hash.iter().enumerate().filter(is_living).map(|(_, pair)| pair)
     }
 
     /// Collects the unexpired fields and values. Returns `None` if the hash is known to have no expired fields, in which case the
