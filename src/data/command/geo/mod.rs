@@ -18,6 +18,7 @@ use cell::{LATITUDES, LONGITUDES};
 use coreslot_base::bytes::to_lower;
 use coreslot_base::double;
 use coreslot_resp::{Error, Proto, Reply};
+use smallvec::SmallVec;
 
 /// The geo commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[
@@ -68,19 +69,34 @@ fn unit(name: &[u8]) -> Result<f64, Error> {
 /// Writes a distance with four decimal places.
 fn write_distance(reply: &mut Reply<'_>, distance: f64) {
     let units = (distance * 10_000.0).round_ties_even() as u64;
-    reply.bulk(format!("{}.{:04}", units / 10_000, units % 10_000).as_bytes());
+    reply.bulk(&fixed_point(units, 4));
 }
 
 /// Writes a point as an array of longitude and latitude.
 fn write_point(reply: &mut Reply<'_>, point: Point) {
+    const DECIMALS: u32 = 17;
     reply.array(2);
     for degrees in [point.longitude, point.latitude] {
-        let text = format!("{degrees:.17}");
-        let text = text.trim_end_matches('0').trim_end_matches('.');
-        let text = if text == "-0" { "0" } else { text };
+        let units = double::scaled(degrees, DECIMALS).expect("a coordinate is at most 180 degrees");
+        let mut text = fixed_point(units, DECIMALS as usize);
+        let kept = text.iter().rposition(|digit| *digit != b'0').expect("there is a point");
+        text.truncate(kept + usize::from(text[kept] != b'.'));
+        if degrees < 0.0 && units > 0 {
+            text.insert(0, b'-');
+        }
         match reply.proto() {
-            Proto::Resp2 => reply.bulk(text.as_bytes()),
-            Proto::Resp3 => reply.raw(format!(",{text}\r\n").as_bytes()),
+            Proto::Resp2 => reply.bulk(&text),
+            Proto::Resp3 => [&b","[..], &text, b"\r\n"].into_iter().for_each(|part| reply.raw(part)),
         }
     }
+}
+
+/// Formats `units / 10^decimals`.
+fn fixed_point(units: u64, decimals: usize) -> SmallVec<[u8; 24]> {
+    let mut buffer = itoa::Buffer::new();
+    let digits = buffer.format(units).as_bytes();
+    let mut text = SmallVec::from_elem(b'0', (decimals + 1).saturating_sub(digits.len()));
+    text.extend_from_slice(digits);
+    text.insert(text.len() - decimals, b'.');
+    text
 }

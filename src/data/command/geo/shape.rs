@@ -44,6 +44,8 @@ impl Shape {
     /// Returns the distance from `center` to `point`, or `None` if the point is outside the shape.
     pub fn reaches(self, center: Point, point: Point) -> Option<f64> {
         match self {
+            // No path is shorter than the difference in latitude. The margin covers rounding.
+            Shape::Circle(radius) if latitude_distance(center, point) > radius * 1.001 + 0.001 => None,
             Shape::Circle(radius) => Some(distance(center, point)).filter(|&distance| distance <= radius),
             Shape::Box { width, height } => {
                 let on_meridian = Point { latitude: point.latitude, ..center };
