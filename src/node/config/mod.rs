@@ -48,6 +48,7 @@ pub use machine::data_cores;
 pub use rewrite::replace as replace_file;
 pub use set::{Caller, Changes, failed as set_failed};
 
+use coreslot_base::hash::HashMap;
 use coreslot_tls::Identity;
 use directive::{Directive, Meaning};
 use key::Key;
@@ -61,7 +62,7 @@ use value::Value;
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The value of every parameter, by canonical name.
-    values: BTreeMap<&'static str, Value>,
+    values: HashMap<&'static str, Value>,
     /// The directives set in a file or on the command line.
     named: BTreeSet<&'static str>,
     /// The absolute path of the configuration file, which CONFIG REWRITE writes.

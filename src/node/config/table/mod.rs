@@ -20,6 +20,8 @@ mod replication;
 mod tls;
 
 use super::directive::Directive;
+use coreslot_base::hash::HashMap;
+use std::sync::LazyLock;
 
 /// The directives on one topic.
 pub struct Group {
@@ -54,7 +56,10 @@ pub fn all() -> impl Iterator<Item = &'static Directive> {
 
 /// Finds a row by name or alias, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Directive> {
-    all().find(|row| row.is_called(name))
+    static BY_NAME: LazyLock<HashMap<&[u8], &Directive>> = LazyLock::new(|| {
+        all().flat_map(|row| row.names().chain(row.later_name).map(move |name| (name.as_bytes(), row))).collect()
+    });
+    BY_NAME.get(name).copied().or_else(|| all().find(|row| row.is_called(name)))
 }
 
 /// Returns the most similar directive name, if it is close enough to suggest.
