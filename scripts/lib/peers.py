@@ -14,6 +14,11 @@ def valkey() -> str:
     return subprocess.check_output([ROOT / "scripts/check/newer-servers"], text=True).strip() + "/valkey-server"
 
 
+def redis() -> str:
+    """Returns the path of Redis 8.8, which is installed with Valkey."""
+    return str(Path(valkey()).with_name("redis-server"))
+
+
 def locate(server: str) -> str:
     """Resolves a `--server` option. Paths become absolute, because a node starts in its own directory."""
     return valkey() if server == "valkey" else str(Path(server).absolute()) if "/" in server else server

@@ -1,0 +1,1 @@
+"""The suite that runs Redis's benchmark specifications."""
