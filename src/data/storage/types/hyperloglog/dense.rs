@@ -64,37 +64,15 @@ pub(super) fn pack(values: &[u8; REGISTERS], registers: &mut [u8], width: Width)
     )
 }
 
-/// Counts the registers with each value. Nearly all are close to the lowest, so one vector pass for each value up to the highest
-/// is faster than an increment for each register.
-pub(super) fn histogram(values: &[u8; REGISTERS], width: Width) -> [u32; 64] {
-    const LANES: usize = 128;
-    width.run(
-        #[inline(always)]
-        || {
-            let mut lowest = 63;
-            for value in values {
-                lowest = lowest.min(value & 63);
-            }
-            let mut histogram = [0; 64];
-            let mut left = REGISTERS as u32;
-            for wanted in lowest..64 {
-                let mut counts = [0_u8; LANES];
-                for row in values.as_chunks::<LANES>().0 {
-                    for lane in 0..LANES {
-                        counts[lane] = counts[lane].wrapping_add(u8::from(row[lane] & 63 == wanted));
-                    }
-                }
-                for count in counts {
-                    histogram[usize::from(wanted)] += u32::from(count);
-                }
-                left -= histogram[usize::from(wanted)];
-                if left == 0 {
-                    break;
-                }
-            }
-            histogram
-        },
-    )
+/// Counts the registers with each value. Neighbours are often equal, so they increment separate tables and do not wait for each other.
+pub(super) fn histogram(values: &[u8; REGISTERS]) -> [u32; 64] {
+    let mut tables = [[0_u16; 64]; 8];
+    for row in values.as_chunks::<8>().0 {
+        for (table, value) in tables.iter_mut().zip(row) {
+            table[usize::from(value & 63)] += 1;
+        }
+    }
+    std::array::from_fn(|value| tables.iter().map(|table| u32::from(table[value])).sum())
 }
 
 #[cfg(test)]
@@ -115,7 +93,7 @@ mod tests {
                 merge_into(&mut merged, &registers, width);
                 prop_assert!(merged.into_iter().eq(pairs.iter().map(|(one, other)| *one.max(other))));
                 let counts = std::array::from_fn(|wanted| values.iter().filter(|it| usize::from(**it) == wanted).count() as u32);
-                prop_assert_eq!(histogram(&values, width), counts);
+                prop_assert_eq!(histogram(&values), counts);
             }
         }
     }
