@@ -38,6 +38,7 @@ pub mod digest;
 pub mod expiry_args;
 pub mod help;
 pub mod histogram;
+mod key_batch;
 pub mod keyspace;
 pub mod latency;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use super::{read, read_no_touch};
 use crate::exec::Exec;
+use crate::key_batch::{BATCH, prefetch_keys};
 use coreslot_base::notify::Class;
 use coreslot_resp::Error;
 use coreslot_storage::key::Key;
@@ -32,7 +33,14 @@ pub fn touch(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// Replies with the number of `keys` for which `hit` returns true, and returns that number.
 fn count(exec: &mut Exec<'_>, keys: &[&[u8]], hit: impl Fn(&mut Exec<'_>, &Key<'_>) -> bool) -> u64 {
-    let hits = keys.iter().filter(|name| hit(exec, &exec.key(name))).count();
+    let mut hits = 0;
+    if let [name] = keys {
+        hits = usize::from(hit(exec, &exec.key(name)));
+    } else {
+        for batch in keys.chunks(BATCH) {
+            hits += prefetch_keys(exec, batch.iter().copied()).iter().filter(|key| hit(exec, key)).count();
+        }
+    }
     exec.reply.int(hits as i64);
     hits as u64
 }

@@ -1,21 +1,15 @@
 //! Multi-key string commands: MGET, MSET, MSETNX and MSETEX.
-//!
-//! Keys are prefetched in batches before they are looked up, so that their cache misses overlap.
 
 use super::condition::Condition;
 use super::set::write_with_expiry;
 use super::{exists, missed, replace};
 use crate::exec::Exec;
 use crate::expiry_args::{Expiry, deadline};
-use bumpalo::Bump;
-use coreslot_base::ids::Db;
+use crate::key_batch::{BATCH, prefetch_keys};
 use coreslot_base::number::parse_i64;
 use coreslot_resp::Error;
 use coreslot_storage::key::Key;
 use coreslot_storage::store::Deadline;
-
-/// The number of keys per batch: roughly the number of outstanding cache misses that a CPU core supports.
-const BATCH: usize = 16;
 
 /// `MGET key [key ...]`
 pub fn mget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -144,14 +138,4 @@ fn write_all(exec: &mut Exec<'_>, pairs: &[[&[u8]; 2]]) {
             replace(exec, key, value, Deadline::Clear);
         }
     }
-}
-
-/// Hashes a batch of keys and prefetches the memory that their lookups will read.
-fn prefetch_keys<'k, 't: 'k>(exec: &mut Exec<'t>, batch: impl ExactSizeIterator<Item = &'k [u8]>) -> &'k [Key<'k>] {
-    let (scratch, db): (&'k Bump, Db) = (exec.scratch, exec.db);
-    let keys = scratch.alloc_slice_fill_iter(batch.map(|bytes| exec.key(bytes)));
-    if keys.len() > 1 {
-        exec.stores.prefetch(db, keys);
-    }
-    keys
 }

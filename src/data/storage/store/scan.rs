@@ -73,6 +73,7 @@ impl Store {
                 start = Position { slot: slot + 1, share: 0, generation: 0, line: 0, place: 0 };
                 continue;
             }
+            self.prefetch_after(db, slot, count.saturating_sub(seen));
             for (share, table) in database.slot_tables(slot, if slot == start.slot { start.share } else { 0 }) {
                 let generation = u64::from(table.generation()) & GENERATION_MASK;
                 if (slot, share, generation) != (start.slot, start.share, start.generation) {
@@ -80,6 +81,9 @@ impl Store {
                 }
                 for line in start.line..table.lines() {
                     let first = start.place;
+                    if line + 1 < table.lines() && seen + ENTRIES_PER_LINE < count {
+                        table.in_line(memory, line + 1).for_each(|(_, handle)| self.prefetch_handle(handle));
+                    }
                     for (place, handle) in table.in_line(memory, line).filter(|&(place, _)| place >= first) {
                         if seen >= count.max(1)
                             && let Some(cursor) = (Position { line, ..start }).cursor()
@@ -100,6 +104,17 @@ impl Store {
             start = Position { slot: slot + 1, share: 0, generation: 0, line: 0, place: 0 };
         }
         0
+    }
+
+    /// Prefetches the first entries of the slot after `slot`, if a scan of `left` more keys gets there.
+    #[inline]
+    fn prefetch_after(&self, db: Db, slot: usize, left: usize) {
+        let database = &self.databases[db.index()];
+        if database.slot_len(slot) < left
+            && let Some(table) = database.slot(slot + 1).filter(|table| table.parts().is_none() && table.lines() > 0)
+        {
+            table.in_line(self.arena.memory(), 0).for_each(|(_, handle)| self.prefetch_handle(handle));
+        }
     }
 }
 

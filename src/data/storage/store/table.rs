@@ -270,6 +270,7 @@ impl SlotTable {
     }
 
     /// Iterates over the entries of a line, as (index within the line, handle) pairs.
+    #[inline]
     pub fn in_line<'m>(&self, memory: &'m [u8], line: usize) -> impl Iterator<Item = (usize, u32)> + use<'m> {
         let line = &self.all(memory)[line];
         let mut occupied = meta(line) & OCCUPANCY_MASK;
