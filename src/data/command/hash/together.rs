@@ -225,7 +225,7 @@ impl Change {
         match self {
             Change::Delete => _ = hash.remove(pair[0]),
             Change::Set(deadline) => {
-                hash.set(pair[0], pair[1], encoding);
+                hash.set_keeping(pair[0], pair[1], encoding);
                 hash.set_deadline(pair[0], deadline, encoding.hasher);
             }
             Change::Keep => _ = hash.set_keeping(pair[0], pair[1], encoding),

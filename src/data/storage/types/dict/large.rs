@@ -14,6 +14,22 @@ pub enum Large {
     Huge(Arc<Vec<u8>>),
 }
 
+impl Large {
+    /// Joins `parts` with one allocation.
+    pub fn concat(parts: &[&[u8]]) -> Large {
+        let len = parts.iter().map(|part| part.len()).sum();
+        if len > limits::FREED_AT_ONCE {
+            return parts.concat().into();
+        }
+        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
+        let mut rest = Arc::make_mut(&mut bytes);
+        for part in parts {
+            rest.split_off_mut(..part.len()).expect("the parts fit").copy_from_slice(part);
+        }
+        Large::Whole(bytes)
+    }
+}
+
 impl Default for Large {
     fn default() -> Self {
         Large::Whole(Arc::default())

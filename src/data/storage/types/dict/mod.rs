@@ -201,6 +201,15 @@ impl<V: Value> Dict<V> {
                 self.buckets[found.bucket].value_mut(&found.place).copy_from_slice(raw.as_ref());
                 return false;
             }
+            if let Item::Large(number) = self.buckets[found.bucket].item(&found.place)
+                && !is_small(key, raw.as_ref())
+                && let Some(large) = &mut self.large
+            {
+                let item = new_large(key, hash, raw.as_ref());
+                self.bytes += item.heap_bytes();
+                self.bytes -= std::mem::replace(&mut large[number as usize], item).heap_bytes();
+                return false;
+            }
             self.remove_item(&found);
         }
         self.add_item(key, hash, raw.as_ref());
@@ -364,8 +373,7 @@ impl<V: Value> Dict<V> {
         } else {
             let large = self.large.get_or_insert_default();
             let number = large.len() as u32;
-            let item = [&hash.to_le_bytes()[..], &(key.len() as u32).to_le_bytes(), key, value].concat();
-            let item = Large::from(item);
+            let item = new_large(key, hash, value);
             self.bytes += item.heap_bytes();
             large.push(item);
             self.change(bucket, |bucket| bucket.push_large(tag, number));
@@ -476,6 +484,10 @@ fn scan_position(hash: u64) -> u64 {
 /// Returns whether an item is stored inline in its bucket.
 fn is_small(key: &[u8], value: &[u8]) -> bool {
     key.len() <= LONGEST && value.len() <= LONGEST
+}
+
+fn new_large(key: &[u8], hash: u64, value: &[u8]) -> Large {
+    Large::concat(&[&hash.to_le_bytes(), &(key.len() as u32).to_le_bytes(), key, value])
 }
 
 fn large_hash(item: &[u8]) -> u64 {

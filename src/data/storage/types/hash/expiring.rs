@@ -12,8 +12,9 @@ use super::expiry_index::ExpiryIndex;
 use super::{Hash, Pair};
 use crate::key::KeyHasher;
 use crate::types::EncodingConfig;
-use crate::types::listpack::Entry;
+use crate::types::listpack::{Entry, Place};
 use coreslot_base::heap::{Defrag, Relocator, rounded};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The most fields whose times are found by searching the listpack.
 const MAX_POSITIONS: usize = 64;
@@ -27,6 +28,39 @@ pub struct Expiring {
     plain: Hash,
     times: Times,
     earliest: u64,
+    finder: Finder,
+}
+
+/// Finds the positions of fields. It starts at the last field that it found, because commands tend to name fields in their order.
+/// It must be reset whenever that field may move.
+#[derive(Debug, Default)]
+struct Finder {
+    /// That field's offset, above a byte for its position, or 0. It is atomic only because snapshots read hashes on other threads.
+    last: AtomicU64,
+}
+
+impl Clone for Finder {
+    fn clone(&self) -> Finder {
+        Finder::default()
+    }
+}
+
+impl Finder {
+    fn position(&self, plain: &Hash, field: &[u8]) -> Option<usize> {
+        self.find(plain, field).map(|(_, position)| position)
+    }
+
+    fn find(&self, plain: &Hash, field: &[u8]) -> Option<(Place, usize)> {
+        let Hash::Listpack(listpack) = plain else { unreachable!("only the fields of a listpack have positions") };
+        let from = |start: Place, before: usize| {
+            listpack.find_counting(start, field, 1).map(|(place, count)| (place, before + count))
+        };
+        let last = self.last.load(Relaxed) as usize;
+        let later = if last == 0 { None } else { from(Place(last >> u8::BITS), last & 0xff) };
+        let (Place(offset), position) = later.or_else(|| from(listpack.first()?, 0))?;
+        self.last.store((offset << u8::BITS | position) as u64, Relaxed);
+        Some((Place(offset), position))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +73,8 @@ enum Times {
 impl Expiring {
     /// Wraps a hash that has no TTLs yet.
     pub(super) fn new(plain: Hash, hasher: KeyHasher) -> Expiring {
-        let mut expiring = Expiring { plain, times: Times::ByPosition(Box::default()), earliest: NEVER };
+        let mut expiring =
+            Expiring { plain, times: Times::ByPosition(Box::default()), earliest: NEVER, finder: Finder::default() };
         if !matches!(expiring.plain, Hash::Listpack(_)) || expiring.plain.len() > MAX_POSITIONS {
             expiring.index(hasher);
         }
@@ -63,7 +98,7 @@ impl Expiring {
     /// Returns the expiry time of `field`, if it has one.
     pub fn deadline(&self, field: &[u8]) -> Option<u64> {
         match &self.times {
-            Times::ByPosition(times) => time_at(times, position(&self.plain, field)?),
+            Times::ByPosition(times) => time_at(times, self.finder.position(&self.plain, field)?),
             Times::ByField(index) => index.get(field),
         }
     }
@@ -71,7 +106,7 @@ impl Expiring {
     /// Like `deadline`, but returns `None` if the field is missing.
     pub(super) fn find(&self, field: &[u8]) -> Option<Option<u64>> {
         match &self.times {
-            Times::ByPosition(times) => Some(time_at(times, position(&self.plain, field)?)),
+            Times::ByPosition(times) => Some(time_at(times, self.finder.position(&self.plain, field)?)),
             Times::ByField(index) => index.get(field).map(Some).or_else(|| self.plain.contains(field).then_some(None)),
         }
     }
@@ -99,7 +134,7 @@ impl Expiring {
                 return old;
             }
         };
-        let at = position(&self.plain, field)?;
+        let at = self.finder.position(&self.plain, field)?;
         if at >= times.len() {
             deadline?;
             let mut longer = vec![NEVER; rounded(8 * self.plain.len()) / 8];
@@ -114,12 +149,26 @@ impl Expiring {
         (old != NEVER).then_some(old)
     }
 
+    /// Replaces the value of a field that has a position, which moves only later fields. Returns false if it has none.
+    pub(super) fn overwrite(&mut self, field: &[u8], value: &[u8]) -> bool {
+        if matches!(self.times, Times::ByPosition(_))
+            && let Some((place, _)) = self.finder.find(&self.plain, field)
+            && let Hash::Listpack(listpack) = &mut self.plain
+            && let Some(place) = listpack.next(place)
+        {
+            listpack.replace(place, value);
+            return true;
+        }
+        false
+    }
+
     /// Returns the plain hash for a change that may add a field or convert it, but removes nothing. `is_short` promises that the
     /// change fits the limits on a listpack's values.
     pub(super) fn growing(&mut self, is_short: bool, encoding: EncodingConfig<'_>) -> &mut Hash {
         if !is_short || self.plain.len() >= MAX_POSITIONS.min(encoding.limits.hash_entries) {
             self.index(encoding.hasher);
         }
+        self.finder = Finder::default();
         &mut self.plain
     }
 
@@ -138,10 +187,11 @@ impl Expiring {
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
         self.replace_deadline(field, None);
         if let Times::ByPosition(times) = &mut self.times
-            && let Some(at) = position(&self.plain, field).filter(|at| *at < times.len())
+            && let Some(at) = self.finder.position(&self.plain, field).filter(|at| *at < times.len())
         {
             times[at..].rotate_left(1);
         }
+        self.finder = Finder::default();
         self.plain.remove(field)
     }
 
@@ -202,11 +252,6 @@ impl Expiring {
         };
         has_times || self.plain.release(budget)
     }
-}
-
-fn position(plain: &Hash, field: &[u8]) -> Option<usize> {
-    let Hash::Listpack(listpack) = plain else { unreachable!("only the fields of a listpack have positions") };
-    Some(listpack.find_counting(listpack.first()?, field, 1)?.1)
 }
 
 fn time_at(times: &[u64], position: usize) -> Option<u64> {

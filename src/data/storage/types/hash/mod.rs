@@ -259,7 +259,8 @@ impl Hash {
         match self.form_mut() {
             FormMut::Expiring(expiring) => {
                 let is_short = expiring.plain().takes(field, value, encoding);
-                expiring.growing(is_short, encoding).set(field, value, encoding)
+                !(is_short && expiring.overwrite(field, value))
+                    && expiring.growing(is_short, encoding).set(field, value, encoding)
             }
             _ => self.set(field, value, encoding),
         }

@@ -41,7 +41,7 @@ pub struct Listpack {
 
 /// The byte offset of an entry. Valid until the listpack is modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place(usize);
+pub struct Place(pub(super) usize);
 
 /// An entry's value.
 #[derive(Clone, Copy, Debug)]
