@@ -128,20 +128,24 @@ impl Intset {
 
     /// Returns the index of `value`, or its insertion point as the error.
     fn search(&self, value: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
-        // Fast path: integers are often inserted in ascending order.
-        if high > 0 && self.at(high - 1) < value {
-            return Err(high);
-        }
-        while low < high {
-            let middle = low.midpoint(high);
-            match self.at(middle).cmp(&value) {
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Equal => return Ok(middle),
-                std::cmp::Ordering::Greater => high = middle,
+        fn search_in<const WIDTH: usize>(
+            bytes: &[u8],
+            value: i64,
+            read: impl Fn([u8; WIDTH]) -> i64,
+        ) -> Result<usize, usize> {
+            let integers = bytes.as_chunks().0;
+            // Fast path: integers are often inserted in ascending order.
+            if integers.last().is_none_or(|last| read(*last) < value) {
+                return Err(integers.len());
             }
+            integers.binary_search_by_key(&value, |integer| read(*integer))
         }
-        Err(low)
+        let bytes = self.bytes.get(HEADER..self.offset(self.len())).unwrap_or_default();
+        match self.width() {
+            2 => search_in(bytes, value, |bytes| i16::from_le_bytes(bytes).into()),
+            4 => search_in(bytes, value, |bytes| i32::from_le_bytes(bytes).into()),
+            _ => search_in(bytes, value, i64::from_le_bytes),
+        }
     }
 
     fn write(&mut self, index: usize, value: i64) {
