@@ -72,8 +72,8 @@ pub const MAX_ANALYZED_SCRIPT: usize = 32 * 1024;
 /// the next turn.
 pub const BULK_INPUT_PER_TURN: usize = 256 * 1024;
 
-/// Minimum size in bytes of an argument that gets its own buffer. Source: Redis 7.0 `PROTO_MBULK_BIG_ARG`.
-pub const LONG_ARGUMENT: usize = 32 * 1024;
+/// Minimum size in bytes of an argument that gets its own buffer. From this size, a stored string can share that buffer.
+pub const LONG_ARGUMENT: usize = 16 * 1024;
 
 /// If at least this many bytes of a long argument have yet to arrive, they are read directly into the argument's own buffer.
 pub const LANDED_FROM: usize = 32 * 1024;
