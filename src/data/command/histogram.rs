@@ -56,11 +56,18 @@ impl Histogram {
     pub fn percentile(&self, percent: f64) -> u64 {
         let wanted = ((percent.min(100.0) / 100.0 * self.count as f64) + 0.5) as u64;
         let mut seen = 0;
-        for (octave, cell, count) in self.cells() {
-            seen += count;
-            if seen >= wanted.max(1) {
-                return if percent == 0.0 { lowest(octave, cell) } else { highest(octave, cell) };
+        for (octave, cells) in self.octaves.iter().enumerate() {
+            let Some(cells) = cells else { continue };
+            let sum: u64 = cells.iter().sum();
+            if seen + sum < wanted.max(1) {
+                seen += sum;
+                continue;
             }
+            let cell = cells.iter().take_while(|count| {
+                seen += **count;
+                seen < wanted.max(1)
+            });
+            return if percent == 0.0 { lowest(octave, cell.count()) } else { highest(octave, cell.count()) };
         }
         0
     }

@@ -10,7 +10,6 @@ use coreslot_base::version;
 use coreslot_command::acl::Reason;
 use coreslot_command::{modules, spec};
 use coreslot_contract::topology::NO_NODE;
-use coreslot_slot::Slot;
 use std::fmt::Write;
 
 /// The requested INFO sections.
@@ -311,9 +310,13 @@ fn slots_of_cores(node: &NodeState) -> Vec<usize> {
     let (topology, is_standalone) = (&node.topology, !node.settings.cluster_enabled);
     let primary = Some(topology.myself().replicaof).filter(|primary| *primary != NO_NODE).unwrap_or(topology.me);
     let mut slots = vec![0; node.owners.cores().count()];
-    for (slot, owner) in Slot::all().zip(topology.owners.iter()) {
-        let is_here = is_standalone || *owner == topology.me || *owner == primary;
-        slots[node.owners.of(slot).index()] += usize::from(is_here);
+    let is_here = |owner: &u16| is_standalone | (*owner == topology.me) | (*owner == primary);
+    if let [only] = &mut slots[..] {
+        *only = topology.owners.iter().map(|owner| u16::from(is_here(owner))).sum::<u16>().into();
+        return slots;
+    }
+    for (core, owner) in node.owners.all().zip(topology.owners.iter()) {
+        slots[core.index()] += usize::from(is_here(owner));
     }
     slots
 }
