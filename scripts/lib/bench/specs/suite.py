@@ -1,7 +1,7 @@
 """Runs each specification of the package redis-benchmarks-specification on coreslot, Valkey 9.1 and Redis 8.8.
 
-A ratio is coreslot's CPU per request over that of the better peer. A peer counts only if it did the same work: no errors, equally
-many empty replies, and replies of similar size. A benchmark of almost only misses does not count.
+A ratio is coreslot's CPU per request over that of the better peer. A peer counts only if it did the same work: no errors,
+equally many empty replies, and replies of similar size. A benchmark of almost only misses does not count.
 """
 
 import os
@@ -11,7 +11,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 from statistics import geometric_mean, median
 
 from lib import peers

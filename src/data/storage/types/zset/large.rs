@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn bulk_removal_keeps_order_and_never_raises_ids() {
         let mut large = Large::default();
-        (0..3000u32).for_each(|number| _ = large.set(&number.to_le_bytes(), f64::from(number * 7 % 3000)));
+        (0..3000u32).for_each(|number| large.set(&number.to_le_bytes(), f64::from(number * 7 % 3000)));
         let before = large.clone();
         large.remove_ranks(500..2800);
         assert!(large.walk(0, large.len(), false).map(|element| element.score as u32).eq((0..500).chain(2800..3000)));

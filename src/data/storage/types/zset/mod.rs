@@ -143,6 +143,7 @@ impl Zset {
             let mut buffer = itoa::Buffer::new();
             let text = member.text(&mut buffer);
             if !compact.has_room(text, limits) {
+                #[expect(clippy::map_identity, reason = "it shortens the lifetime of the pairs")]
                 let rest = std::iter::once((member, score)).chain(pairs).map(|pair| -> Pair<'_> { pair });
                 return Zset(Form::Large(Box::new(Large::from_sorted(compact.walk(0, false).chain(rest)))));
             }
