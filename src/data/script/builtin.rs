@@ -55,6 +55,11 @@ impl Frame {
         self.raise()
     }
 
+    /// Pushes an empty table with the capacity to which `length` appends would grow it. Once it has holes, `#` depends on that.
+    pub(crate) fn push_array(&self, length: usize) {
+        self.push_table(if length == 0 { 0 } else { length.next_power_of_two() }, 0);
+    }
+
     /// Raises the error for an invalid argument of `function`.
     #[cold]
     pub(crate) fn reject(&self, index: c_int, function: &str, reason: &str) -> ! {

@@ -242,7 +242,7 @@ impl<'f> Reader<'f> {
     fn array(&mut self, length: u64, depth: usize) {
         let frame = self.frame;
         frame.reserve(3);
-        frame.push_table(length.min(MAX_RESERVED) as usize, 0);
+        frame.push_array(length.min(MAX_RESERVED) as usize);
         let mut has_holes = false;
         for index in 1..=length as usize {
             if self.rest.first() == Some(&NIL) && !std::mem::replace(&mut has_holes, true) {

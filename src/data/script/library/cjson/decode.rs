@@ -123,7 +123,7 @@ impl Decoder<'_> {
             length += 1;
             has_more = self.has_more(b']', "comma or array end");
         }
-        frame.push_table(length, 0);
+        frame.push_array(length);
         frame.insert(table);
         (1..=length).rev().for_each(|index| frame.set_element_of(table, index));
         while has_more {
