@@ -184,15 +184,15 @@ impl Plane {
         exceeds
     }
 
-    /// Counts `bytes` of a client's replies as waiting for a commit. Closes the client if they take it over its limit: the commit may
-    /// in turn wait for the rest of its pipeline.
+    /// Counts `bytes` of a client's replies as waiting for a commit. Closes the client if they take it over its limit while it
+    /// has hops in flight, because the commit may in turn wait for those. Other clients, such as subscribers, cannot help the wait.
     #[inline]
     #[doc(hidden)]
     pub fn gate_replies(&mut self, reference: ClientRef, bytes: usize) {
         let Some(client) = self.clients.get_mut(reference) else { return };
         client.hops.flags.gated_bytes += bytes;
         let gated = client.hops.flags.gated_bytes;
-        if gated > bytes && gated > client.reply_limit(&self.settings) {
+        if gated > bytes && client.has_hops() && gated > client.reply_limit(&self.settings) {
             self.output.truncated.insert(reference);
             if !self.enforce_output_limit(reference.index, gated) {
                 self.evict_client(reference.index);

@@ -317,3 +317,15 @@ fn debug_object_finds_keys_on_any_core() {
         assert_eq!(node.call(client, bad), error);
     }
 }
+
+#[test]
+fn a_subscriber_is_not_closed_while_its_messages_wait_for_a_commit() {
+    let output_limit_pubsub = OutputLimit { hard: 100, ..OutputLimit::default() };
+    let mut node = Node::new(1, 7, Settings { output_limit_pubsub, ..Settings::default() });
+    let subscriber = node.connect(0);
+    node.call(subscriber, "SUBSCRIBE c");
+    let plane = &mut node.planes[0];
+    let client = plane.clients.references()[0];
+    (0..5).for_each(|_| plane.gate_replies(client, 90));
+    assert!(plane.clients.get(client).is_some());
+}
