@@ -55,10 +55,10 @@ pub fn hgetall(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         Some(hash) => {
             let hash = hash.at(now);
             exec.reply.map(hash.len());
-            for (field, value) in hash.iter() {
+            hash.iter().for_each(|(field, value)| {
                 write_entry(&mut exec.reply, field);
                 write_entry(&mut exec.reply, value);
-            }
+            });
         }
         None => {
             exec.reply.map(0);

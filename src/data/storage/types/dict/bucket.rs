@@ -174,6 +174,12 @@ impl<V: Value> Bucket<V> {
         prefetch_lines(&self.0, if self.0.len() <= PREFETCH_LINES * 64 { PREFETCH_LINES } else { 1 });
     }
 
+    /// Prefetches all small items.
+    #[inline]
+    pub fn prefetch_all(&self) {
+        self.0.iter().step_by(64).for_each(prefetch);
+    }
+
     /// Prefetches the body of the first item with this tag. The headers should already be cached.
     #[inline]
     pub fn prefetch_body(&self, tag: Tag) {

@@ -270,7 +270,15 @@ impl<V: Value> Dict<V> {
 
     /// All items, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], V::Of<'_>)> {
-        self.buckets.iter().flat_map(|bucket| self.items(bucket))
+        self.buckets.iter().enumerate().flat_map(|(number, bucket)| {
+            if number == 0 {
+                bucket.prefetch_all();
+            }
+            if number + 1 < self.buckets.len() {
+                self.buckets[number + 1].prefetch_all();
+            }
+            self.items(bucket)
+        })
     }
 
     /// Returns the number of buckets, each of which has about eight items.
