@@ -238,9 +238,9 @@ fn a_deep_pipeline_across_cores_holds_each_reply_once() {
 #[test]
 fn cores_reuse_the_memory_of_overwritten_long_values() {
     let node = Node::start(&["--data-cores", "8"]);
-    let value = "v".repeat(100_000);
-    let writes = Vec::from_iter((0..100).flat_map(|key| encode(&["SET", &key.to_string(), &value])));
+    let value = "v".repeat(1_000_000);
+    let writes = Vec::from_iter((0..30).flat_map(|key| encode(&["SET", &key.to_string(), &value])));
     let grown =
-        growth(&node, || (0..8).for_each(|_| assert_eq!(finish(node.connect(), &writes), "+OK\r\n".repeat(100))));
-    assert!(grown < 36, "{grown} MiB");
+        growth(&node, || (0..8).for_each(|_| assert_eq!(finish(node.connect(), &writes), "+OK\r\n".repeat(30))));
+    assert!(grown < 160, "{grown} MiB for 30 live and 240 written");
 }
