@@ -61,6 +61,11 @@ impl State {
         self.size
     }
 
+    /// Returns the time since the first evaluation.
+    pub fn uptime_ms(&self, now: Now) -> u64 {
+        self.started.map_or(0, |first| now.since(first))
+    }
+
     /// Returns whether the process was suspended long enough for a failover to have replaced this node. The threshold is half a
     /// node timeout, or a few ticks if `overdue` is set, which means that this primary is in a manual failover whose deadline has
     /// passed.

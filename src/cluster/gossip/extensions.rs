@@ -42,11 +42,22 @@ impl Bus {
     pub fn apply_ban(&mut self, view: &View, sender: NodeIx, id: NodeId, seconds: u64, now: Now) -> Option<NodeIx> {
         let node = view.nodes.find(id);
         let is_exempt = node.is_some() && [Some(view.me()), Some(sender), view.myself().replicaof()].contains(&node);
+        let is_exempt = is_exempt || node.is_some_and(|node| may_have_rejoined(view, node, seconds, now));
         let is_new = !is_exempt && self.bans.add(id, seconds, now);
         let node = node.filter(|_| is_new)?;
         log::info!("Forgetting node {}, as reported by {}", view.nodes[node], view.nodes[sender]);
         Some(node)
     }
+}
+
+/// Returns whether `node` is a live slot owner whose ban, with `seconds` left, is older than this process. Bans are not saved, so this
+/// node may have applied it and met `node` again. Forgetting `node` now would hand its slots to any older claim.
+fn may_have_rejoined(view: &View, node: NodeIx, seconds: u64, now: Now) -> bool {
+    /// Reports round down, and are refreshed once per tick.
+    const PRECISION_SECONDS: u64 = 2;
+    let age_seconds = view.options().ban_seconds.saturating_sub(seconds.saturating_add(PRECISION_SECONDS));
+    let is_live = !view.nodes[node].has_failed() && !view.nodes[node].is_suspected();
+    view.is_voter(node) && is_live && age_seconds > view.state.uptime_ms(now) / 1000
 }
 
 impl View {

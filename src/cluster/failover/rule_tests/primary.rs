@@ -137,6 +137,16 @@ fn a_restarted_primary_serves_once_its_replicas_or_a_quorum_have_replied() {
 }
 
 #[test]
+fn a_ban_from_before_a_restart_does_not_remove_a_live_slot_owner() {
+    let rows = [(false, ""), (true, "@uptime=40000, @left=58, 1:empty, 1:failed, 1:suspected")];
+    check("@uptime=100 @left=20", &rows, |view, bus, facts| {
+        view.state = State::starting();
+        view.state.evaluate(&view.nodes, &view.slots, &Default::default(), true, ago(facts.get("@uptime")));
+        bus.apply_ban(view, NodeIx(2), view.nodes[NodeIx(1)].id, facts.get("@left"), NOW).is_some()
+    });
+}
+
+#[test]
 fn a_reported_pause_ends_only_when_no_replica_can_have_won() {
     let rows = [(true, ""), (false, "->paused, 3:offset=1, 3:answered, 3:failed, @after=35001")];
     check(">paused 124:answered 12:inbound @after=5001", &rows, |view, bus, facts| {
