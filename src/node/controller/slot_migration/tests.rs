@@ -76,12 +76,14 @@ fn running(me: u8) -> Cluster {
     let mut cluster = starting(me);
     for now in (0..60).map(|tick| at(tick * 100)) {
         for action in cluster.tick(now) {
-            // `b` serves only after its replica has answered.
+            // `b` serves only after a quorum has answered.
             if let Action::Connect { link, port, .. } = action
-                && (me, port, cluster.is_joining()) == (b'b', 100 + u16::from(b'c'), true)
+                && (me, port, cluster.is_joining()) == (b'b', 100 + u16::from(b'a'), true)
             {
+                let mut reply = controller::fixture::pong(b'a', None, 0..10000);
+                reply.header.current_epoch = 0;
                 cluster.opened(link, "127.0.0.1", now);
-                cluster.received(link, controller::fixture::pong(b'c', Some(b'b'), 10000..16384), "127.0.0.1", now);
+                cluster.received(link, reply, "127.0.0.1", now);
             }
         }
     }
