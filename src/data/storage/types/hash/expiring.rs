@@ -3,7 +3,7 @@
 //! An expired field remains until `expire_some` removes it. Client reads use [`Hash::at`](super::Hash::at), which hides such
 //! fields. A hash reverts to the plain form when its last TTL is removed, so hashes without TTLs have no overhead.
 //!
-//! **Invariant:** times are stored by position only while the hash is a listpack of at most [`MAX_POSITIONS`] fields. Every change of
+//! **Invariant:** times are stored by position only while the hash is a listpack of at most `MAX_POSITIONS` fields. Every change of
 //! the plain hash therefore goes through [`Expiring`]. The model test below checks this.
 
 pub use super::expiry_index::Moment;
@@ -35,7 +35,7 @@ pub struct Expiring {
 /// It must be reset whenever that field may move.
 #[derive(Debug, Default)]
 struct Finder {
-    /// That field's offset, above a byte for its position, or 0. It is atomic only because snapshots read hashes on other threads.
+    /// That field's offset, above a byte for its position, or 0. It is atomic only to keep a hash `Sync`.
     last: AtomicU64,
 }
 
