@@ -58,6 +58,8 @@ async def disconnect(admin: Client) -> None:
 async def pause(admin: Client) -> None:
     await admin.link.call("CLIENT", "PAUSE", 30, admin.random.choice(("WRITE", "ALL")))
     await admin.run(workloads.write(admin))
+    # Each core ends the pause on its own tick. Until then, its clients look blocked to `chain`.
+    await admin.link.call("CLIENT", "UNPAUSE")
 
 
 async def abandon(admin: Client) -> None:
