@@ -137,9 +137,15 @@ impl<'t> Exec<'t> {
     }
 
     /// Queues a keyspace notification, if its class is enabled.
+    #[inline(always)]
     pub fn notify(&mut self, class: Class, event: &'static str, key: &Key<'_>) {
+        #[cold]
+        #[inline(never)]
+        fn report(exec: &mut Exec<'_>, event: &'static str, key: &Key<'_>) {
+            exec.effects.events.push(Event::new(event, exec.db, key.bytes.into()));
+        }
         if self.settings.notify.contains(class) {
-            self.effects.events.push(Event::new(event, self.db, key.bytes.into()));
+            report(self, event, key);
         }
     }
 

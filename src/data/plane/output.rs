@@ -92,7 +92,7 @@ impl Out {
     }
 
     /// Returns the buffer for the client's next reply.
-    #[inline]
+    #[inline(always)]
     pub fn buffer_for<'o>(&'o mut self, client: &'o mut Client, unwanted: &'o mut Vec<u8>) -> &'o mut Vec<u8> {
         if client.session.reply_mode.is_silent() {
             return unwanted;

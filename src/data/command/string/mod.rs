@@ -110,7 +110,7 @@ fn write(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, e
 }
 
 /// Stores `value` at `key`, counts the change and emits `event`.
-#[inline]
+#[inline(always)]
 fn store(exec: &mut Exec<'_>, key: &Key<'_>, value: &[u8], deadline: Deadline, event: &'static str) {
     let (db, now) = (exec.db, exec.now);
     match exec.stores.arguments.buffer_of(value).cloned() {

@@ -60,8 +60,12 @@ impl Store {
     #[inline(always)]
     pub(super) fn locate_bytes(&self, db: Db, slot: usize, hash: u64, key: &[u8]) -> Option<(Place, u32)> {
         let memory = self.arena.memory();
-        let is = |handle| has_key(memory, &self.long_keys, handle, key);
-        self.databases[db.index()].table(slot, hash)?.find(memory, hash, is)
+        self.databases[db.index()].table(slot, hash)?.find(
+            memory,
+            hash,
+            #[inline(always)]
+            |handle| has_key(memory, &self.long_keys, handle, key),
+        )
     }
 
     /// Locates `key` if it is live. Deletes an expired key unless `keep_expired` is set.
