@@ -81,17 +81,8 @@ fn was_isolated(ledger: &Ledger, write: &Write) -> bool {
     ledger.incidents.iter().any(|it| {
         (it.node, it.trouble) == (write.node, Trouble::Partitioned)
             && (it.start - IN_FLIGHT..it.start + limit).contains(&write.sent)
-            && ledger
-                .takeovers
-                .iter()
-                .any(|other| covers(it, other) && (other.is_election || is_unannounced(ledger, it)))
+            && ledger.takeovers.iter().any(|takeover| takeover.is_election && covers(it, takeover))
     })
-}
-
-/// Returns whether a partition began as its node won an election. The old primary then replaces it without another election.
-fn is_unannounced(ledger: &Ledger, partition: &Incident) -> bool {
-    let is_its_win = |it: &&Takeover| it.node == partition.node && it.is_election;
-    ledger.takeovers.iter().filter(is_its_win).any(|win| win.time.abs_diff(partition.start) < IN_FLIGHT)
 }
 
 /// Returns whether another node has taken over during an incident.
