@@ -227,6 +227,7 @@ impl Controller {
                 if self.aof.is_off() && self.cluster().is_some_and(Cluster::has_failed_predecessor) {
                     self.rdb.make_save_due();
                 }
+                self.migrations.promoted();
                 self.set_primary(None, None, outgoing)
             }
             // Already replicating this primary: at startup, replication can begin while this action still waits for nodes.conf.

@@ -68,7 +68,8 @@ pub struct SlotMigrations {
     history: VecDeque<Job>,
     /// The serial number of the latest export.
     last: u64,
-    was_replica: bool,
+    /// Whether this node has been a replica, and has yet to look for keys in other nodes' slots.
+    has_inherited_keys: bool,
     /// The attempts of `export_leftovers`, and when it began to wait for the next.
     leftovers: (u32, u64),
     stats: MigrationStats,
@@ -223,9 +224,8 @@ impl SlotMigrations {
         self.imports.update_file(config, aof);
     }
 
-    /// Records the node's role, and returns whether it has just become a primary.
-    fn was_promoted(&mut self, is_replica: bool) -> bool {
-        std::mem::replace(&mut self.was_replica, is_replica) && !is_replica
+    pub(crate) fn promoted(&mut self) {
+        self.has_inherited_keys = true;
     }
 
     pub fn has_granted(&self) -> bool {

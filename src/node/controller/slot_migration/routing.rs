@@ -128,7 +128,9 @@ impl Controller {
         while is_replica && !self.migrations.exports.is_empty() && !self.migrations.has_granted() {
             self.end_export(Outcome::Failed(DEMOTED), outgoing);
         }
-        if self.migrations.was_promoted(is_replica || self.replication.is_replica()) {
+        // A replica that lacks its primary's address is promoted without `StopReplication`.
+        self.migrations.has_inherited_keys |= is_replica;
+        if !is_replica && !self.replication.is_replica() && std::mem::take(&mut self.migrations.has_inherited_keys) {
             // Look for keys in slots that other nodes own: the former primary may have left an unfinished import.
             self.cores.ask_all(&Query::Store(StoreQuery::PopulatedSlots), Then::FindUnownedKeys, outgoing);
         }

@@ -84,12 +84,6 @@ fn a_finished_export_is_reported() {
 }
 
 #[test]
-fn a_promotion_is_noticed_once() {
-    let mut migrations = SlotMigrations::default();
-    assert_eq!([true, true, false, false].map(|role| migrations.was_promoted(role)), [false, false, true, false]);
-}
-
-#[test]
 fn leftover_slots_are_exported_with_backoff() {
     let migrations = &mut SlotMigrations::default();
     let cluster = starting(b'a');

@@ -171,6 +171,15 @@ fn inherited_keys_are_sought_after_the_end_of_the_stream() {
 }
 
 #[test]
+fn inherited_keys_are_sought_once_even_if_no_tick_saw_the_replica() {
+    let (mut node, link) = Node::replicating();
+    node.run(PROMOTE);
+    node.it.stream_ended(link, "closed", &mut node.out);
+    assert!(looks_for_keys(&mut node));
+    assert!(!looks_for_keys(&mut node));
+}
+
+#[test]
 fn inherited_keys_are_sought_even_if_replication_never_began() {
     let mut node = Node::loading(b'c', "");
     assert!(!looks_for_keys(&mut node));
