@@ -93,7 +93,7 @@ pub enum Action {
     Close(LinkId),
     /// Delete the keys of these slots.
     DropSlots(Vec<Slot>),
-    /// Pause writes for a manual failover until this monotonic time in ms, or resume them if `None`.
+    /// Pause writes for a failover until this monotonic time in ms, or resume them if `None`.
     PauseWrites(Option<u64>),
     /// The handover (the last step of an atomic slot migration) with this number ended; the flag is true if its slots moved.
     /// Resume writes if [`Cluster::handover_noted`] returns true.
@@ -398,7 +398,7 @@ impl Cluster {
         self.failover.promoted(&mut self.view, old);
         self.view.set_primary(self.view.me());
         self.migration.inherit_slots(&mut self.view, old, now);
-        self.failover.abort(&mut self.view);
+        self.failover.announce(&mut self.view, &mut self.bus, old, now);
         self.view.pending.config_changed();
         self.view.pending.announce = true;
     }

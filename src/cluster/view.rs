@@ -58,6 +58,8 @@ pub struct OwnStatus {
     pub election_ping: Option<u64>,
     /// Set by `election`: whether the current attempt has requested votes.
     pub is_candidate: bool,
+    /// Set by `announcement`: whether writes wait until a quorum has heard of this node's promotion.
+    pub is_announcing: bool,
     /// Set by `manual`: whether a manual failover is in progress.
     pub in_manual_failover: bool,
     /// Set by `manual`: whether the election of the manual failover may start.

@@ -3,7 +3,8 @@
 //! A winner can crash or stall between saving its promotion and announcing it. If the primary serves on, the late claim would
 //! discard all those writes, so the primary takes a higher epoch first.
 //!
-//! **Invariant:** it does so only if the winner cannot be serving, because too many voters have not heard of it.
+//! **Invariant:** it does so only if the winner cannot be serving, because too many voters have not heard of it
+//! (`announcement.rs`).
 //!
 //! **Invariant:** a restarted primary serves only after its replicas or a quorum could have told it of a winner. Otherwise a
 //! partition would have it accept writes for slots that it lost while it was down.
@@ -15,7 +16,7 @@ use crate::view::View;
 use coreslot_contract::topology::DownReason;
 
 /// A replica that has not answered for this long is assumed to be stalled.
-const STALLED_MS: u64 = 1000;
+pub const STALLED_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Doubt {

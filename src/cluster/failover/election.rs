@@ -56,6 +56,15 @@ enum Stage {
     Requesting { at: Now },
 }
 
+/// The vote requests of an election that was won.
+#[derive(Clone, Copy, Debug)]
+pub struct Win {
+    /// When the first of them was sent.
+    pub requested_at: Now,
+    /// The epoch of the last one.
+    pub last_epoch: u64,
+}
+
 /// What the caller must do next, and in which epoch.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
@@ -186,6 +195,12 @@ impl Election {
 
     pub fn is_requesting(&self) -> bool {
         self.attempt.as_ref().is_some_and(|attempt| !attempt.rounds.is_empty())
+    }
+
+    /// Describes the election after [`Step::Promote`].
+    pub fn win(&self) -> Option<Win> {
+        let rounds = &self.attempt.as_ref()?.rounds;
+        Some(Win { requested_at: rounds.first()?.at, last_epoch: rounds.last()?.epoch })
     }
 
     pub fn wake_at(&self) -> Option<u64> {

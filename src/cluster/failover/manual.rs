@@ -160,7 +160,7 @@ impl ManualFailover {
     /// Ends the manual failover. Writes resume only after the new topology is published. Otherwise a demoted primary would
     /// execute the paused writes instead of redirecting them, and they would be lost.
     pub fn reset(&mut self, view: &mut View) {
-        if self.requester().is_some() {
+        if self.requester().is_some() && !view.own.is_announcing {
             view.replication.writes_paused = false;
             view.pending.outgoing.push(Action::PauseWrites(None));
         }

@@ -5,7 +5,8 @@
 //!  primary FAIL -> wait (rank) -> epoch += 1
 //!                  FAIL, AUTH_REQUEST  ------->  one vote per epoch, persisted first
 //!                  majority            <-------  AUTH_ACK
-//!  takes epoch and slots, saves, PONG  ------->  the higher epoch wins
+//!  takes epoch and slots, saves, PING  ------->  the higher epoch wins
+//!  majority: accepts writes            <-------  PONG
 //! ```
 //!
 //! `succession.rs` decides whose data is newest.
@@ -14,6 +15,7 @@
 //! - A voter casts at most one vote per epoch, and persists it before sending the ACK.
 //! - A vote counts once, in the epoch of the request, and only until the vote timeout.
 
+mod announcement;
 pub(super) mod comparison;
 mod delay;
 mod doubt;
@@ -28,6 +30,7 @@ pub mod step_down;
 mod succession;
 mod vote;
 
+use super::Action;
 use super::gossip::Bus;
 use super::lease::Lease;
 use super::nodes::NodeIx;
@@ -36,6 +39,7 @@ use super::now::Now;
 use super::view::View;
 use super::view::dataset::Loaded;
 use super::wire::{Body, GossipKind, Header};
+use announcement::Announcement;
 use coreslot_base::simulation::RarePath;
 use coreslot_contract::topology::NodeId;
 use election::Step;
@@ -45,6 +49,7 @@ use rand_xoshiro::rand_core::Rng;
 #[derive(Debug, Default)]
 pub(super) struct Failover {
     pub election: election::Election,
+    announcement: Option<Announcement>,
     pub voter: vote::Voter,
     pub absence: doubt::Absence,
     pub manual: manual::ManualFailover,
@@ -68,6 +73,7 @@ impl Failover {
         self.voter.check_invariants();
         assert_eq!(view.own.is_candidate, self.election.is_requesting(), "headers misreport the candidacy");
         assert!(self.manual.requester().is_none() || view.myself().is_primary(), "a replica pauses writes");
+        assert_eq!(view.own.is_announcing, self.announcement.is_some(), "a pause has lost its owner");
     }
 
     /// Runs the timers of a manual failover and of startup, and announces a new term.
@@ -86,10 +92,30 @@ impl Failover {
         self.announced = view.tenure.term();
     }
 
+    /// Pauses writes until a quorum has heard that this node was elected to replace `old`. Redis and Valkey never contest that.
+    pub fn announce(&mut self, view: &mut View, bus: &mut Bus, old: NodeIx, now: Now) {
+        let win = self.election.win().filter(|_| !view.nodes[old].is_foreign());
+        self.abort(view);
+        if let Some(win) = win {
+            self.announcement = Some(Announcement::begin(view, bus, win, now));
+        }
+    }
+
+    /// Resumes writes after a promotion, unless a manual failover has paused them again.
+    fn poll_announcement(&mut self, view: &mut View, now: Now) {
+        if self.announcement.take_if(|announcement| announcement.poll(view, now)).is_some() {
+            view.own.is_announcing = false;
+            if self.manual.requester().is_none() {
+                view.pending.outgoing.push(Action::PauseWrites(None));
+            }
+        }
+    }
+
     /// On a restarted primary, advances the check for a replica that has more data (`comparison.rs`). On a replica whose primary
     /// has recovered, lifts the *fence* once that is safe. While a replica is fenced, its acknowledgements confirm no writes
     /// (`eligibility.rs`).
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        self.poll_announcement(view, now);
         self.poll_comparison(view, bus, now);
         self.fence.finish_unfencing(view, now);
     }

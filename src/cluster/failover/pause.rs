@@ -57,7 +57,7 @@ impl Pause {
         let doubt = self.doubt.get_or_insert(Doubt::since(epoch));
         match doubt.outcome(view, now) {
             Outcome::NoWinner => true,
-            // A winner that is cut off serves its clients until the node timeout.
+            // A winner that runs Redis, Valkey or 0.3 and is cut off serves its clients until the node timeout.
             Outcome::Unannounced if doubt.suspects(view).all(|replica| view.nodes[replica].has_failed()) => {
                 outbid(view);
                 true

@@ -228,6 +228,29 @@ fn a_restarted_primary_outbids_only_a_winner_that_cannot_be_serving() {
 }
 
 #[test]
+fn a_winner_that_is_cut_off_accepts_no_write_before_it_is_outbid() {
+    let network = &mut three_shards(Options::default());
+    network.set(0, Machine::Dead);
+    network.run_until(1000, |network| network.members[1].cluster.view.epochs().last_vote() > 0);
+    network.set(3, Machine::Isolated);
+    network.run_until(10, |network| is_primary(network, 3));
+    restart(network, 0, Loaded::Log(None));
+    let accepts_writes = |network: &Network| {
+        let winner = &network.members[3];
+        let pause = winner.data.iter().rfind(|action| matches!(action, Action::PauseWrites(_)));
+        is_primary(network, 3) && !winner.cluster.is_down() && !matches!(pause, Some(Action::PauseWrites(Some(_))))
+    };
+    for ms in 0..8000 {
+        if ms == 4000 {
+            network.set(3, Machine::Up);
+        }
+        assert!(!accepts_writes(network), "after {ms} ms");
+        network.run(1);
+    }
+    assert!(all_agree(network, 0) && !is_primary(network, 3));
+}
+
+#[test]
 fn an_upgraded_successor_does_not_yield_to_its_former_primary() {
     let network = &mut three_shards(Options { ack_replicas: 1, ..Options::default() });
     network.set(0, Machine::Dead);

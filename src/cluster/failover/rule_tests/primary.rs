@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::Cluster;
+use crate::failover::announcement::Announcement;
 use crate::failover::comparison::Comparison;
 use crate::failover::doubt::{Absence, Doubt, Outcome};
+use crate::failover::election::Win;
 use crate::failover::step_down::StepDown;
 use crate::state::State;
 use crate::view::dataset::Loaded;
@@ -133,6 +135,40 @@ fn a_restarted_primary_serves_once_its_replicas_or_a_quorum_have_replied() {
         absence.tick(view, bus, true, after(2000));
         view.evaluate(after(2000));
         view.state.down().is_none()
+    });
+}
+
+#[test]
+fn a_winner_accepts_writes_once_a_quorum_has_heard_it() {
+    let rows = [
+        ("paused", ">4:answered, @after=30000"),
+        ("serves", ">1:answered, >1:answered @after=1001, >1:answered >current=2 @after=1000, >0:empty"),
+        ("rejoins", ">1:answered >current=2 @after=1001, @after=30001"),
+    ];
+    check("current=1", &rows, |view, bus, facts| {
+        let announcement = Announcement::begin(view, bus, Win { requested_at: NOW, last_epoch: 1 }, NOW);
+        assert_eq!(sent(view, MessageKind::Ping), "12");
+        facts.advance(view);
+        match (announcement.poll(view, facts.now()), view.state.down()) {
+            (false, _) => "paused",
+            (true, None) => "serves",
+            (true, Some(_)) => "rejoins",
+        }
+    });
+}
+
+#[test]
+fn an_announcement_and_a_manual_failover_share_the_pause() {
+    let rows = [(false, "1:answered, @reset"), (true, "1:answered @reset")];
+    check("", &rows, |view, bus, facts| {
+        let announcement = Announcement::begin(view, bus, Win { requested_at: NOW, last_epoch: 0 }, NOW);
+        let mut failover = Failover { announcement: Some(announcement), ..Failover::default() };
+        failover.manual.accept(view, NodeIx(3), NOW);
+        if facts.has("@reset") {
+            failover.manual.reset(view);
+        }
+        failover.advance(view, bus, NOW);
+        view.pending.outgoing.iter().any(|action| matches!(action, Action::PauseWrites(None)))
     });
 }
 
