@@ -12,6 +12,7 @@ struct lua_Debug;
 typedef void (*lua_Hook)(lua_State *, struct lua_Debug *);
 
 #include "ldebug.h"
+#include "ldo.h"
 #include "lstring.h"
 #include "ltable.h"
 
@@ -51,6 +52,14 @@ void coreslot_set_in_readonly(lua_State *state, int index) {
     setobj2t(state, set_in_any_table(state, table, state->top - 2), state->top - 1);
     luaC_barriert(state, table, state->top - 1);
     state->top -= 2;
+}
+
+/* Like lua_checkstack, but the new slots do not count towards the limit, so that a function can take or return that many values. */
+int coreslot_reserve(lua_State *state, int slots) {
+    if (state->top - state->base > LUAI_MAXCSTACK) return 0;
+    luaD_checkstack(state, slots);
+    if (state->ci->top < state->top + slots) state->ci->top = state->top + slots;
+    return 1;
 }
 
 LUA_API int lua_setmetatable(lua_State *state, int index) {

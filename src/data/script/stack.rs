@@ -39,6 +39,7 @@ pub struct Frame(Stack);
 
 // These are in `patches.h`.
 unsafe extern "C-unwind" {
+    fn coreslot_reserve(state: *mut ffi::lua_State, slots: c_int) -> c_int;
     fn coreslot_make_readonly(state: *mut ffi::lua_State, stack_index: c_int);
     fn coreslot_set_in_readonly(state: *mut ffi::lua_State, stack_index: c_int);
 }
@@ -83,7 +84,9 @@ impl Stack {
     /// Reserves `slots` more stack slots.
     pub fn reserve(&self, slots: c_int) {
         // SAFETY: the state is valid. Lua raises an error if the stack cannot grow.
-        unsafe { ffi::luaL_checkstack(self.0, slots, c"too deep".as_ptr()) }
+        if unsafe { coreslot_reserve(self.0, slots + ffi::LUA_MINSTACK) } == 0 {
+            self.raise_text(c"stack overflow (too deep)");
+        }
     }
 
     /// Returns the index of the top value, which is also the number of values.

@@ -133,6 +133,18 @@ fn table_keys_select_array_or_map_encoding() {
 }
 
 #[test]
+fn libraries_take_and_return_as_many_values_as_lua_allows() {
+    for call in [
+        "#cmsgpack.pack(unpack({}, 1, 7997))",
+        "select('#', cmsgpack.unpack(string.rep('\\1', 7997)))",
+        "select('#', struct.unpack(string.rep('B', 7997), string.rep('a', 7997))) - 1",
+    ] {
+        assert_eq!(answer(&format!("return {call}")), ":7997\r\n", "{call}");
+    }
+    assert!(answer("return cmsgpack.unpack(string.rep('\\1', 9000))").contains("stack overflow"));
+}
+
+#[test]
 fn unpack_counts_without_overflow() {
     for range in ["-2, 2147483647", "0, 2147483647", "-2147483648, -2", "0/0, 2147483647", "-1e300, 1e300"] {
         let reply = answer(&format!("return {{unpack({{1}}, {range})}}"));
