@@ -47,10 +47,6 @@ const ATOMICS_ALLOWED: &[(&str, &str)] = &[
     ("src/ring/buffers.rs", "the tail of a buffer ring is shared with the kernel, not with a core"),
     ("src/base/user_data.rs", "a process-wide switch of the log"),
     ("src/data/script/ambient.rs", "scripts on all cores draw from one random sequence, and cannot wait for a message"),
-    (
-        "src/data/storage/types/hash/expiring.rs",
-        "a search hint of one core; a `Cell` would cost public types their `Sync`",
-    ),
     ("src/data/storage/types/json/tree/numbers.rs", "a cache of constants, each of which is written once"),
 ];
 

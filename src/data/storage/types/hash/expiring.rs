@@ -14,7 +14,6 @@ use crate::key::KeyHasher;
 use crate::types::EncodingConfig;
 use crate::types::listpack::{Entry, Place};
 use coreslot_base::heap::{Defrag, Relocator, rounded};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The most fields whose times are found by searching the listpack.
 const MAX_POSITIONS: usize = 64;
@@ -31,34 +30,33 @@ pub struct Expiring {
     finder: Finder,
 }
 
-/// Finds the positions of fields. It starts at the last field that it found, because commands tend to name fields in their order.
-/// It must be reset whenever that field may move.
-#[derive(Debug, Default)]
+/// Finds the positions of fields. It starts at the last field that was changed, because commands tend to name fields in their
+/// order. It must be reset whenever that field may move.
+#[derive(Clone, Copy, Debug, Default)]
 struct Finder {
-    /// That field's offset, above a byte for its position, or 0. It is atomic only to keep a hash `Sync`.
-    last: AtomicU64,
-}
-
-impl Clone for Finder {
-    fn clone(&self) -> Finder {
-        Finder::default()
-    }
+    /// That field's offset in the listpack, or 0.
+    offset: u32,
+    position: u32,
 }
 
 impl Finder {
-    fn position(&self, plain: &Hash, field: &[u8]) -> Option<usize> {
+    fn position(self, plain: &Hash, field: &[u8]) -> Option<usize> {
         self.find(plain, field).map(|(_, position)| position)
     }
 
-    fn find(&self, plain: &Hash, field: &[u8]) -> Option<(Place, usize)> {
+    fn find(self, plain: &Hash, field: &[u8]) -> Option<(Place, usize)> {
         let Hash::Listpack(listpack) = plain else { unreachable!("only the fields of a listpack have positions") };
         let from = |start: Place, before: usize| {
             listpack.find_counting(start, field, 1).map(|(place, count)| (place, before + count))
         };
-        let last = self.last.load(Relaxed) as usize;
-        let later = if last == 0 { None } else { from(Place(last >> u8::BITS), last & 0xff) };
-        let (Place(offset), position) = later.or_else(|| from(listpack.first()?, 0))?;
-        self.last.store((offset << u8::BITS | position) as u64, Relaxed);
+        let later = if self.offset == 0 { None } else { from(Place(self.offset as usize), self.position as usize) };
+        later.or_else(|| from(listpack.first()?, 0))
+    }
+
+    /// Like `find`, and starts the next search there.
+    fn seek(&mut self, plain: &Hash, field: &[u8]) -> Option<(Place, usize)> {
+        let (Place(offset), position) = self.find(plain, field)?;
+        *self = Finder { offset: offset as u32, position: position as u32 };
         Some((Place(offset), position))
     }
 }
@@ -134,7 +132,7 @@ impl Expiring {
                 return old;
             }
         };
-        let at = self.finder.position(&self.plain, field)?;
+        let (_, at) = self.finder.seek(&self.plain, field)?;
         if at >= times.len() {
             deadline?;
             let mut longer = vec![NEVER; rounded(8 * self.plain.len()) / 8];
@@ -152,7 +150,7 @@ impl Expiring {
     /// Replaces the value of a field that has a position, which moves only later fields. Returns false if it has none.
     pub(super) fn overwrite(&mut self, field: &[u8], value: &[u8]) -> bool {
         if matches!(self.times, Times::ByPosition(_))
-            && let Some((place, _)) = self.finder.find(&self.plain, field)
+            && let Some((place, _)) = self.finder.seek(&self.plain, field)
             && let Hash::Listpack(listpack) = &mut self.plain
             && let Some(place) = listpack.next(place)
         {
