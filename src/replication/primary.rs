@@ -104,6 +104,15 @@ impl Replication {
         lost.then_some("NOMASTERLINK Can't SYNC while not connected with my master")
     }
 
+    /// Like `refusal`, for a request to resume at the 1-based offset `next`. A replica that has yet to receive that offset makes
+    /// the requester wait, because a full sync would replace its data with older data.
+    #[doc(hidden)]
+    pub fn refusal_from(&self, from: Option<(&[u8], i64)>) -> Option<&'static str> {
+        let is_ahead = |(id, next): (&[u8], i64)| self.is_history(id) && next > self.offset() as i64 + 1;
+        let must_catch_up = self.upstream.is_some() && from.is_some_and(is_ahead);
+        self.refusal().or(must_catch_up.then_some("NOMASTERLINK Can't SYNC while catching up with my master"))
+    }
+
     /// Advances transfers from the spool file, and releases the snapshot and stream data that no replica needs any longer.
     /// Disconnects replicas whose offset is no longer in the stream, and snapshot-only clients whose transfer is complete.
     pub(super) fn feed_replicas(&mut self) {

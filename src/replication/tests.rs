@@ -309,7 +309,8 @@ impl World {
                     self.nodes[other].follow(None);
                     self.settle();
                 }
-                if self.nodes[other].refusal().is_some() {
+                let from = Some((id.as_bytes(), next.parse().unwrap()));
+                if self.nodes[other].refusal_from(from).is_some() {
                     return self.nodes[node].received(link, "-NOMASTERLINK\r\n");
                 }
                 let remote_link = self.nodes[other].new_link();
@@ -322,7 +323,7 @@ impl World {
                     psync2: true,
                     ..ReplicaInfo::default()
                 };
-                self.nodes[other].synchronise(remote_link, info, Some((id.as_bytes(), next.parse().unwrap())), &[]);
+                self.nodes[other].synchronise(remote_link, info, from, &[]);
             }
             _ => self.nodes[node].received(link, "+OK\r\n"),
         }

@@ -375,13 +375,13 @@ impl Controller {
             return self.role.defer(handoff);
         }
         let link = self.replication.new_link();
-        if let Some(reason) = self.replication.refusal() {
+        if let Some(reason) = self.replication.refusal_from(resumed_at(&handoff.command)) {
             return refuse(handoff, reason);
         }
         adopt(&mut handoff, link, Direction::Out, !self.config.flag(key!("repl-disable-tcp-nodelay")), outgoing);
         let ReplicaHandoff { id, user, addr, laddr, replica_info, command, input, .. } = handoff;
         self.connections.add(link, Some((id, user)), addr, laddr);
-        let from = command.get(1).map(Vec::as_slice).zip(command.get(2).and_then(|next| parse_number(next).ok()));
+        let from = resumed_at(&command);
         self.with_replication(outgoing, |replication| replication.synchronise(link, replica_info, from, &input));
     }
 
@@ -492,6 +492,11 @@ impl Controller {
             self.confirmer.answer(lease, acks, now.mono_ms, outgoing);
         }
     }
+}
+
+/// Returns the replication ID and the offset of a PSYNC command.
+fn resumed_at(command: &[Vec<u8>]) -> Option<(&[u8], i64)> {
+    command.get(1).map(Vec::as_slice).zip(command.get(2).and_then(|next| parse_number(next).ok()))
 }
 
 /// Returns the options for spooling a transfer to disk, or `None` if spooling is disabled.

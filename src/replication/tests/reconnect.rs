@@ -1,4 +1,4 @@
-//! Tests a replica that replaces a stalled connection.
+//! Tests a replica that reconnects.
 
 use super::*;
 
@@ -42,5 +42,19 @@ fn unacknowledged_writes_beyond_the_backlog_are_kept_for_a_few_seconds() {
         replication.tick(delay);
         connect(&mut replication, 5);
         assert_eq!(replication.counters.full, full_syncs);
+    }
+}
+
+#[test]
+fn a_lagging_replica_does_not_replace_the_newer_data_of_another() {
+    let mut world = World::new(2);
+    world.follow(1, 0);
+    world.write(0);
+    let id = world.nodes[0].history.id.clone();
+    let next = world.nodes[1].offset() as i64 + 1;
+    for (node, id, next, is_refused) in
+        [(1, &*id, next + 1, true), (1, &*id, next, false), (1, "other", next + 1, false), (0, &*id, next + 1, false)]
+    {
+        assert_eq!(world.nodes[node].refusal_from(Some((id.as_bytes(), next))).is_some(), is_refused);
     }
 }
