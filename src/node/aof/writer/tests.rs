@@ -46,6 +46,29 @@ fn flushed_appends_are_in_the_file() {
 }
 
 #[test]
+fn only_an_fsync_of_the_current_file_postpones_a_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let (to_sync, _unanswered) = std::sync::mpsc::channel();
+    let (events, _) = std::sync::mpsc::channel();
+    let commit = GroupCommit::new(wake::waker().unwrap().0);
+    let directory = Directory::open(names(dir.path())).unwrap();
+    let mut thread = thread::Thread::new(directory, to_sync, events, Default::default(), commit);
+    let mut run = |task| {
+        thread.execute(task);
+        thread.finish_round();
+        thread.sizes().waiting
+    };
+    run(Task::Configure(Fsync::EverySecond, false));
+    run(Task::Start(true, Vec::new()));
+    run(append("one"));
+    run(Task::Cut(1, Incr::Listed, names(dir.path())));
+    assert_eq!(run(append("two")), 0);
+    run(Task::Synced(Ok(()), Vec::new()));
+    run(Task::Sync(7));
+    assert_eq!(run(append("three")), 5);
+}
+
+#[test]
 fn appends_to_closed_aof_are_discarded() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());

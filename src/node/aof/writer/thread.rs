@@ -70,6 +70,8 @@ pub(super) struct Thread {
     deferred: Deferred,
     /// The number of fsyncs in flight.
     syncing: usize,
+    /// How many of them cover only earlier files, and so cannot block a write.
+    syncing_previous: usize,
     /// The pending *tickets*: requests to be notified once the AOF is fsynced.
     tickets: Tickets,
     synced_at: Instant,
@@ -111,6 +113,7 @@ impl Thread {
             releasable: None,
             deferred: Deferred::default(),
             syncing: 0,
+            syncing_previous: 0,
             tickets: Tickets::default(),
             synced_at: Instant::now(),
             postponed_since: None,
@@ -247,6 +250,7 @@ impl Thread {
             Task::Sync(ticket) => self.tickets.requested.push(ticket),
             Task::Synced(result, tickets) => {
                 self.syncing = self.syncing.saturating_sub(1);
+                self.syncing_previous = self.syncing_previous.saturating_sub(1);
                 if result.is_ok() && self.syncing == 0 {
                     self.previous.clear();
                 }
@@ -321,6 +325,7 @@ impl Thread {
             // Fsync the previous file one last time, in the background.
             let _ = self.to_sync.send((self.previous.clone(), Vec::new())).map(|()| self.syncing += 1);
         }
+        self.syncing_previous = self.syncing;
         (self.size, self.synced, self.temporary) = (0, 0, temporary);
         self.synced_at = Instant::now();
         Ok(Rewrite::InPlace)
@@ -397,7 +402,7 @@ impl Thread {
     }
 
     fn postpones(&mut self) -> bool {
-        if self.policy != Fsync::EverySecond || self.syncing == 0 {
+        if self.policy != Fsync::EverySecond || self.syncing == self.syncing_previous {
             return false;
         }
         let since = *self.postponed_since.get_or_insert_with(Instant::now);
