@@ -360,7 +360,7 @@ mod tests {
     }
 
     fn shown(args: &[&str], name: &str) -> String {
-        String::from_utf8(run(args).values[name].show()).unwrap()
+        String::from_utf8(run(args).values.get(name).unwrap().show()).unwrap()
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::directive::Directive;
 use super::table::GROUPS;
-use super::value::Kind;
+use super::value::{Kind, Value};
 
 /// Returns the [`Key`] of a parameter, given its canonical name.
 ///
@@ -27,7 +27,7 @@ use super::value::Kind;
 #[macro_export]
 macro_rules! config_key {
     ($name:literal) => {
-        $crate::config::key::Key::<{ $crate::config::key::type_of($name) }>::unchecked($name)
+        const { $crate::config::key::Key::<{ $crate::config::key::type_of($name) }>::unchecked($name) }
     };
 }
 
@@ -36,7 +36,10 @@ macro_rules! config_key {
 /// `TYPE` encodes the type of the value, and so determines which `Config` accessor accepts the key. It is a `char` because a
 /// const generic parameter cannot be an enum.
 #[derive(Clone, Copy, Debug)]
-pub struct Key<const TYPE: char>(&'static str);
+pub struct Key<const TYPE: char> {
+    name: &'static str,
+    bucket: usize,
+}
 
 /// The key of a `yes` or `no` parameter.
 pub type Flag = Key<'f'>;
@@ -57,17 +60,44 @@ impl<const TYPE: char> Key<TYPE> {
     /// Public only for the expansion of `key!`.
     #[doc(hidden)]
     pub const fn unchecked(name: &'static str) -> Self {
-        Key(name)
+        Key { name, bucket: bucket(&INDEX, name) }
     }
 
     /// Returns the parameter's canonical name.
     pub const fn name(self) -> &'static str {
-        self.0
+        self.name
     }
 
     /// Erases the type, so that keys of different types can share a list.
     pub const fn untyped(self) -> Untyped {
-        Key(self.0)
+        Key { name: self.name, bucket: self.bucket }
+    }
+}
+
+/// The value of every parameter, in the order of `INDEX`, so that a [`Key`] needs no search.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Values(Box<[Option<Value>]>);
+
+impl Values {
+    pub fn defaults() -> Values {
+        Values(INDEX.iter().map(|row| row.filter(|row| row.is_parameter()).map(Directive::default_value)).collect())
+    }
+
+    pub fn of<const TYPE: char>(&self, key: Key<TYPE>) -> &Value {
+        self.0[key.bucket].as_ref().expect("a key names a parameter")
+    }
+
+    pub fn get(&self, name: &str) -> Option<&Value> {
+        self.0[bucket(&INDEX, name)].as_ref()
+    }
+
+    pub fn get_mut(&mut self, name: &str) -> Option<&mut Value> {
+        self.0[bucket(&INDEX, name)].as_mut()
+    }
+
+    /// Returns the previous value.
+    pub fn insert(&mut self, name: &str, value: Value) -> Option<Value> {
+        self.0[bucket(&INDEX, name)].replace(value)
     }
 }
 
@@ -135,12 +165,12 @@ mod tests {
         let config = Config::default();
         for name in table::all().filter(|row| row.is_parameter()).map(|row| row.name) {
             match type_of(name) {
-                'f' => _ = config.flag(Key(name)),
-                'n' => _ = config.number::<i128>(Key(name)),
-                't' => _ = config.text(Key(name)),
-                'c' => _ = config.choice(Key(name)),
-                'w' => _ = config.words(Key(name)),
-                'a' => _ = config.addresses(Key(name)),
+                'f' => _ = config.flag(Key::unchecked(name)),
+                'n' => _ = config.number::<i128>(Key::unchecked(name)),
+                't' => _ = config.text(Key::unchecked(name)),
+                'c' => _ = config.choice(Key::unchecked(name)),
+                'w' => _ = config.words(Key::unchecked(name)),
+                'a' => _ = config.addresses(Key::unchecked(name)),
                 _ => _ = config.value(Untyped::unchecked(name)),
             }
         }

@@ -48,7 +48,6 @@ pub use machine::data_cores;
 pub use rewrite::replace as replace_file;
 pub use set::{Caller, Changes, failed as set_failed};
 
-use coreslot_base::hash::HashMap;
 use coreslot_tls::Identity;
 use directive::{Directive, Meaning};
 use key::Key;
@@ -61,8 +60,7 @@ use value::Value;
 /// The complete configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The value of every parameter, by canonical name.
-    values: HashMap<&'static str, Value>,
+    values: key::Values,
     /// The directives set in a file or on the command line.
     named: BTreeSet<&'static str>,
     /// The absolute path of the configuration file, which CONFIG REWRITE writes.
@@ -76,9 +74,8 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let parameters = table::all().filter(|row| row.is_parameter());
         Config {
-            values: parameters.map(|row| (row.name, row.default_value())).collect(),
+            values: key::Values::defaults(),
             named: BTreeSet::new(),
             file: None,
             renames: Vec::new(),
@@ -98,12 +95,12 @@ impl Config {
 
     /// Returns the value of a parameter.
     pub fn value<const TYPE: char>(&self, key: Key<TYPE>) -> &Value {
-        &self.values[key.name()]
+        self.values.of(key)
     }
 
     /// Returns the value of `row`, which must be a parameter.
     fn value_of(&self, row: &Directive) -> &Value {
-        &self.values[row.name]
+        self.values.get(row.name).expect("the row is a parameter")
     }
 
     /// Returns whether a `yes` or `no` parameter is `yes`.

@@ -68,7 +68,7 @@ impl Config {
 
     /// Reverts a [`set`](Config::set) that could not be applied.
     pub fn undo(&mut self, changes: Changes) {
-        self.values.extend(changes.0);
+        changes.0.into_iter().for_each(|(name, value)| _ = self.values.insert(name, value));
         self.sizing = changes.1;
         self.derive_sizes();
     }
@@ -137,7 +137,7 @@ impl Config {
     }
 
     fn log_warnings(&self, changes: &Changes) {
-        for row in table::all().filter(|row| changes.has_name(row.name)) {
+        for row in changes.names().filter_map(|name| table::find(name.as_bytes())) {
             if let (Meaning::Accepted(reason), false) = (row.meaning, self.value_of(row).asks_nothing()) {
                 log::warn!("{}", no_effect_warning(&[row.name], reason));
             }
