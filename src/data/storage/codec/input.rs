@@ -152,7 +152,7 @@ impl<'b> Input<'b> {
             return Err(INVALID.into());
         }
         let bytes = self.take(packed as usize)?;
-        lzf_rust::decompress_into_vec(bytes, checked_length(length)?).map_err(|_| INVALID.into())
+        super::lzf::decompress(bytes, checked_length(length)?).ok_or(INVALID.into())
     }
 
     /// Reads an expiry time in milliseconds. -1 means no expiry. Other negative times become 0, which is already expired.

@@ -1,4 +1,4 @@
-//! An LZF compressor for snapshots. The library's clears 256 KiB for each string, and is slow on long matches and on random data.
+//! LZF for snapshots. The library clears 256 KiB for each string that it compresses, and copies repeated text byte by byte.
 //!
 //! ```text
 //! 000LLLLL bytes...              L + 1 literal bytes
@@ -8,6 +8,8 @@
 const WINDOW: usize = 1 << 13;
 const MAX_LITERAL: usize = 32;
 const MAX_MATCH: usize = 264;
+/// Matches up to this length are copied in one move.
+const SHORT_MATCH: usize = 16;
 const TABLE_BITS: u32 = 13;
 /// After each this many positions without a match, the search takes longer steps.
 const MISSES_PER_STEP: usize = 64;
@@ -42,6 +44,45 @@ pub fn compress(text: &[u8], out: &mut Vec<u8>) {
     put_literals(&text[written..], out);
 }
 
+/// Returns the `length` bytes that `packed` encodes, or `None` if it is invalid.
+pub fn decompress(mut packed: &[u8], length: usize) -> Option<Vec<u8>> {
+    let mut out = vec![0; length];
+    let mut at = 0;
+    while let Some(&control) = packed.split_off_first() {
+        let control = usize::from(control);
+        if control < MAX_LITERAL {
+            // A copy of fixed size needs no call. Later items overwrite the surplus.
+            match out.get_mut(at..)?.first_chunk_mut::<MAX_LITERAL>().zip(packed.first_chunk()) {
+                Some((to, from)) => *to = *from,
+                None => out.get_mut(at..=at + control)?.copy_from_slice(packed.get(..=control)?),
+            }
+            packed = &packed[control + 1..];
+            at += control + 1;
+            continue;
+        }
+        let more = if control >> 5 == 7 { usize::from(*packed.split_off_first()?) } else { 0 };
+        let count = (control >> 5) + more + 2;
+        let distance = ((control & 31) << 8 | usize::from(*packed.split_off_first()?)) + 1;
+        let from = at.checked_sub(distance)?;
+        let end = Some(at + count).filter(|end| *end <= length)?;
+        if count <= distance.min(SHORT_MATCH) && at + SHORT_MATCH <= length {
+            out.copy_within(from..from + SHORT_MATCH, at);
+        } else if distance == 1 {
+            let byte = out[from];
+            out[at..end].fill(byte);
+        } else {
+            // A match can overlap itself. Each copy doubles the repeated part.
+            while at < end {
+                let step = (at - from).min(end - at);
+                out.copy_within(from..from + step, at);
+                at += step;
+            }
+        }
+        at = end;
+    }
+    (at == length).then_some(out)
+}
+
 #[inline]
 fn put_literals(bytes: &[u8], out: &mut Vec<u8>) {
     for run in bytes.chunks(MAX_LITERAL) {
@@ -73,6 +114,22 @@ mod tests {
             super::compress(&text, &mut out);
             prop_assert!(out.len() < 100 * runs.len() + text.len() / 10);
             prop_assert!(lzf_rust::decompress_into_vec(&out, text.len()).unwrap() == text);
+            prop_assert!(super::decompress(&out, text.len()) == Some(text));
+        }
+
+        #[test]
+        fn damaged_input_gives_the_result_of_the_library(
+            text in prop::collection::vec(0..3_u8, 1..300),
+            damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..3),
+            cut in 0..3_usize,
+        ) {
+            let mut packed = Vec::new();
+            super::compress(&text, &mut packed);
+            damage.into_iter().for_each(|(at, byte)| *at.get_mut(&mut packed) = byte);
+            packed.truncate(packed.len() - cut);
+            for length in text.len().saturating_sub(9)..text.len() + 9 {
+                prop_assert_eq!(super::decompress(&packed, length), lzf_rust::decompress_into_vec(&packed, length).ok());
+            }
         }
     }
 }

@@ -5,7 +5,7 @@ pub mod batch;
 pub mod encode;
 pub mod input;
 pub(crate) mod long_string;
-mod lzf;
+pub(crate) mod lzf;
 pub mod module;
 pub mod version;
 

@@ -1,6 +1,7 @@
 //! Compression of a list's interior nodes. It uses LZF, as snapshots do.
 
 use super::super::listpack::Listpack;
+use crate::codec::lzf;
 use coreslot_base::heap::{Defrag, Relocator};
 
 /// Listpacks below this size are not worth compressing, because compression takes at least 35 us regardless of length.
@@ -27,8 +28,8 @@ impl Compressed {
 
     /// Decompresses the listpack.
     pub fn unpack(&self) -> Listpack {
-        let bytes = lzf_rust::decompress_into_vec(&self.bytes, self.size());
-        bytes.ok().and_then(Listpack::from_bytes).expect("the bytes are a compressed valid listpack")
+        let bytes = lzf::decompress(&self.bytes, self.size());
+        bytes.and_then(Listpack::from_bytes).expect("the bytes are a compressed valid listpack")
     }
 
     /// Returns the uncompressed size in bytes.
