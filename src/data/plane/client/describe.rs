@@ -73,7 +73,7 @@ impl Client {
             db: session.db,
             age: now.saturating_sub(session.activity.created) / 1000,
             idle: now.saturating_sub(session.activity.active) / 1000,
-            flags: &self.flags(),
+            flags: &if filter.reads_flags() { self.flags() } else { String::new() },
             capabilities: if library.redirects { "r" } else { "" },
         })
     }

@@ -13,7 +13,14 @@ use std::fmt::Write;
 
 /// Adds a line of INFO: a field and its value.
 pub(crate) fn field(out: &mut String, name: &str, value: impl std::fmt::Display) {
-    let _ = write!(out, "{name}:{}\r\n", escape::line(&value.to_string()));
+    out.extend([name, ":"]);
+    let start = out.len();
+    let _ = write!(out, "{value}");
+    if !out.as_bytes()[start..].iter().all(|byte| matches!(byte, b' '..=b'~')) {
+        let text = out.split_off(start);
+        out.push_str(&escape::line(&text));
+    }
+    out.push_str("\r\n");
 }
 
 /// INFO reports cached key counts while the shard is locked or a script runs. The cache is refreshed before each lock and script,

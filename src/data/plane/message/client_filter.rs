@@ -120,6 +120,10 @@ pub struct FilterContext<'p> {
 }
 
 impl ClientFilter {
+    pub(crate) fn reads_flags(&self) -> bool {
+        self.conditions.iter().any(|(condition, _)| matches!(condition, Condition::Flags(_)))
+    }
+
     /// Parses the arguments of CLIENT LIST.
     pub fn for_list(args: &[&[u8]], context: FilterContext<'_>) -> Result<ClientFilter, Error> {
         let mut filter = ClientFilter::default();
