@@ -42,8 +42,8 @@ pub struct State {
     leased_at: u64,
     /// Whether this primary must stop serving, because its lease has expired or its peers may consider it crashed.
     pub(super) has_lapsed: bool,
-    /// Whether no node that would know of a successor has replied to this restarted primary.
-    is_unheard: bool,
+    /// Whether this primary may have a successor that it has not heard of.
+    is_held: bool,
 }
 
 impl State {
@@ -94,9 +94,9 @@ impl State {
         self.leased_at = requested_at;
     }
 
-    /// Extends the startup delay while `is_unheard`. Returns whether that changed.
-    pub fn hold_startup(&mut self, is_unheard: bool) -> bool {
-        std::mem::replace(&mut self.is_unheard, is_unheard) != is_unheard
+    /// Extends the startup or rejoin delay while `is_held`. Returns whether that changed.
+    pub fn hold(&mut self, is_held: bool) -> bool {
+        std::mem::replace(&mut self.is_held, is_held) != is_held
     }
 
     /// Returns whether this node knows that no failover has replaced it. It must not vote without that knowledge, because its
@@ -142,7 +142,8 @@ impl State {
         {
             Some(DownReason::Rejoining)
         } else {
-            self.down.filter(|down| *down == DownReason::Starting && am_primary && self.is_unheard)
+            let held = self.down.filter(|_| am_primary && self.is_held);
+            held.map(|down| if down == DownReason::Starting { down } else { DownReason::Rejoining })
         };
         self.transition(down)
     }

@@ -49,6 +49,8 @@ pub struct Network {
     links: BTreeMap<(usize, LinkId), (usize, LinkId)>,
     /// The source and destination of connections that a firewall rejects.
     blocked: Option<(usize, usize)>,
+    /// Two members whose packets to each other are dropped.
+    pub cut: Option<[usize; 2]>,
     inbound: u64,
     seed: u64,
     options: Options,
@@ -63,6 +65,7 @@ impl Network {
             events: VecDeque::new(),
             links: BTreeMap::new(),
             blocked: None,
+            cut: None,
             inbound: LinkId::INBOUND,
             seed: 1,
             options: Options { port: 7000, ..options },
@@ -258,7 +261,8 @@ impl Network {
     fn send(&mut self, member: usize, link: LinkId, packet: Arc<Packet>) {
         let Some((to, end)) = self.links.get(&(member, link)).copied() else { return };
         let ip = self.members[member].ip.clone();
-        if self.members[member].machine != Machine::Isolated && self.members[to].machine != Machine::Isolated {
+        let is_cut = self.cut == Some([member.min(to), member.max(to)]);
+        if !is_cut && [member, to].iter().all(|end| self.members[*end].machine != Machine::Isolated) {
             self.schedule(Event::Packet { to, link: end, packet, ip });
         }
     }

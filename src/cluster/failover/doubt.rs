@@ -3,8 +3,8 @@
 //! A winner can crash or stall between saving its promotion and announcing it. If the primary serves on, the late claim would
 //! discard all those writes, so the primary takes a higher epoch first.
 //!
-//! **Invariant:** it does so only if the winner cannot be serving, because too many voters have not heard of it
-//! (`announcement.rs`).
+//! **Invariant:** it does so only if the winner cannot be serving, because too many voters have not heard of it. Their
+//! replies count only in a *final question*, which the winner can detect (`announcement.rs`).
 //!
 //! **Invariant:** a restarted primary serves only after its replicas or a quorum could have told it of a winner. Otherwise a
 //! partition would have it accept writes for slots that it lost while it was down.
@@ -17,13 +17,32 @@ use coreslot_contract::topology::DownReason;
 
 /// A replica that has not answered for this long is assumed to be stalled.
 pub const STALLED_MS: u64 = 1000;
+/// How long the replies to a final question are valid.
+pub const FRESH_MS: u64 = 2000;
+/// The longest that a returning primary waits for the outcome of an election.
+const MAX_HOLD_MS: u64 = 2500;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Doubt {
     /// The current epoch before the possible election.
     epoch: u64,
-    /// The current epoch when the peers were last asked, and the number of the last ping before that.
-    asked: Option<(u64, u64)>,
+    asked: Option<Question>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Question {
+    /// The current epoch when it was asked.
+    epoch: u64,
+    /// The number of the last ping before it.
+    after_ping: u64,
+    at: Now,
+    is_final: bool,
+}
+
+impl Question {
+    fn new(view: &View, bus: &Bus, is_final: bool, now: Now) -> Question {
+        Question { epoch: view.epochs().current(), after_ping: bus.links.last_ping(), at: now, is_final }
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -46,14 +65,17 @@ impl Doubt {
 
     /// Asks the replicas and, if one is slow to answer, the voters.
     pub fn ask(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        let current = view.epochs().current();
-        let is_repeated = self.asked.is_some_and(|(epoch, _)| epoch == current);
+        let is_repeated = self.asked.is_some_and(|asked| asked.epoch == view.epochs().current());
         if !is_repeated {
-            self.asked = Some((current, bus.links.last_ping()));
+            self.asked = Some(Question::new(view, bus, false, now));
         }
         let mut peers = Vec::from_iter(self.suspects(view));
         if is_repeated && !peers.is_empty() {
-            peers.extend(self.silent_voters(view));
+            // At first, a voter that has answered may soon hear of a winner.
+            match self.asked.is_some_and(|asked| now.since(asked.at) <= MAX_HOLD_MS) {
+                true => peers.extend(view.slots.owners()),
+                false => peers.extend(self.silent_voters(view)),
+            }
         }
         peers.into_iter().for_each(|peer| bus.ping_if_idle(view, peer, now));
     }
@@ -73,6 +95,26 @@ impl Doubt {
         if self.suspects(view).all(cannot_serve) { Outcome::Unannounced } else { Outcome::Unknown }
     }
 
+    /// Handles [`Outcome::Unannounced`]. Asks the final question, and then takes an epoch above that of the winner. Returns
+    /// whether it has done so.
+    pub fn outbid(&mut self, view: &mut View, bus: &mut Bus, now: Now) -> bool {
+        let Some(asked) = self.asked else { return false };
+        if asked.is_final && now.since(asked.at) <= FRESH_MS {
+            log::warn!("An unreachable replica may have won an election without announcing it: keeping the slots.");
+            view.take_next_epoch();
+            view.pending.config_changed();
+            view.pending.announce = true;
+            return true;
+        }
+        if now.since(asked.at) > STALLED_MS {
+            view.raise_current_epoch(asked.epoch.saturating_add(u64::from(!asked.is_final)));
+            view.pending.votes_requested();
+            self.asked = Some(Question::new(view, bus, true, now));
+        }
+        self.ask(view, bus, now);
+        false
+    }
+
     /// Returns whether neither the replicas nor a quorum have replied since this node last heard of an election.
     fn is_unheard(self, view: &View) -> bool {
         let voters = view.slots.owners().count();
@@ -86,7 +128,7 @@ impl Doubt {
     }
 
     fn has_replied(self, view: &View, node: &Node) -> bool {
-        self.asked.is_some_and(|(epoch, ping)| epoch == view.epochs().current() && node.reply.ping > ping)
+        self.asked.is_some_and(|asked| asked.epoch == view.epochs().current() && node.reply.ping > asked.after_ping)
     }
 
     /// Returns the replicas that have not denied being elected.
@@ -104,33 +146,38 @@ impl Doubt {
     }
 }
 
-/// Takes an epoch above that of an unannounced winner.
-pub fn outbid(view: &mut View) {
-    log::warn!("An unreachable replica may have won an election without announcing it: keeping the slots.");
-    view.take_next_epoch();
-    view.pending.config_changed();
-    view.pending.announce = true;
-}
-
 /// The doubt of a primary that has restarted, was suspended or was cut off.
 #[derive(Debug, Default)]
 pub struct Absence {
     /// The current epoch at startup, or at the last tick without a doubt.
     epoch: u64,
     doubt: Option<Doubt>,
+    /// Whether no node that would know of a successor has replied to this restarted primary.
+    is_unheard: bool,
+    /// Since when a quorum is reachable, and a replica may have won.
+    contested_since: Option<Now>,
 }
 
 impl Absence {
     pub fn new(view: &View) -> Absence {
-        Absence { epoch: view.epochs().current(), doubt: None }
+        Absence { epoch: view.epochs().current(), ..Absence::default() }
+    }
+
+    /// Keeps a returning primary from serving while a late claim could discard its writes.
+    pub fn hold(&mut self, view: &mut View, now: Now) {
+        let is_contested =
+            self.doubt.is_some_and(|doubt| doubt.has_cause(view) && doubt.suspects(view).next().is_some());
+        let earlier = self.contested_since.filter(|_| view.state.down() != Some(DownReason::Minority));
+        self.contested_since = is_contested.then(|| earlier.unwrap_or(now));
+        let is_held = self.is_unheard || self.contested_since.is_some_and(|since| now.since(since) <= MAX_HOLD_MS);
+        view.pending.evaluate |= view.state.hold(is_held);
     }
 
     pub fn tick(&mut self, view: &mut View, bus: &mut Bus, may_outbid: bool, now: Now) {
-        let is_unheard = view.state.down() == Some(DownReason::Starting)
+        self.is_unheard = view.state.down() == Some(DownReason::Starting)
             && view.is_voter(view.me())
             && self.doubt.unwrap_or(Doubt::since(self.epoch)).is_unheard(view);
-        view.pending.evaluate |= view.state.hold_startup(is_unheard);
-        let is_back = view.state.may_bump_epoch(view.options(), now) && !is_unheard;
+        let is_back = view.state.may_bump_epoch(view.options(), now) && !self.is_unheard;
         if !view.is_voter(view.me()) || is_back && self.doubt.is_none_or(|doubt| !doubt.has_cause(view)) {
             *self = Absence::new(view);
             return;
@@ -140,7 +187,11 @@ impl Absence {
         let is_confirmed = view.state.is_role_confirmed(view.options(), now) && doubt.silent_voters(view).count() == 0;
         match doubt.outcome(view, now) {
             Outcome::NoWinner if is_back => {}
-            Outcome::Unannounced if (is_back || is_confirmed) && may_outbid => outbid(view),
+            Outcome::Unannounced if (is_back || is_confirmed) && may_outbid => {
+                if !doubt.outbid(view, bus, now) {
+                    return;
+                }
+            }
             _ if doubt.has_cause(view) => return doubt.ask(view, bus, now),
             _ => return,
         }

@@ -97,13 +97,14 @@ impl Failover {
         let win = self.election.win().filter(|_| !view.nodes[old].is_foreign());
         self.abort(view);
         if let Some(win) = win {
-            self.announcement = Some(Announcement::begin(view, bus, win, now));
+            self.announcement = Some(Announcement::begin(view, bus, old, win, now));
+            self.poll_announcement(view, bus, now);
         }
     }
 
     /// Resumes writes after a promotion, unless a manual failover has paused them again.
-    fn poll_announcement(&mut self, view: &mut View, now: Now) {
-        if self.announcement.take_if(|announcement| announcement.poll(view, now)).is_some() {
+    fn poll_announcement(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
+        if self.announcement.take_if(|announcement| announcement.poll(view, bus, now)).is_some() {
             view.own.is_announcing = false;
             if self.manual.requester().is_none() {
                 view.pending.outgoing.push(Action::PauseWrites(None));
@@ -115,7 +116,8 @@ impl Failover {
     /// has recovered, lifts the *fence* once that is safe. While a replica is fenced, its acknowledgements confirm no writes
     /// (`eligibility.rs`).
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        self.poll_announcement(view, now);
+        self.poll_announcement(view, bus, now);
+        self.absence.hold(view, now);
         self.poll_comparison(view, bus, now);
         self.fence.finish_unfencing(view, now);
     }

@@ -3,7 +3,7 @@
 //! **Invariant:** once a primary has reported its paused offset, it resumes writes only if no replica has won, or if a winner that
 //! no voter has heard from can no longer take its slots. A timeout proves neither: the bus may have failed just after the election.
 
-use super::doubt::{Doubt, Outcome, outbid};
+use super::doubt::{Doubt, Outcome};
 use super::succession::can_catch_up;
 use crate::Action;
 use crate::gossip::Bus;
@@ -59,8 +59,7 @@ impl Pause {
             Outcome::NoWinner => true,
             // A winner that runs Redis, Valkey or 0.3 and is cut off serves its clients until the node timeout.
             Outcome::Unannounced if doubt.suspects(view).all(|replica| view.nodes[replica].has_failed()) => {
-                outbid(view);
-                true
+                doubt.outbid(view, bus, now)
             }
             _ => {
                 doubt.ask(view, bus, now);

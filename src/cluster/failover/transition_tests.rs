@@ -227,6 +227,12 @@ fn a_restarted_primary_outbids_only_a_winner_that_cannot_be_serving() {
     }
 }
 
+fn accepts_writes(network: &Network, member: usize) -> bool {
+    let node = &network.members[member];
+    let pause = node.data.iter().rfind(|action| matches!(action, Action::PauseWrites(_)));
+    is_primary(network, member) && !node.cluster.is_down() && !matches!(pause, Some(Action::PauseWrites(Some(_))))
+}
+
 #[test]
 fn a_winner_that_is_cut_off_accepts_no_write_before_it_is_outbid() {
     let network = &mut three_shards(Options::default());
@@ -235,19 +241,41 @@ fn a_winner_that_is_cut_off_accepts_no_write_before_it_is_outbid() {
     network.set(3, Machine::Isolated);
     network.run_until(10, |network| is_primary(network, 3));
     restart(network, 0, Loaded::Log(None));
-    let accepts_writes = |network: &Network| {
-        let winner = &network.members[3];
-        let pause = winner.data.iter().rfind(|action| matches!(action, Action::PauseWrites(_)));
-        is_primary(network, 3) && !winner.cluster.is_down() && !matches!(pause, Some(Action::PauseWrites(Some(_))))
-    };
     for ms in 0..8000 {
         if ms == 4000 {
             network.set(3, Machine::Up);
         }
-        assert!(!accepts_writes(network), "after {ms} ms");
+        assert!(!accepts_writes(network, 3), "after {ms} ms");
         network.run(1);
     }
     assert!(all_agree(network, 0) && !is_primary(network, 3));
+}
+
+#[test]
+fn a_late_announcement_is_not_outbid_once_the_winner_serves() {
+    for delay in (1500..2500).step_by(50) {
+        let network = &mut three_shards(Options::default());
+        network.set(0, Machine::Dead);
+        network.run_until(1000, |network| network.members[1].cluster.view.epochs().last_vote() > 0);
+        network.set(3, Machine::Isolated);
+        network.run_until(10, |network| is_primary(network, 3));
+        restart(network, 0, Loaded::Log(None));
+        network.cut = Some([0, 3]);
+        network.run(delay);
+        network.set(3, Machine::Up);
+        for voter in [1, 2] {
+            let (id, now) = (network.id(voter).to_string(), network.now);
+            let actions = cluster(network, 3).kill_links(id.as_bytes(), b"all", now).unwrap();
+            network.act(3, actions);
+        }
+        let mut have_served = [false; 2];
+        for _ in 0..5000 {
+            network.run(1);
+            have_served = [have_served[0] || accepts_writes(network, 0), have_served[1] || accepts_writes(network, 3)];
+        }
+        assert_eq!(have_served, [is_primary(network, 0), is_primary(network, 3)], "after {delay} ms");
+        assert_ne!(have_served[0], have_served[1], "after {delay} ms");
+    }
 }
 
 #[test]

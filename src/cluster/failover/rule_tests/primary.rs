@@ -9,6 +9,7 @@ use crate::failover::election::Win;
 use crate::failover::step_down::StepDown;
 use crate::state::State;
 use crate::view::dataset::Loaded;
+use coreslot_contract::topology::DownReason;
 
 fn loaded(facts: &Facts) -> Loaded<'static> {
     match facts.text("@files") {
@@ -77,12 +78,16 @@ fn a_member_that_is_ahead_has_a_limited_time_to_take_over() {
 
 #[test]
 fn voters_are_asked_only_about_a_slow_replica() {
-    let rows = [("12", ""), ("", "34:answered, >current=1")];
+    let rows = [
+        ("12", "1:answered 1:inbound @after=2500"),
+        ("2", "1:answered 1:inbound @after=2501"),
+        ("", "34:answered, >current=1"),
+    ];
     check("", &rows, |view, bus, facts| {
         let mut doubt = Doubt::since(0);
         doubt.ask(view, bus, NOW);
         facts.advance(view);
-        doubt.ask(view, bus, NOW);
+        doubt.ask(view, bus, facts.now());
         sent(view, MessageKind::Ping)
     });
 }
@@ -103,17 +108,50 @@ fn a_winner_is_unannounced_only_if_it_cannot_be_serving() {
     });
 }
 
+/// Lets the voters answer all pings so far.
+fn answer(view: &mut View, bus: &Bus) {
+    [1, 2].into_iter().for_each(|voter| view.nodes[NodeIx(voter)].reply.ping = bus.links.last_ping() + 1);
+}
+
 #[test]
 fn a_primary_outbids_an_unannounced_winner_once_it_is_back() {
-    let rows = [(2, ""), (0, "@after=4999, -rejoining, 0:empty, @blocked, 3:answered, 3:answered >3:candidate")];
+    let rows = [(3, ""), (0, "@after=4999, -rejoining, 0:empty, @blocked, 3:answered, 3:answered >3:candidate")];
     check("rejoining 124:answered 12:inbound 3:silent=1001 @after=5000", &rows, |view, bus, facts| {
         let mut absence = Absence::new(view);
         view.raise_current_epoch(1);
         absence.tick(view, bus, true, NOW);
         absence.tick(view, bus, !facts.has("@blocked"), facts.now());
         facts.advance(view);
+        answer(view, bus);
         absence.tick(view, bus, !facts.has("@blocked"), facts.now());
         view.myself().config_epoch()
+    });
+}
+
+#[test]
+fn only_fresh_replies_to_a_late_question_in_a_new_epoch_allow_an_outbid() {
+    let rows = [((3, 3), "@later=3001"), ((1, 0), "@after=1000 @later=1000"), ((2, 0), "@later=3002, @after=1000")];
+    check("current=1 @after=1001 @later=1001", &rows, |view, bus, facts| {
+        let mut doubt = Doubt::since(0);
+        doubt.ask(view, bus, NOW);
+        assert!(!doubt.outbid(view, bus, facts.now()));
+        doubt.outbid(view, bus, after(facts.get("@later")));
+        (view.epochs().current(), view.myself().config_epoch())
+    });
+}
+
+#[test]
+fn a_returning_primary_waits_a_limited_time_for_a_replica_that_may_have_won() {
+    let rows = [(true, "@after=2500, lapsed @after=2501"), (false, "@after=2501, -current, 34:detached")];
+    check("rejoining current=1", &rows, |view, bus, facts| {
+        view.evaluate(NOW);
+        let mut absence = Absence::default();
+        absence.tick(view, bus, true, NOW);
+        absence.hold(view, NOW);
+        absence.hold(view, facts.now());
+        view.state.has_lapsed = false;
+        view.evaluate(after(9000));
+        view.state.down() == Some(DownReason::Rejoining)
     });
 }
 
@@ -133,36 +171,51 @@ fn a_restarted_primary_serves_once_its_replicas_or_a_quorum_have_replied() {
         absence.tick(view, bus, true, NOW);
         facts.advance(view);
         absence.tick(view, bus, true, after(2000));
+        absence.hold(view, NOW);
+        absence.hold(view, after(2501));
         view.evaluate(after(2000));
         view.state.down().is_none()
     });
 }
 
+fn announcement(view: &mut View, bus: &Bus) -> Announcement {
+    Announcement::begin(view, bus, NodeIx(4), Win { requested_at: NOW, last_epoch: 1 }, NOW)
+}
+
 #[test]
-fn a_winner_accepts_writes_once_a_quorum_has_heard_it() {
+fn a_winner_accepts_writes_once_it_cannot_be_outbid() {
     let rows = [
-        ("paused", ">4:answered, @after=30000"),
-        ("serves", ">1:answered, >1:answered @after=1001, >1:answered >current=2 @after=1000, >0:empty"),
-        ("rejoins", ">1:answered >current=2 @after=1001, @after=30001"),
+        ("paused", "3:answered, @later=33000, 1:answered current=2 @after=1001 @later=4001, 4:crashed"),
+        ("serves", "1:answered, 1:answered @after=1001, 1:answered current=2 @after=1000, 0:empty, 4:follows=0"),
+        ("serves", "1:answered current=2 @after=1001 4:crashed"),
+        ("rejects", "1:answered current=2 @after=1001 @later=4002, @later=33001, lapsed"),
     ];
-    check("current=1", &rows, |view, bus, facts| {
-        let announcement = Announcement::begin(view, bus, Win { requested_at: NOW, last_epoch: 1 }, NOW);
-        assert_eq!(sent(view, MessageKind::Ping), "12");
-        facts.advance(view);
-        match (announcement.poll(view, facts.now()), view.state.down()) {
+    check("current=1 4:detached", &rows, |view, bus, facts| {
+        let mut announcement = announcement(view, bus);
+        view.evaluate(NOW);
+        let mut times = [facts.now(), after(facts.get("@later").max(facts.get("@after")))].into_iter();
+        match (times.any(|now| announcement.poll(view, bus, now)), view.state.down()) {
             (false, _) => "paused",
             (true, None) => "serves",
-            (true, Some(_)) => "rejoins",
+            (true, Some(_)) => "rejects",
         }
+    });
+}
+
+#[test]
+fn a_winner_pings_the_idle_voters_until_a_quorum_has_replied() {
+    let rows = [("12", ""), ("2", "1:silent"), ("", "1:answered")];
+    check("4:detached", &rows, |view, bus, _| {
+        announcement(view, bus).poll(view, bus, NOW);
+        sent(view, MessageKind::Ping)
     });
 }
 
 #[test]
 fn an_announcement_and_a_manual_failover_share_the_pause() {
     let rows = [(false, "1:answered, @reset"), (true, "1:answered @reset")];
-    check("", &rows, |view, bus, facts| {
-        let announcement = Announcement::begin(view, bus, Win { requested_at: NOW, last_epoch: 0 }, NOW);
-        let mut failover = Failover { announcement: Some(announcement), ..Failover::default() };
+    check("4:detached", &rows, |view, bus, facts| {
+        let mut failover = Failover { announcement: Some(announcement(view, bus)), ..Failover::default() };
         failover.manual.accept(view, NodeIx(3), NOW);
         if facts.has("@reset") {
             failover.manual.reset(view);
@@ -192,6 +245,12 @@ fn a_reported_pause_ends_only_when_no_replica_can_have_won() {
         failover.tick(view, bus, NOW);
         view.raise_current_epoch(1);
         (0..2).for_each(|_| failover.tick(view, bus, facts.now()));
+        if facts.has("3:failed") {
+            failover.tick(view, bus, after(6002));
+            answer(view, bus);
+            view.nodes[NodeIx(4)].reply.ping = view.nodes[NodeIx(1)].reply.ping;
+            failover.tick(view, bus, after(6002));
+        }
         failover.manual.is_overdue(facts.now())
     });
 }
