@@ -48,11 +48,11 @@ fn flushed_appends_are_in_the_file() {
 #[test]
 fn only_an_fsync_of_the_current_file_postpones_a_write() {
     let dir = tempfile::tempdir().unwrap();
-    let (to_sync, _unanswered) = std::sync::mpsc::channel();
-    let (events, _) = std::sync::mpsc::channel();
+    let (to_sync, _unanswered) = channel();
+    let (events, _) = channel();
     let commit = GroupCommit::new(wake::waker().unwrap().0);
     let directory = Directory::open(names(dir.path())).unwrap();
-    let mut thread = thread::Thread::new(directory, to_sync, events, Default::default(), commit);
+    let mut thread = Thread::new(directory, to_sync, events, Default::default(), commit);
     let mut run = |task| {
         thread.execute(task);
         thread.finish_round();
