@@ -48,13 +48,13 @@ impl Announcement {
         let silent: Vec<NodeIx> = view.slots.owners().filter(is_silent).collect();
         if view.slots.owners().count() - silent.len() < view.quorum() {
             silent.into_iter().for_each(|voter| bus.ping_if_idle(view, voter, now));
-        } else if self.heard_at.is_none() {
+        } else {
             let is_in_time =
                 now.since(self.win.requested_at) <= STALLED_MS || view.epochs().current() <= self.win.last_epoch;
-            if is_in_time || old.is_some_and(|old| view.looks_crashed(old)) {
+            if is_in_time || old.is_some_and(|old| is_still_down(view, old, now)) {
                 return true;
             }
-            self.heard_at = Some(now);
+            self.heard_at.get_or_insert(now);
         }
         let is_over = self.heard_at.is_some_and(|at| now.since(at) > OUTBID_MS)
             || view.state.down() == Some(DownReason::Minority)
@@ -65,4 +65,10 @@ impl Announcement {
         }
         is_over
     }
+}
+
+/// Returns whether `node` has just refused a connection. If it starts now, its startup delay precedes its final question.
+fn is_still_down(view: &View, node: NodeIx, now: Now) -> bool {
+    let dialing = view.nodes[node].dialing;
+    view.looks_crashed(node) && dialing.attempt.is_none() && dialing.last.is_some_and(|at| now.since(at) <= STALLED_MS)
 }

@@ -89,7 +89,10 @@ impl Doubt {
         }
         let cannot_serve = |replica: NodeIx| match silent + 1 < view.quorum() {
             // Only a reply shows that it runs: other packets may have waited out a partition.
-            true => view.nodes[replica].waiting_since().is_some_and(|since| now.since(since) > STALLED_MS),
+            true => {
+                let node = &view.nodes[replica];
+                node.ping_sent.or(node.dialing.since).is_some_and(|since| now.since(since) > STALLED_MS)
+            }
             false => silent == 0 && view.looks_crashed(replica),
         };
         if self.suspects(view).all(cannot_serve) { Outcome::Unannounced } else { Outcome::Unknown }
@@ -161,6 +164,15 @@ pub struct Absence {
 impl Absence {
     pub fn new(view: &View) -> Absence {
         Absence { epoch: view.epochs().current(), ..Absence::default() }
+    }
+
+    /// Like `new`, at startup. This node's last vote may have gone to its own replica, with an outcome that it never learned.
+    pub fn at_startup(view: &View) -> Absence {
+        let last_vote = view.epochs().last_vote();
+        match last_vote > view.myself().config_epoch() {
+            true => Absence { epoch: last_vote - 1, ..Absence::default() },
+            false => Absence::new(view),
+        }
     }
 
     /// Keeps a returning primary from serving while a late claim could discard its writes.

@@ -66,7 +66,7 @@ pub(super) struct Failover {
 
 impl Failover {
     pub fn new(view: &View) -> Failover {
-        Failover { absence: doubt::Absence::new(view), ..Failover::default() }
+        Failover { absence: doubt::Absence::at_startup(view), ..Failover::default() }
     }
 
     pub fn check_invariants(&self, view: &View) {

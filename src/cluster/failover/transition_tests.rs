@@ -195,6 +195,17 @@ fn a_winner_that_never_announced_itself_does_not_return_as_the_owner() {
 }
 
 #[test]
+fn a_primary_that_restarts_during_its_manual_failover_outbids_a_silent_winner() {
+    let network = &mut pause_at(100);
+    network.run_until(200, |network| network.members[0].cluster.view.epochs().last_vote() > 0);
+    network.set(3, Machine::Isolated);
+    network.run_until(10, |network| is_primary(network, 3));
+    restart(network, 0, Loaded::Log(None));
+    network.run_until(3000, |network| !network.members[0].cluster.is_down());
+    assert!(cluster(network, 0).own_claim().0 > cluster(network, 3).own_claim().0);
+}
+
+#[test]
 fn a_manual_election_counts_votes_that_arrive_after_a_retry() {
     let network = &mut pause_at(100);
     cluster(network, 3).drop_kind(Some(MessageKind::FailoverAuthAck));

@@ -187,7 +187,8 @@ fn a_winner_accepts_writes_once_it_cannot_be_outbid() {
     let rows = [
         ("paused", "3:answered, @later=33000, 1:answered current=2 @after=1001 @later=4001, 4:crashed"),
         ("serves", "1:answered, 1:answered @after=1001, 1:answered current=2 @after=1000, 0:empty, 4:follows=0"),
-        ("serves", "1:answered current=2 @after=1001 4:crashed"),
+        ("serves", "1:answered current=2 @after=1001 4:crashed 4:dialed=1"),
+        ("paused", "1:answered current=2 @after=1001 4:dialed=1, 1:answered current=2 @after=1001 4:crashed 4:dialed"),
         ("rejects", "1:answered current=2 @after=1001 @later=4002, @later=33001, lapsed"),
     ];
     check("current=1 4:detached", &rows, |view, bus, facts| {
