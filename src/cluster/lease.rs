@@ -81,6 +81,12 @@ impl Lease {
         self.deposed_at = view.own.clock.map(|now| now.mono_ms);
     }
 
+    /// Ends the lease, because its voters did not know of this node's new slots. A successor could still be elected without them.
+    pub fn slots_gained(&mut self, now: Now) {
+        self.held_from = None;
+        self.valid_from = now.mono_ms.max(self.requested_at + 1);
+    }
+
     fn is_unexpired(&self, from: u64, now: Now) -> bool {
         now.mono_ms < from + self.time_ms - self.time_ms / 10
     }

@@ -374,7 +374,13 @@ impl Cluster {
 
     /// Claims the `slots` that `source` has granted. On error, the state is unchanged.
     pub fn take(&mut self, slots: &SlotSet, source: NodeId, now: Now) -> Result<Vec<Action>, Error> {
-        self.migration.take(&mut self.view, &mut self.bus, slots, source, now).map(|()| self.settle(now))
+        self.migration.take(&mut self.view, &mut self.bus, slots, source, now)?;
+        let mut actions = self.settle(now);
+        // The request must follow the announcement.
+        self.lease.slots_gained(now);
+        self.renew_lease(now);
+        actions.extend(self.settle(now));
+        Ok(actions)
     }
 
     /// Returns whether this node has granted slots that the migration target has not claimed yet.

@@ -1,10 +1,12 @@
 //! Tests of nodes that have just moved, restarted or begun to stop, and of manual failovers with an unknown outcome.
 
 use super::tests::{all_agree, is_primary, settle, three_shards};
+use crate::lease::LeaseState;
 use crate::options::Options;
 use crate::stats::MessageKind;
 use crate::testing::{Machine, Network, at};
 use crate::{Action, Cluster, DataStatus, Files, Loaded, Replication};
+use coreslot_slot::Slot;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
 
@@ -328,4 +330,22 @@ fn a_primary_that_rejoins_with_a_lease_outbids_at_once() {
     let won = cluster(network, 3).own_claim().0;
     assert!(is_primary(network, 3));
     network.run_until(1500, |network| network.members[0].cluster.own_claim().0 > won);
+}
+
+#[test]
+fn new_slots_need_a_new_lease() {
+    for (machine, state) in [(Machine::Up, LeaseState::Held), (Machine::Isolated, LeaseState::InDoubt)] {
+        let network = &mut three_shards(Options::default());
+        let now = network.now;
+        cluster(network, 1).want_lease(now);
+        network.run(1250);
+        network.set(1, machine);
+        let (source, now) = (network.id(0), network.now);
+        assert_eq!(cluster(network, 1).lease_state(now), LeaseState::Held);
+        let actions = cluster(network, 1).take(&Slot::new(0).into_iter().collect(), source, now).unwrap();
+        network.act(1, actions);
+        network.run(10);
+        let now = network.now;
+        assert_eq!(cluster(network, 1).lease_state(now), state);
+    }
 }
