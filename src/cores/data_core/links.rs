@@ -12,6 +12,7 @@ use socket2::{Domain, Type};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 /// Maps between links and sockets.
 #[derive(Default)]
@@ -79,6 +80,10 @@ impl DataCore {
         }
         if self.links.tiny_io {
             shrink_buffers(&stream)?;
+        }
+        if link.is_migrate_link() {
+            // Closing must discard unsent data. A RESTORE that arrived after its timeout would overwrite a newer value.
+            stream.set_linger(Some(Duration::ZERO))?;
         }
         match stream.connect(&address.into()) {
             Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),

@@ -14,7 +14,8 @@ impl LinkId {
     /// The bit that is set in the IDs of MIGRATE links, and clear in the IDs of proxy links.
     pub(super) const MIGRATE_BIT: u64 = 1 << 63;
 
-    fn is_migrate_link(self) -> bool {
+    #[doc(hidden)]
+    pub fn is_migrate_link(self) -> bool {
         self.0 & LinkId::MIGRATE_BIT != 0
     }
 }

@@ -46,6 +46,7 @@ pub struct SlowLink {
 #[derive(Clone, Copy, Default)]
 pub struct Options {
     pub keeps_alive: bool,
+    pub aborts_on_close: bool,
     pub keepalive_idle: Option<u64>,
     pub user_timeout: Option<u64>,
     pub receive_timeout: Option<u64>,
@@ -368,7 +369,7 @@ impl Network {
         let Some(socket) = self.sockets.get_mut(&id) else { return };
         (socket.closed, socket.is_write_shut_down) = (Some(!socket.input.is_empty()), true);
         match socket.state {
-            State::Connected => return self.transmit_soon(id),
+            State::Connected if !socket.options.aborts_on_close => return self.transmit_soon(id),
             State::Listening => self.stop_listening(id),
             _ => self.abort(id, ECONNRESET),
         }

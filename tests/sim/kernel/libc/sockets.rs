@@ -128,6 +128,10 @@ replace! {
             let (options, positive) = (kernel.network.options(socket), |time: u64| Some(time).filter(|time| *time > 0));
             match (level, name) {
                 (SOL_SOCKET, libc::SO_KEEPALIVE) => options.keeps_alive = *value != 0,
+                (SOL_SOCKET, libc::SO_LINGER) => {
+                    let linger = value.cast::<libc::linger>().read();
+                    options.aborts_on_close = linger.l_onoff != 0 && linger.l_linger == 0;
+                }
                 (IPPROTO_TCP, libc::TCP_KEEPIDLE) => options.keepalive_idle = positive(*value as u64 * SECOND),
                 (IPPROTO_TCP, libc::TCP_USER_TIMEOUT) => options.user_timeout = positive(*value as u64 * MS),
                 (SOL_SOCKET, libc::SO_RCVTIMEO) => {
