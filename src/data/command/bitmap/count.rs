@@ -4,6 +4,7 @@ use super::mask;
 use crate::exec::Exec;
 use crate::string::{missed, read};
 use coreslot_base::number::parse_i64;
+use coreslot_base::prefetch::prefetch_lines;
 use coreslot_base::simd::Width;
 use coreslot_resp::Error;
 use std::ops::RangeInclusive;
@@ -105,11 +106,23 @@ fn count(bytes: &[u8], bits: RangeInclusive<u64>) -> u64 {
 
 /// Counts the set bits.
 fn ones(bytes: &[u8], width: Width) -> u64 {
-    let (words, rest) = bytes.as_chunks();
+    // The CPU's own prefetcher stops at each page boundary.
+    const AHEAD: usize = 4096;
+    const BLOCK: usize = 512;
+    let (blocks, rest) = bytes.as_chunks::<BLOCK>();
+    let (words, rest) = rest.as_chunks();
     width.run(
         #[inline(always)]
         || {
             let mut count = 0;
+            for (index, block) in blocks.iter().enumerate() {
+                if let Some(later) = blocks.get(index + AHEAD / BLOCK) {
+                    prefetch_lines(later, BLOCK);
+                }
+                for word in block.as_chunks().0 {
+                    count += u64::from(u64::from_ne_bytes(*word).count_ones());
+                }
+            }
             for word in words {
                 count += u64::from(u64::from_ne_bytes(*word).count_ones());
             }
