@@ -147,17 +147,21 @@ impl Expiring {
         (old != NEVER).then_some(old)
     }
 
-    /// Replaces the value of a field that has a position, which moves only later fields. Returns false if it has none.
-    pub(super) fn overwrite(&mut self, field: &[u8], value: &[u8]) -> bool {
-        if matches!(self.times, Times::ByPosition(_))
-            && let Some((place, _)) = self.finder.seek(&self.plain, field)
-            && let Hash::Listpack(listpack) = &mut self.plain
-            && let Some(place) = listpack.next(place)
-        {
-            listpack.replace(place, value);
-            return true;
+    /// Sets a short field, which moves only later fields, and returns whether it is new. Returns `None` if it cannot have a position.
+    pub(super) fn put(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> Option<bool> {
+        let Times::ByPosition(_) = self.times else { return None };
+        let found = self.finder.seek(&self.plain, field);
+        let position = self.plain.len();
+        let Hash::Listpack(listpack) = &mut self.plain else { return None };
+        match found {
+            Some((place, _)) => listpack.replace(listpack.next(place)?, value),
+            None if position >= MAX_POSITIONS.min(encoding.limits.hash_entries) => return None,
+            None => {
+                self.finder = Finder { offset: listpack.as_bytes().len() as u32 - 1, position: position as u32 };
+                listpack.insert_pair(None, field, Entry::Bytes(value));
+            }
         }
-        false
+        Some(found.is_none())
     }
 
     /// Returns the plain hash for a change that may add a field or convert it, but removes nothing. `is_short` promises that the

@@ -259,8 +259,8 @@ impl Hash {
         match self.form_mut() {
             FormMut::Expiring(expiring) => {
                 let is_short = expiring.plain().takes(field, value, encoding);
-                !(is_short && expiring.overwrite(field, value))
-                    && expiring.growing(is_short, encoding).set(field, value, encoding)
+                let is_new = is_short.then(|| expiring.put(field, value, encoding)).flatten();
+                is_new.unwrap_or_else(|| expiring.growing(is_short, encoding).set(field, value, encoding))
             }
             _ => self.set(field, value, encoding),
         }
