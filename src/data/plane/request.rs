@@ -54,6 +54,11 @@ impl Command {
         if args.len() <= 3 {
             return self.quick && args.get(2).is_none_or(|value| value.len() <= QUICK_BYTES);
         }
+        if let [_, _, first, second] = args
+            && (first.len() | second.len()) <= QUICK_BYTES
+        {
+            return self.quick;
+        }
         self.quick && args.len() <= QUICK_ARGUMENTS && (!self.spec.is(flag::WRITE) || self.is_quick_write(&args[2..]))
     }
 

@@ -287,6 +287,7 @@ impl Plane {
     }
 
     /// Runs `work` on the tracking state, and sends the resulting messages.
+    #[inline(never)]
     pub(crate) fn with_tracking(&mut self, work: impl FnOnce(&mut Invalidations, &mut Recipients<'_>)) {
         self.push.invalidations.set_script_caller(self.scripts.unanswered_client());
         let mut to = Recipients { clients: &mut self.clients, out: &mut self.output.replies, notices: Vec::new() };
@@ -307,6 +308,7 @@ impl Plane {
     }
 
     /// Sends the invalidations of this turn.
+    #[inline(always)]
     pub(crate) fn flush_invalidations(&mut self) {
         if self.stores.has_changes() {
             self.push.invalidations.collect(&mut self.stores, None);

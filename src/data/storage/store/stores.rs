@@ -208,7 +208,11 @@ impl Stores {
     }
 
     /// Returns whether any held store has pending tracking invalidations.
+    #[inline(always)]
     pub fn has_changes(&self) -> bool {
+        if self.locked == 0 {
+            return self.held[self.home.index()].as_ref().is_some_and(|store| store.has_changes());
+        }
         self.held[self.range()].iter().flatten().any(|store| store.has_changes())
     }
 

@@ -149,6 +149,7 @@ impl<V: Value> Dict<V> {
     }
 
     /// Returns the heap usage in bytes. O(1).
+    #[inline(always)]
     pub fn heap_bytes(&self) -> usize {
         let large = self.large.as_ref().map_or(0, |large| size_of::<Segments<Large>>() + large.heap_bytes());
         self.bytes + self.buckets.heap_bytes() + large

@@ -268,13 +268,12 @@ impl Hash {
 
     /// Sets `field` and clears its TTL. Returns true if the field is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> bool {
-        let is_short = field.len().max(value.len()) <= encoding.limits.hash_value;
         if matches!(self, Hash::Listpack(_)) && !self.takes(field, value, encoding) {
             self.make_dict(encoding);
         }
         match self.form_mut() {
             FormMut::Record(record) => {
-                if is_short && record.replace(field, value) {
+                if field.len().max(value.len()) <= encoding.limits.hash_value && record.replace(field, value) {
                     return false;
                 }
                 self.unshare();

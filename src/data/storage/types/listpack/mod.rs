@@ -212,6 +212,15 @@ impl Listpack {
         self.splice(self.end(), 0, &Encoded::int(value), 1);
     }
 
+    /// Adds integers at the end, and resizes the listpack once.
+    pub(crate) fn push_back_ints<const N: usize>(&mut self, values: [i64; N]) {
+        let entries = values.map(Encoded::int);
+        let mut gap = self.make_gap(self.end(), 0, entries.iter().map(Encoded::size).sum(), N as isize);
+        for entry in &entries {
+            entry.write(gap.split_off_mut(..entry.size()).expect("the gap fits all entries"));
+        }
+    }
+
     /// Adds `text` at the start.
     pub fn push_front(&mut self, text: &[u8]) {
         self.splice(HEADER, 0, &Encoded::text(text), 1);

@@ -92,9 +92,8 @@ impl Node {
     pub fn push(&mut self, key: Id, id: Id, pairs: &[&[u8]]) {
         let same = self.has_names(pairs);
         let fields = pairs.len() as i64 / 2;
-        self.0.push_back_int(if same { SAME_FIELDS } else { 0 });
-        self.0.push_back_int(id.ms.wrapping_sub(key.ms) as i64);
-        self.0.push_back_int(id.seq.wrapping_sub(key.seq) as i64);
+        let flags = if same { SAME_FIELDS } else { 0 };
+        self.0.push_back_ints([flags, id.ms.wrapping_sub(key.ms) as i64, id.seq.wrapping_sub(key.seq) as i64]);
         if same {
             pairs.iter().skip(1).step_by(2).for_each(|value| self.0.push_back(value));
             self.0.push_back_int(fields + 3);
