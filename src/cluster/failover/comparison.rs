@@ -94,6 +94,10 @@ impl Comparison {
                 true
             }
             None if self.may_be_electing(view, now) => true,
+            None if let Some(silent) = self.lost_successor(view) => {
+                self.log(format_args!("Replica {} is ahead, but no longer answers. Start it", view.nodes[silent]), now);
+                true
+            }
             None => {
                 if let Some(silent) = self.awaited(view, now) {
                     log::warn!("Node {} did not report its data: serving the local dataset.", view.nodes[silent]);
@@ -110,6 +114,13 @@ impl Comparison {
 
     fn may_be_electing(&self, view: &View, now: Now) -> bool {
         self.requested.is_some_and(|at| now.since(at) <= view.options().manual_failover_timeout_ms)
+    }
+
+    /// Returns the member of a strict shard that was asked to take over, if it has gone silent since.
+    fn lost_successor(&self, view: &View) -> Option<NodeIx> {
+        let (id, _) = self.chosen.filter(|_| view.is_in_strict_shard())?;
+        let member = members(view).find(|member| view.nodes[*member].id == id)?;
+        (!view.nodes[member].is_foreign() && !has_reported(view, member)).then_some(member)
     }
 
     fn hand_over(&mut self, view: &mut View, bus: &mut Bus, successor: NodeIx, limit_ms: u64, now: Now) {

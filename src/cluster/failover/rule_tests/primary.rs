@@ -71,7 +71,9 @@ fn a_member_that_is_ahead_has_a_limited_time_to_take_over() {
         (Some(11), ">3:offset=0"),
         (Some(0), "@limit=0, 3:foreign @files=snapshot saved"),
         (Some(21), "12:unlinked"),
-        (None, "strict, 12:unlinked strict"),
+        (Some(11), ">3:unlinked >3:failed, strict 4:failed >3:offset=0, strict 4:failed >3:no_failover"),
+        (Some(1), "3:foreign strict 4:failed >3:unlinked >3:failed @limit=500"),
+        (None, "strict, 12:unlinked strict, strict >3:unlinked >3:failed"),
     ];
     check("@limit=5000 3:stream 3:offset=9", &rows, startup_ticks);
 }
