@@ -64,15 +64,33 @@ pub(super) fn pack(values: &[u8; REGISTERS], registers: &mut [u8], width: Width)
     )
 }
 
-/// Counts the registers with each value. Neighbours are often equal, so they increment separate tables and do not wait for each other.
-pub(super) fn histogram(values: &[u8; REGISTERS]) -> [u32; 64] {
-    let mut tables = [[0_u16; 64]; 8];
-    for row in values.as_chunks::<8>().0 {
-        for (table, value) in tables.iter_mut().zip(row) {
-            table[usize::from(value & 63)] += 1;
-        }
-    }
-    std::array::from_fn(|value| tables.iter().map(|table| u32::from(table[value])).sum())
+/// Counts the registers with each value. Only about twenty values occur, so a vectorized pass for each is faster than one scalar pass.
+pub(super) fn histogram(values: &[u8; REGISTERS], width: Width) -> [u32; 64] {
+    const LANES: usize = 128;
+    const _: () = assert!(REGISTERS / LANES <= u8::MAX as usize);
+    width.run(
+        #[inline(always)]
+        || {
+            let (mut least, mut greatest) = (u8::MAX, 0);
+            for value in values {
+                least = least.min(*value);
+                greatest = greatest.max(*value);
+            }
+            let mut counts = [0; 64];
+            for wanted in least..=greatest {
+                let mut lanes = [0_u8; LANES];
+                for row in values.as_chunks::<LANES>().0 {
+                    for lane in 0..LANES {
+                        lanes[lane] = lanes[lane].wrapping_add(u8::from(row[lane] == wanted));
+                    }
+                }
+                for count in lanes {
+                    counts[usize::from(wanted & 63)] += u32::from(count);
+                }
+            }
+            counts
+        },
+    )
 }
 
 #[cfg(test)]
@@ -93,7 +111,7 @@ mod tests {
                 merge_into(&mut merged, &registers, width);
                 prop_assert!(merged.into_iter().eq(pairs.iter().map(|(one, other)| *one.max(other))));
                 let counts = std::array::from_fn(|wanted| values.iter().filter(|it| usize::from(**it) == wanted).count() as u32);
-                prop_assert_eq!(histogram(&values), counts);
+                prop_assert_eq!(histogram(&values, width), counts);
             }
         }
     }

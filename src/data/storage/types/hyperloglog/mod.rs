@@ -191,7 +191,7 @@ pub fn set_dense(bytes: &mut Vec<u8>, values: &[u8; REGISTERS]) {
 
 /// Estimates the cardinality from unpacked, one-byte registers.
 pub fn count_registers(registers: &[u8; REGISTERS]) -> u64 {
-    estimate(&dense::histogram(registers))
+    estimate(&dense::histogram(registers, Width::BEST))
 }
 
 /// Returns an element's register index, and the length of its run of zeroes plus one.
