@@ -53,7 +53,7 @@ pub type Choice = Key<'c'>;
 pub type Words = Key<'w'>;
 /// The key of a list of addresses.
 pub type Addresses = Key<'a'>;
-/// A key that can be read only as a [`Value`](super::value::Value).
+/// A key that can be read only as a [`Value`].
 pub type Untyped = Key<'u'>;
 
 impl<const TYPE: char> Key<TYPE> {
