@@ -81,14 +81,8 @@ fn was_isolated(ledger: &Ledger, write: &Write) -> bool {
     ledger.incidents.iter().any(|it| {
         (it.node, it.trouble) == (write.node, Trouble::Partitioned)
             && (it.start - IN_FLIGHT..it.start + limit).contains(&write.sent)
-            && ledger.takeovers.iter().any(|takeover| takeover.is_election && replaces(it, takeover))
+            && ledger.takeovers.iter().any(|takeover| takeover.is_election && covers(it, takeover))
     })
-}
-
-/// Returns whether a takeover stems from an election during a partition.
-fn replaces(partition: &Incident, takeover: &Takeover) -> bool {
-    let was_won = takeover.won_at.is_some_and(|time| (partition.start..partition.end).contains(&time));
-    covers(partition, takeover) || takeover.node != partition.node && was_won
 }
 
 /// Returns whether another node has taken over during an incident.

@@ -81,8 +81,6 @@ pub struct Write {
 pub struct Takeover {
     pub node: Node,
     pub time: u64,
-    /// When it last won an election. A winner that stops at once announces that only after its restart.
-    pub won_at: Option<u64>,
     /// If false, it has restarted as a primary.
     pub is_election: bool,
     pub role: claims::Role,
@@ -97,7 +95,6 @@ pub struct Ledger {
     pub moves_keys: bool,
     /// The nodes that have not led since they stopped.
     restarted: BTreeSet<Node>,
-    wins: [Option<u64>; MAX_NODES],
 }
 
 pub fn lock() -> MutexGuard<'static, Ledger> {
@@ -210,19 +207,9 @@ impl Ledger {
         }
     }
 
-    pub fn win(&mut self, node: Node) {
-        self.wins[node] = Some(kernel::now());
-    }
-
     pub fn take_over(&mut self, node: Node, is_election: bool) {
         trace!("=== node{node} leads");
-        self.takeovers.push(Takeover {
-            node,
-            time: kernel::now(),
-            won_at: self.wins[node],
-            is_election,
-            role: claims::role(node),
-        });
+        self.takeovers.push(Takeover { node, time: kernel::now(), is_election, role: claims::role(node) });
     }
 
     /// Records that a node has acknowledged a write.
