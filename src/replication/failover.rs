@@ -4,6 +4,8 @@
 //!    FORCE was given.
 //! 2. It becomes a replica of the target and sends `PSYNC .. FAILOVER`, which promotes the target.
 //! 3. If the target refuses, this node becomes the primary again.
+//!
+//! Writes are neither accepted nor rejected until the outcome is known.
 
 use super::primary::Replica;
 use super::{Action, Replication};

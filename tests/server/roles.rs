@@ -52,6 +52,26 @@ fn wait_ends_when_its_primary_becomes_a_replica() {
 }
 
 #[test]
+fn writes_wait_for_the_outcome_of_a_failover() {
+    for cores in ["1", "3"] {
+        let [primary, replica] = [(); 2].map(|()| Node::start(&["--data-cores", cores, "--pin-cores", "no"]));
+        replica.follow(&primary);
+        replica.freeze();
+        let [mut admin, mut early, mut late] = [(); 3].map(|()| primary.connect());
+        assert_eq!(admin.run("SET unacknowledged 1"), "+OK\r\n");
+        assert_eq!(admin.run(&format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 300 FORCE", replica.port())), "+OK\r\n");
+        early.begin("SET early 1");
+        eventually("the primary is demoted", || primary.info("master_failover_state") == "failover-in-progress");
+        late.begin("SET late 1");
+        assert!(!late.is_readable_within(Duration::from_millis(200)));
+        assert_eq!(admin.run("FAILOVER ABORT"), "+OK\r\n");
+        assert_eq!(early.reply(), "+OK\r\n");
+        assert_eq!(late.reply(), "+OK\r\n");
+        replica.signal("CONT");
+    }
+}
+
+#[test]
 fn wait_ends_when_its_cluster_primary_is_replaced() {
     let [primary, _second, _third, replica] = cluster(&[]);
     let mut waiting = primary.connect();
