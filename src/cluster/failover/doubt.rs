@@ -177,8 +177,11 @@ impl Absence {
 
     /// Keeps a returning primary from serving while a late claim could discard its writes.
     pub fn hold(&mut self, view: &mut View, now: Now) {
-        // A replica that reaches this node would announce a win at once.
-        let is_silent = |replica: NodeIx| view.nodes[replica].data_received.is_none_or(|at| now.since(at) > STALLED_MS);
+        // A replica that reaches this node would announce a win at once. The packets of a dead one may have waited out a partition.
+        let is_silent = |replica: NodeIx| {
+            let node = &view.nodes[replica];
+            node.dialing.refused.is_some() || node.data_received.is_none_or(|at| now.since(at) > STALLED_MS)
+        };
         let is_contested = self.doubt.is_some_and(|doubt| doubt.has_cause(view) && doubt.suspects(view).any(is_silent));
         let earlier = self.contested_since.filter(|_| view.state.down() != Some(DownReason::Minority));
         self.contested_since = is_contested.then(|| earlier.unwrap_or(now));

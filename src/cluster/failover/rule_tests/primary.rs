@@ -144,8 +144,10 @@ fn only_fresh_replies_to_a_late_question_in_a_new_epoch_allow_an_outbid() {
 
 #[test]
 fn a_returning_primary_waits_a_limited_time_for_a_replica_that_may_have_won() {
-    let rows =
-        [(true, "@after=2500, lapsed @after=2501"), (false, "@after=2501, -current, 34:detached, 34:heard=1000")];
+    let rows = [
+        (true, "@after=2500, lapsed @after=2501, 34:heard=1000 3:crashed"),
+        (false, "@after=2501, -current, 34:detached, 34:heard=1000"),
+    ];
     check("rejoining current=1", &rows, |view, bus, facts| {
         view.evaluate(NOW);
         let mut absence = Absence::default();
