@@ -126,7 +126,9 @@ class Probe:
         else:
             report |= await self._statistics() | await self._command_logs(case)
         if case is HUGE:
+            await self._track([])
             await self._writer.call("DEL", self._keys["$a"])
+            await self._drain()  # A replica might otherwise report the deletion during the next run.
         return {aspect: comparable(path, aspect, [_shorten(line) for line in lines]) for aspect, lines in report.items()}
 
     def _expand(self, text: str) -> Command:
