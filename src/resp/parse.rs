@@ -107,6 +107,15 @@ impl ParseState {
         }
     }
 
+    /// Returns the length of the incomplete command, once the length of its last argument is known.
+    #[doc(hidden)]
+    pub fn command_len(&self) -> Option<usize> {
+        match self.partial.as_deref()?.cursor {
+            Cursor { at, missing: 1, body: Some(len) } => Some(at + len + 2),
+            _ => None,
+        }
+    }
+
     /// Returns the span of the argument being received, if it is large.
     pub fn large_argument(&self) -> Option<Span> {
         match self.partial.as_deref()?.cursor {

@@ -38,6 +38,7 @@ impl CommandStats {
 
     /// Records `calls` executions of command `id` that took `nanoseconds` each. If `track` (`latency-tracking`) is set, also adds
     /// them to the latency histogram.
+    #[inline(always)]
     pub fn called(&mut self, id: u16, calls: u64, nanoseconds: u64, failed: bool, track: bool) {
         let row = self.row(id);
         row.calls += calls;

@@ -149,23 +149,12 @@ impl Plane {
 
     #[inline(always)]
     fn consume(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
-        let client = &mut self.clients[at];
-        if client.stall.is_some() || !client.input.is_empty() {
-            let rest = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));
-            client.input.extend_from_slice(rest);
-            if self.evicts_for_input(at) {
-                return;
-            }
-            if self.clients[at].stall.is_none() {
-                self.run_input(at, bump);
-            } else if self.scripts.stopped_for(self.clients[at].reference).is_some() {
-                self.debugger_input(at, bump);
-            } else {
-                self.limit_input(at);
-            }
-            return;
-        }
-        let mut state = std::mem::take(&mut client.parse);
+        let bytes = match self.clients[at].buffers_input() {
+            true => self.consume_buffered(at, bytes, bump),
+            false => Some(bytes),
+        };
+        let Some(bytes) = bytes else { return };
+        let mut state = std::mem::take(&mut self.clients[at].parse);
         if let Some(used) = self.run(at, bytes, &mut state, bump) {
             let client = &mut self.clients[at];
             client.parse = state;
@@ -173,6 +162,39 @@ impl Plane {
                 client.keep_input(&bytes[used..], std::mem::take(&mut self.input.needed));
                 self.limit_input(at);
             }
+        }
+    }
+
+    /// Handles the bytes that follow buffered input. If possible, it copies only those that complete the buffered command, and
+    /// returns the others to be parsed in place.
+    #[inline(never)]
+    fn consume_buffered<'b>(&mut self, at: ClientSlot, bytes: &'b [u8], bump: &Bump) -> Option<&'b [u8]> {
+        let client = &mut self.clients[at];
+        let reference = client.reference;
+        let bytes = client.long_argument.as_mut().map_or(bytes, |long| long.fill(bytes));
+        let missing = client.parse.command_len().map_or(usize::MAX, |len| len.saturating_sub(client.input.len()));
+        let (end, later) = bytes.split_at(missing.min(bytes.len()));
+        self.append_input(at, end, bump);
+        let client = self.clients.get(reference).filter(|client| !later.is_empty() && !client.session.closing)?;
+        if !client.buffers_input() {
+            return Some(later);
+        }
+        self.append_input(at, later, bump);
+        None
+    }
+
+    /// Buffers `bytes`, and executes the client's input unless it is stalled.
+    fn append_input(&mut self, at: ClientSlot, bytes: &[u8], bump: &Bump) {
+        self.clients[at].input.extend_from_slice(bytes);
+        if self.evicts_for_input(at) {
+            return;
+        }
+        if self.clients[at].stall.is_none() {
+            self.run_input(at, bump);
+        } else if self.scripts.stopped_for(self.clients[at].reference).is_some() {
+            self.debugger_input(at, bump);
+        } else {
+            self.limit_input(at);
         }
     }
 
@@ -276,7 +298,7 @@ impl Plane {
                 break Some(input.len());
             }
         };
-        self.input.batch = Some(batch);
+        self.input.batch.get_or_insert(batch);
         if result.is_some() {
             self.clients[at].reading.bytes = 0;
         }

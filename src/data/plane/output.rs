@@ -313,7 +313,7 @@ impl Out {
         self.bytes.shrink_to(KEEP);
         self.segments.clear();
         self.open = None;
-        self.attachments = Attachments::default();
+        self.attachments.clear();
         self.spills.clear();
         self.neutral.clear();
         self.spilled = 0;

@@ -226,6 +226,12 @@ impl Client {
         self.begin_long_argument(argument, received);
     }
 
+    /// Returns whether new input must be appended to `input`.
+    #[inline(always)]
+    pub(crate) fn buffers_input(&self) -> bool {
+        self.stall.is_some() || !self.input.is_empty()
+    }
+
     /// If `input` ends in an incomplete long argument, moves that argument to its own buffer.
     pub fn cut_out_long_argument(&mut self) {
         if let Some(argument) = self.find_long_argument() {

@@ -18,6 +18,14 @@ pub struct Attachments {
 }
 
 impl Attachments {
+    #[inline(always)]
+    pub(super) fn clear(&mut self) {
+        if self.chains.is_some() {
+            self.chains = None;
+        }
+        self.bytes = 0;
+    }
+
     /// Returns the size of a client's attachments.
     #[inline]
     pub fn bytes_of(&self, client: ClientRef) -> usize {
