@@ -5,10 +5,13 @@
 //! 2. It becomes a replica of the target and sends `PSYNC .. FAILOVER`, which promotes the target.
 //! 3. If the target refuses, this node becomes the primary again.
 //!
-//! Writes are neither accepted nor rejected until the outcome is known.
+//! Writes are neither accepted nor rejected until the outcome is known, or `OUTCOME_WAIT_MS` have passed.
 
 use super::primary::Replica;
 use super::{Action, Replication};
+
+/// How long writes wait for the target's answer. A target that is down or misconfigured never gives one.
+const OUTCOME_WAIT_MS: u64 = 3000;
 
 /// A failover in progress.
 pub(super) struct Failover {
@@ -17,8 +20,8 @@ pub(super) struct Failover {
     deadline: Option<u64>,
     /// Whether to promote the target at the deadline even if it has not caught up.
     force: bool,
-    /// Whether this node has started to become a replica of the target.
-    handing_over: bool,
+    /// When this node started to become a replica of the target.
+    demoted_at: Option<u64>,
 }
 
 impl Failover {
@@ -41,11 +44,11 @@ impl Failover {
                 return Err("FAILOVER target replica is not online.");
             }
         }
-        Ok(Failover { target, deadline, force, handing_over: false })
+        Ok(Failover { target, deadline, force, demoted_at: None })
     }
 
     fn state(&self) -> &'static str {
-        if self.handing_over { "failover-in-progress" } else { "waiting-for-sync" }
+        if self.demoted_at.is_some() { "failover-in-progress" } else { "waiting-for-sync" }
     }
 
     fn log_suffix(&self) -> String {
@@ -65,7 +68,7 @@ impl Failover {
         writes_paused: bool,
         now: u64,
     ) -> Result<Option<(String, u16)>, &'static str> {
-        if self.handing_over {
+        if self.demoted_at.is_some() {
             return Ok(None);
         }
         let timed_out = self.deadline.is_some_and(|deadline| now >= deadline);
@@ -82,7 +85,7 @@ impl Failover {
         let reason = if ready.is_some() { "is synced" } else { "time out exceeded" };
         log::info!("Failover target {host}:{port} {reason}, failing over.");
         self.target = Some((host, port));
-        self.handing_over = true;
+        self.demoted_at = Some(now);
         Ok(self.target.clone())
     }
 }
@@ -100,7 +103,13 @@ impl Replication {
 
     /// Returns whether this node has demoted itself, and the failover's target has not yet accepted the promotion.
     pub(super) fn is_handing_over(&self) -> bool {
-        self.failover.as_ref().is_some_and(|failover| failover.handing_over)
+        self.failover.as_ref().is_some_and(|failover| failover.demoted_at.is_some())
+    }
+
+    /// Returns whether this demoted node may be about to become the primary again.
+    pub(super) fn awaits_failover_outcome(&self) -> bool {
+        let demoted_at = self.failover.as_ref().and_then(|failover| failover.demoted_at);
+        demoted_at.is_some_and(|at| self.now.saturating_sub(at) < OUTCOME_WAIT_MS)
     }
 
     /// Starts a failover to `target`, or to any replica. `timeout` is in ms.
@@ -144,7 +153,7 @@ impl Replication {
         let Some(failover) = self.failover.take() else { return };
         let (name, state) = (failover.log_suffix(), failover.state());
         log::info!("Aborting failover{name} while in state: {state}, error: {reason}");
-        if failover.handing_over {
+        if failover.demoted_at.is_some() {
             self.actions.push(Action::Copy(None));
         }
         self.actions.push(Action::HoldWrites(false));

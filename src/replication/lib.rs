@@ -461,7 +461,7 @@ impl Replication {
             waits: PausedClients::Nobody,
         };
         let unconfirmed = if self.is_settled() { PausedClients::Nobody } else { self.node_state.waits };
-        let may_lead_soon = self.is_leaving() || self.is_handing_over();
+        let may_lead_soon = self.is_leaving() || self.awaits_failover_outcome();
         let promotion = if may_lead_soon { PausedClients::Writers } else { PausedClients::Nobody };
         let loading_grace = if self.is_in_loading_grace() { PausedClients::Everybody } else { PausedClients::Nobody };
         node_state.waits = node_state.opens_to(&self.node_state).max(unconfirmed).max(promotion).max(loading_grace);

@@ -72,6 +72,19 @@ fn writes_wait_for_the_outcome_of_a_failover() {
 }
 
 #[test]
+fn writes_are_rejected_if_the_target_of_a_failover_never_answers() {
+    let [primary, replica] = [(); 2].map(|()| Node::start(&[]));
+    replica.follow(&primary);
+    replica.freeze();
+    let mut client = primary.connect();
+    client.run_all(&format!("FAILOVER TO 127.0.0.1 {} TIMEOUT 1 FORCE", replica.port()));
+    assert!(client.run("SET a 1").starts_with(b"-READONLY"));
+    assert_eq!(client.run("REPLICAOF NO ONE"), "-ERR REPLICAOF not allowed while failing over.\r\n");
+    client.run_all("FAILOVER ABORT; SET a 1");
+    replica.signal("CONT");
+}
+
+#[test]
 fn wait_ends_when_its_cluster_primary_is_replaced() {
     let [primary, _second, _third, replica] = cluster(&[]);
     let mut waiting = primary.connect();

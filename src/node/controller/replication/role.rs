@@ -98,11 +98,11 @@ pub fn parse_replicaof(args: &[Vec<u8>], config: &Config, replication: &Replicat
     if config.flag(key!("cluster-enabled")) {
         return Err(Error::new("ERR REPLICAOF not allowed in cluster mode."));
     }
-    if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") {
-        return if replication.refuses_promotion() { Err(Error::new(STOPPING)) } else { Ok(Some(None)) };
-    }
     if replication.is_failing_over() {
         return Err(Error::new("ERR REPLICAOF not allowed while failing over."));
+    }
+    if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") {
+        return if replication.refuses_promotion() { Err(Error::new(STOPPING)) } else { Ok(Some(None)) };
     }
     let host = String::from_utf8_lossy(&args[1]).into_owned();
     let port = u16::try_from(parse_number::<i64>(&args[2])?).map_err(|_| Error::new("ERR Invalid master port"))?;
