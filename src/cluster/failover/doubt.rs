@@ -166,13 +166,14 @@ impl Absence {
         Absence { epoch: view.epochs().current(), ..Absence::default() }
     }
 
-    /// Like `new`, at startup. This node's last vote may have gone to its own replica, with an outcome that it never learned.
+    /// Like `new`, but resumes the doubt that nodes.conf records.
     pub fn at_startup(view: &View) -> Absence {
-        let last_vote = view.epochs().last_vote();
-        match last_vote > view.myself().config_epoch() {
-            true => Absence { epoch: last_vote - 1, ..Absence::default() },
-            false => Absence::new(view),
-        }
+        Absence { doubt: view.tenure.open_election().map(Doubt::since), ..Absence::new(view) }
+    }
+
+    /// Returns the current epoch from before the absence, while its outcome is open.
+    pub fn since(&self) -> Option<u64> {
+        self.doubt.map(|doubt| doubt.epoch)
     }
 
     /// Keeps a returning primary from serving while a late claim could discard its writes.
@@ -191,7 +192,6 @@ impl Absence {
 
     pub fn tick(&mut self, view: &mut View, bus: &mut Bus, may_outbid: bool, now: Now) {
         self.is_unheard = view.state.down() == Some(DownReason::Starting)
-            && view.is_voter(view.me())
             && self.doubt.unwrap_or(Doubt::since(self.epoch)).is_unheard(view);
         let is_back = view.state.may_bump_epoch(view.options(), now) && !self.is_unheard;
         if !view.is_voter(view.me()) || is_back && self.doubt.is_none_or(|doubt| !doubt.has_cause(view)) {

@@ -144,6 +144,11 @@ impl ManualFailover {
         self.pause().map(Pause::requester)
     }
 
+    /// Returns the current epoch from before this primary let a replica take over.
+    pub fn reported_in(&self) -> Option<u64> {
+        self.pause().and_then(Pause::reported_in)
+    }
+
     /// Returns whether this primary's manual failover has timed out but is not reset yet.
     pub fn is_overdue(&self, now: Now) -> bool {
         matches!(self.0, Some((Side::Primary(_), deadline)) if now.mono_ms > deadline)

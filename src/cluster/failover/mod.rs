@@ -118,6 +118,7 @@ impl Failover {
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         self.poll_announcement(view, bus, now);
         self.absence.hold(view, now);
+        view.record_open_election(self.absence.since().into_iter().chain(self.manual.reported_in()).min());
         self.poll_comparison(view, bus, now);
         self.fence.finish_unfencing(view, now);
     }
@@ -282,6 +283,11 @@ impl Failover {
     /// request could not be sent while there was no link.
     pub fn request_pause(&self, view: &mut View, bus: &mut Bus, node: NodeIx) {
         if self.manual.awaits_pause() && view.myself().replicaof() == Some(node) {
+            if view.nodes[node].is_foreign() {
+                // It ignores the request until it knows that this node is its replica, and a demotion is not announced to it.
+                let id = view.nodes[node].id;
+                bus.gossip_with(view, GossipKind::Pong, |peer| peer.id == id);
+            }
             bus.send_to(view, node, Body::ManualFailoverStart);
         }
     }

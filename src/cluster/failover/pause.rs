@@ -39,6 +39,10 @@ impl Pause {
         self.requester
     }
 
+    pub fn reported_in(&self) -> Option<u64> {
+        self.reported_in
+    }
+
     /// Reports the paused offset, unless the requester's offset counts another history. An earlier release would mistake a higher
     /// one for having caught up.
     pub fn report(&mut self, view: &mut View, bus: &mut Bus, now: Now) {

@@ -43,7 +43,9 @@ fn a_tenure_is_read_in_any_letter_case_and_written_back() {
     for text in [sample, &sample.replace("tenure 7.2,stale", "TENURE 7.2,Stale").replace('\n', "\r\n")] {
         assert_eq!(load(text).unwrap().nodes_conf().lines().last(), sample.lines().last());
     }
-    for (good, bad) in [("7.2", "7"), ("stale", "fresh"), (",bbb", ",")] {
+    let with_election = sample.replace("stale", "stale,?6");
+    assert_eq!(load(&with_election).unwrap().nodes_conf().lines().last(), with_election.lines().last());
+    for (good, bad) in [("7.2", "7"), ("stale", "fresh"), (",bbb", ","), ("stale", "stale,?")] {
         assert!(load(&sample.replace(good, bad)).err().unwrap().to_string().contains("line 3"));
     }
 }
@@ -205,6 +207,23 @@ fn a_primary_that_restarts_during_its_manual_failover_outbids_a_silent_winner() 
     restart(network, 0, Loaded::Log(None));
     network.run_until(3000, |network| !network.members[0].cluster.is_down());
     assert!(cluster(network, 0).own_claim().0 > cluster(network, 3).own_claim().0);
+}
+
+#[test]
+fn a_vote_for_another_shard_does_not_make_a_restarted_primary_outbid_a_takeover() {
+    let network = &mut three_shards(Options::default());
+    network.reply_to(4, "CLUSTER FAILOVER FORCE");
+    network.run(3000);
+    assert!(is_primary(network, 4) && cluster(network, 0).view.epochs().last_vote() > 0);
+    let epoch = cluster(network, 0).own_claim().0;
+    network.set(0, Machine::Dead);
+    network.set(3, Machine::Isolated);
+    network.reply_to(3, "CLUSTER FAILOVER TAKEOVER");
+    restart(network, 0, Loaded::Log(None));
+    network.run(6000);
+    assert_eq!(cluster(network, 0).own_claim().0, epoch);
+    network.set(3, Machine::Up);
+    network.run_until(20_000, |network| all_agree(network, 3));
 }
 
 #[test]

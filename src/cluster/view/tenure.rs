@@ -35,6 +35,8 @@ impl Files {
 pub struct Tenure {
     term: Term,
     files: Files,
+    /// The current epoch before an election that one of this primary's replicas may have won.
+    open_election: Option<u64>,
     /// The shard's former primaries that have not returned since they were replaced.
     predecessors: Vec<NodeId>,
 }
@@ -45,15 +47,17 @@ impl Tenure {
         Tenure { term: Term::elected(config_epoch), ..Tenure::default() }
     }
 
-    /// Parses `TERM,FILES[,PREDECESSOR...]`.
+    /// Parses `TERM,FILES[,?EPOCH][,PREDECESSOR...]`.
     pub fn parse(text: &str) -> Option<Tenure> {
-        let mut fields = text.split(',');
+        let mut fields = text.split(',').peekable();
         let term = fields.next().and_then(Term::parse)?;
         let name = fields.next().unwrap_or_default();
         let files =
             [Files::Stale, Files::Log, Files::Saved].into_iter().find(|it| it.name().eq_ignore_ascii_case(name));
+        let open_election = fields.next_if(|field| field.starts_with('?')).map(|field| field[1..].parse());
+        let open_election = open_election.transpose().ok()?;
         let predecessors = fields.map(|id| NodeId::parse(id.as_bytes()));
-        Some(Tenure { term, files: files?, predecessors: predecessors.collect::<Option<_>>()? })
+        Some(Tenure { term, files: files?, open_election, predecessors: predecessors.collect::<Option<_>>()? })
     }
 
     /// Returns the last history that this node began.
@@ -65,6 +69,10 @@ impl Tenure {
         self.files
     }
 
+    pub fn open_election(&self) -> Option<u64> {
+        self.open_election
+    }
+
     pub fn predecessors(&self) -> &[NodeId] {
         &self.predecessors
     }
@@ -73,10 +81,11 @@ impl Tenure {
 impl View {
     /// Returns the variable for nodes.conf, if this is a primary whose data other nodes may have.
     pub fn tenure_variable(&self) -> Option<String> {
-        let Tenure { term, files, predecessors } = &self.tenure;
+        let Tenure { term, files, open_election, predecessors } = &self.tenure;
         let is_shared = !predecessors.is_empty() || self.nodes.replicas_of(self.me()).next().is_some();
-        let predecessors = String::from_iter(predecessors.iter().map(|id| format!(",{id}")));
-        (self.myself().is_primary() && is_shared).then(|| format!(" {TENURE} {term},{}{predecessors}", files.name()))
+        let election = open_election.iter().map(|epoch| format!(",?{epoch}"));
+        let rest = String::from_iter(election.chain(predecessors.iter().map(|id| format!(",{id}"))));
+        (self.myself().is_primary() && is_shared).then(|| format!(" {TENURE} {term},{}{rest}", files.name()))
     }
 
     /// Records this replica's promotion. Must be called after its epoch is raised, and before its role changes.
@@ -103,6 +112,12 @@ impl View {
         if std::mem::replace(&mut self.tenure.files, files) != files {
             self.pending.save |= self.tenure_variable().is_some();
         }
+    }
+
+    /// Records the current epoch from before this primary could have been replaced, if there has been an election since.
+    pub fn record_open_election(&mut self, since: Option<u64>) {
+        let open_election = since.filter(|epoch| *epoch < self.epochs().current());
+        self.pending.write_later |= std::mem::replace(&mut self.tenure.open_election, open_election) != open_election;
     }
 
     /// Forgets a predecessor once its header, which has been applied, shows that it has another role.

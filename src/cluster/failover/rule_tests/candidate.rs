@@ -204,6 +204,14 @@ fn the_primary_is_asked_to_pause_until_it_has_paused() {
 }
 
 #[test]
+fn a_foreign_primary_learns_the_role_of_its_replica_before_a_manual_failover() {
+    check("me=3 @coordinated", &[("", ""), ("0", "0:foreign")], |view, bus, facts| {
+        failover_of(view, facts).request_pause(view, bus, NodeIx(0));
+        sent(view, MessageKind::Pong)
+    });
+}
+
+#[test]
 fn an_invitation_does_not_restart_a_failover_that_can_succeed() {
     let rows = [("0", "@coordinated"), ("", "forced, @invited")];
     check("me=3", &rows, |view, bus, facts| {

@@ -187,6 +187,7 @@ fn set_node(view: &mut View, ix: NodeIx, name: &str, value: u64) {
             node.dialing.failures = 3;
         }
         "dialed" => node.dialing.last = Some(after(value)),
+        "dialing" => node.dialing.attempt = Some((LinkId(99), NOW)),
         "demoted" => node.demoted_in = value,
         "disjoint" => node.disjoint_in = Some(value),
         "epoch" => _ = node.learn_epoch(value),

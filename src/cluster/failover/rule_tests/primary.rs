@@ -117,7 +117,10 @@ fn answer(view: &mut View, bus: &Bus) {
 
 #[test]
 fn a_primary_outbids_an_unannounced_winner_once_it_is_back() {
-    let rows = [(3, ""), (0, "@after=4999, -rejoining, 0:empty, @blocked, 3:answered, 3:answered >3:candidate")];
+    let rows = [
+        (3, "4:primary 4:owns=5"),
+        (0, "@after=4999, -rejoining, 0:empty, @blocked, 3:answered, 3:answered >3:candidate"),
+    ];
     check("rejoining 124:answered 12:inbound 3:silent=1001 @after=5000", &rows, |view, bus, facts| {
         let mut absence = Absence::new(view);
         view.raise_current_epoch(1);
@@ -127,6 +130,38 @@ fn a_primary_outbids_an_unannounced_winner_once_it_is_back() {
         answer(view, bus);
         absence.tick(view, bus, !facts.has("@blocked"), facts.now());
         view.myself().config_epoch()
+    });
+}
+
+#[test]
+fn a_lease_lets_a_rejoining_primary_outbid_early_if_all_voters_have_answered() {
+    let rows = [(3, ""), (0, "-@leased, -2:inbound")];
+    check("rejoining 124:answered 1:inbound 2:inbound 3:silent=1001 @leased", &rows, |view, bus, facts| {
+        let mut absence = Absence::new(view);
+        view.raise_current_epoch(1);
+        absence.tick(view, bus, true, NOW);
+        if facts.has("@leased") {
+            view.state.lease_granted(after(1).mono_ms);
+        }
+        for _ in 0..2 {
+            answer(view, bus);
+            absence.tick(view, bus, true, after(1001));
+        }
+        view.myself().config_epoch()
+    });
+}
+
+#[test]
+fn only_a_primary_that_may_be_outbid_pauses_after_its_election() {
+    check("me=3", &[(true, ""), (false, "0:foreign")], |view, bus, _| {
+        let mut failover = Failover::default();
+        view.own.force_ack = true;
+        failover.election.schedule(view, NodeIx(0), 0, 0, NOW);
+        assert!(failover.election.poll(view, NodeIx(0), NOW).is_ok());
+        view.set_primary(NodeIx(3));
+        view.slots.assign(slot(0), NodeIx(3));
+        failover.announce(view, bus, NodeIx(0), NOW);
+        view.own.is_announcing
     });
 }
 
@@ -193,6 +228,7 @@ fn a_winner_accepts_writes_once_it_cannot_be_outbid() {
         ("paused", "3:answered, @later=33000, 1:answered current=2 @after=1001 @later=4001, 4:crashed"),
         ("serves", "1:answered, 1:answered @after=1001, 1:answered current=2 @after=1000, 0:empty, 4:follows=0"),
         ("serves", "1:answered current=2 @after=1001 4:crashed 4:dialed=1"),
+        ("paused", "1:answered current=2 @after=1001 4:crashed 4:dialed=1 4:dialing"),
         ("paused", "1:answered current=2 @after=1001 4:dialed=1, 1:answered current=2 @after=1001 4:crashed 4:dialed"),
         ("rejects", "1:answered current=2 @after=1001 @later=4002, @later=33001, lapsed"),
     ];
