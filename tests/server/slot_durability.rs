@@ -173,6 +173,35 @@ fn migrate_keeps_keys_that_the_replica_of_the_target_lacks() {
     assert_eq!(count(&replica), KEYS);
 }
 
+#[test]
+fn writers_get_ask_only_once_the_replica_of_the_source_has_the_deletion() {
+    let [source, target, replica] = cluster([coreslot(), coreslot(), coreslot()]);
+    attach(&replica, &source, &target);
+    source.connect().run_all("CONFIG SET ack-timeout 200");
+    // Two consecutive connections are on different cores.
+    let mut clients = [(); 2].map(|()| source.connect());
+    let mut transactions = [(); 2].map(|()| source.connect());
+    transactions.iter_mut().for_each(|client| client.run_all("MULTI; SET {b}1 new"));
+    open(&source, &target);
+    replica.freeze();
+    assert_eq!(migrate(&source, &target, 0..KEYS / 2), "+OK\r\n");
+    let is_refused = |reply: Raw| reply.starts_with(b"-TRYAGAIN") && reply.contains("0 of 1 replicas");
+    for client in &mut clients {
+        ["SET {b}9 kept", "SET {b}0 new", "EVAL return 1 {b}0", "GET {b}0"].into_iter().for_each(|it| client.begin(it));
+        assert_eq!(client.reply(), "+OK\r\n");
+        assert!(is_refused(client.reply()) && is_refused(client.reply()));
+        assert!(client.reply().starts_with(b"-ASK"));
+        client.run_all("MULTI");
+        assert!(is_refused(client.run("GET {b}0")));
+        client.run_all("DISCARD");
+    }
+    assert!(transactions.iter_mut().all(|client| is_refused(client.run("EXEC"))));
+    source.connect().run_all("CONFIG SET ack-timeout 20000");
+    replica.signal("CONT");
+    assert!(clients.iter_mut().all(|client| client.run("SET {b}0 new").starts_with(b"-ASK")));
+    assert_eq!(count(&replica), KEYS / 2);
+}
+
 fn with_aof(policy: &str) -> Node {
     Node::start(&args(&format!(
         "--data-cores 2 --pin-cores no --ack-timeout 20000 --appendonly yes --appendfsync {policy}"

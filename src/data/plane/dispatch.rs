@@ -78,6 +78,9 @@ impl Plane {
         {
             return self.keyed::<true>(at, request, command);
         }
+        if self.may_ask_writer(at, request) {
+            return self.dispatch_migrating(at, request);
+        }
         self.dispatch_other(at, request)
     }
 
@@ -97,7 +100,7 @@ impl Plane {
 
     /// Dispatches a command that missed the fast path, skipping checks where possible.
     #[inline(never)]
-    fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+    pub(crate) fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let is_plain = |command: &&Command| {
             command.spec.arity_fits(request.args.len()) && !command.spec.is(flag::PROTECTED | flag::NO_MULTI)
         };

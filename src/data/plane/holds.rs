@@ -49,7 +49,7 @@ pub enum Reason {
     BusyScript,
     /// A blocked command has keys both on this core and on other cores.
     MultiCoreWaiter,
-    /// `ack-policy` or `read-policy` delays replies.
+    /// `ack-policy`, `read-policy` or an open slot delays replies.
     Confirmation,
 }
 

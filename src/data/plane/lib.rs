@@ -353,7 +353,8 @@ impl Plane {
     /// Makes commands leave the fast path while their replies may need confirmation.
     fn update_confirmation_check(&mut self) {
         let has_policy = self.settings.ack_policy.is_strict() || self.settings.reads_need_lease;
-        self.holds.set_check(Reason::Confirmation, has_policy || !self.topology.importing.is_empty());
+        let has_open_slots = !self.topology.importing.is_empty() || !self.topology.migrating.is_empty();
+        self.holds.set_check(Reason::Confirmation, has_policy || has_open_slots);
     }
 
     /// Passes new settings or a new node state on to the subsystems.

@@ -2,15 +2,20 @@
 //!
 //! [`Routes`](coreslot_command::route::Routes) decides from the topology alone. Checks that depend on which keys exist run
 //! here, on the core that holds the keys, just before execution.
+//!
+//! **Invariant:** a writer gets ASK only once the deletions of MIGRATE have reached the AOF and the connected replicas. After a
+//! failover or a restart, the source would otherwise serve its outdated copy again, and hide the writes on the target. The fault
+//! sweep's `move-keys` scenario checks this.
 
 use crate::Plane;
+use crate::client::session::ReplyMode;
 use crate::message::ThreadId;
 use crate::request::{Command, Flow, Request, Run, StallReason, borrowed, owned};
 use crate::shard::{Shard, check_other_database};
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientSlot, CoreId, Db};
 use coreslot_command::route::{SlotAccess, SlotService};
-use coreslot_command::spec::Keys;
+use coreslot_command::spec::{Keys, flag};
 use coreslot_resp::Error;
 use coreslot_script::registration::Flags;
 use coreslot_slot::Slot;
@@ -24,6 +29,39 @@ impl Plane {
         let flags = self.scripts.runtime.declared_flags(args, command);
         let writes = |flags: Flags| !flags.any(Flags::NO_WRITES);
         SlotAccess { write: flags.is_some_and(writes), ..self.clients[at].session.slot_access_for(command) }
+    }
+
+    /// Returns whether a command may get ASK from this primary, and then write on the target.
+    #[inline(always)]
+    pub(crate) fn may_ask_writer(&self, at: ClientSlot, request: &Request<'_>) -> bool {
+        if self.topology.migrating.is_empty() {
+            return false;
+        }
+        let Some(command) = request.command else { return false };
+        let session = &self.clients[at].session;
+        let is_migrating = match request.key {
+            Some(key) => self.topology.migrating_to(key.slot).is_some(),
+            None => command.spec.full_name() == "exec",
+        };
+        let gets_reply = session.reply_mode == ReplyMode::On && !session.ends.is_proxied && !self.transacting(at);
+        let may_write = session.multi.is_some() || !command.spec.is(flag::READONLY);
+        is_migrating && may_write && gets_reply && self.replication.log.on && !self.role.state().replica
+    }
+
+    /// Dispatches a command for which `may_ask_writer` holds, and withholds its reply if that is ASK.
+    #[cold]
+    pub(crate) fn dispatch_migrating(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+        let client = &mut self.clients[at];
+        if !client.queue.is_empty() {
+            return Flow::Retry(StallReason::Drain);
+        }
+        let policy = self.role.confirmation_policy(&client.session).unwrap_or_default();
+        self.replication.confirmations.guard_ask(client, &self.output.replies, policy);
+        let flow = self.dispatch_other(at, request);
+        if matches!(flow, Flow::Retry(_)) {
+            crate::replication::confirmations::unguard(&mut self.clients[at]);
+        }
+        flow
     }
 
     /// Checks that this node serves the slot of a command's keys to client `at`.

@@ -17,12 +17,36 @@ pub struct Guard {
     pub is_write: bool,
 }
 
+/// A reply that may need confirmation.
+#[derive(Clone, Copy)]
+struct Mark {
+    /// Its offset in its group.
+    at: usize,
+    guard: Guard,
+    /// Whether it needs confirmation only if it is ASK. Otherwise, it does unless it is an error.
+    is_for_ask: bool,
+}
+
+impl Mark {
+    fn applies_to(self, reply: &[u8]) -> bool {
+        if self.is_for_ask { reply.starts_with(b"-ASK ") } else { reply.first().is_some_and(|kind| *kind != b'-') }
+    }
+
+    fn error(self, shortfall: Shortfall) -> Error {
+        let what = match (self.is_for_ask, self.guard.is_write) {
+            (true, _) => "TRYAGAIN The key may have moved, but that",
+            (false, true) => "UNCONFIRMED The write was made here but",
+            (false, false) => "UNCONFIRMED The value was read here but",
+        };
+        Error::new(format!("{what} is not confirmed: {shortfall}"))
+    }
+}
+
 /// Replies that are released together.
 #[derive(Default)]
 struct ReplyGroup {
     bytes: Chain,
-    /// The replies that need confirmation: the offset of each in `bytes`, and its guard.
-    guards: Vec<(usize, Guard)>,
+    guards: Vec<Mark>,
     /// The ID of the pending confirmation request, or `None` if this group waits only for earlier groups.
     ticket: Option<u64>,
     /// The fence that it waits for (`push/fence.rs`).
@@ -74,7 +98,13 @@ impl Withheld {
     pub fn guard(&mut self, preceding_bytes: usize, guard: Guard) {
         const TYPICAL_PIPELINE_DEPTH: usize = 16;
         self.open.guards.reserve(if self.open.guards.is_empty() { TYPICAL_PIPELINE_DEPTH } else { 0 });
-        self.open.guards.push((self.open.bytes.len() + preceding_bytes, guard));
+        self.open.guards.push(Mark { at: self.open.bytes.len() + preceding_bytes, guard, is_for_ask: false });
+    }
+
+    /// Like `guard`, but only if the reply is ASK.
+    pub(crate) fn guard_ask(&mut self, preceding_bytes: usize, policy: AckPolicy) {
+        let guard = Guard { policy, is_write: true };
+        self.open.guards.push(Mark { at: self.open.bytes.len() + preceding_bytes, guard, is_for_ask: true });
     }
 
     /// Removes the last guard.
@@ -112,29 +142,36 @@ impl Withheld {
         self.open.bytes.append(chain);
     }
 
-    /// Closes the current group of replies, which must not end in a partial reply. If any of them needs confirmation, calls
-    /// `request_confirmation` with their combined policy to get a ticket (a request ID). Error replies need no confirmation.
+    /// Closes the current group of replies.
+    #[deprecated(note = "`Confirmations::end_turn` seals the replies")]
     pub fn seal(&mut self, request_confirmation: impl FnOnce(AckPolicy) -> u64) {
+        self.seal_group(|policy, _| request_confirmation(policy));
+    }
+
+    /// Closes the current group of replies, which must not end in a partial reply. If any of them needs confirmation, calls
+    /// `request_confirmation` with their combined policy, and whether one is ASK, to get a ticket (a request ID).
+    pub(crate) fn seal_group(&mut self, request_confirmation: impl FnOnce(AckPolicy, bool) -> u64) {
         if self.open.bytes.is_empty() && self.open.gaps.is_empty() {
             return;
         }
         let ReplyGroup { bytes, mut guards, fence, gaps, .. } = std::mem::take(&mut self.open);
         let mut read = bytes.reader();
         let mut reached = 0;
-        guards.retain_mut(|(at, guard)| {
-            *at = reached.max(*at);
-            while let message @ [b'>', ..] = read(*at) {
-                *at += first_length(message);
+        guards.retain_mut(|mark| {
+            mark.at = reached.max(mark.at);
+            while let message @ [b'>', ..] = read(mark.at) {
+                mark.at += first_length(message);
             }
-            reached = *at;
-            if *at >= bytes.len() {
+            reached = mark.at;
+            if mark.at >= bytes.len() {
                 // The guarded command is still in flight, so keep the guard for the next group.
-                self.guard(0, *guard);
+                self.open.guards.push(Mark { at: 0, ..*mark });
             }
-            read(*at).first().is_some_and(|kind| *kind != b'-')
+            mark.applies_to(read(mark.at))
         });
         drop(read);
-        let ticket = guards.iter().map(|(_, guard)| guard.policy).reduce(AckPolicy::and).map(request_confirmation);
+        let policy = guards.iter().map(|mark| mark.guard.policy).reduce(AckPolicy::and);
+        let ticket = policy.map(|policy| request_confirmation(policy, guards.iter().any(|mark| mark.is_for_ask)));
         self.sealed_bytes += bytes.len();
         self.sealed.push_back(ReplyGroup { bytes, guards, ticket, fence, gaps });
     }
@@ -154,14 +191,13 @@ impl Withheld {
         let mut replaced = Vec::new();
         let mut reply = Reply::new(&mut replaced, Proto::Resp2);
         let mut gaps = group.gaps.iter_mut().peekable();
-        for (at, guard) in &group.guards {
+        for mark @ Mark { at, .. } in &group.guards {
             let Some(before) = original.get(next..*at) else { continue };
-            let what = if guard.is_write { "The write was made here" } else { "The value was read here" };
             while let Some(gap) = gaps.next_if(|gap| **gap <= *at) {
                 *gap = reply.position() + gap.saturating_sub(next);
             }
             reply.raw(before);
-            reply.error(&Error::new(format!("UNCONFIRMED {what} but is not confirmed: {shortfall}")));
+            reply.error(&mark.error(shortfall));
             next = at + first_length(&original[*at..]);
         }
         gaps.for_each(|gap| *gap = reply.position() + gap.saturating_sub(next));

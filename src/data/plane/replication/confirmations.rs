@@ -59,6 +59,14 @@ impl Confirmations {
         }
     }
 
+    /// Withholds the client's next reply if it is ASK. The client must have no pending replies.
+    pub(crate) fn guard_ask(&mut self, client: &mut Client, out: &Out, policy: AckPolicy) {
+        debug_assert!(client.queue.is_empty());
+        self.is_used = true;
+        let preceding_bytes = out.bytes_of(client);
+        client.withheld.get_or_insert_default().guard_ask(preceding_bytes, policy);
+    }
+
     /// Withholds the client's replies of this turn until a fence has completed.
     pub(crate) fn fence(&mut self, client: &mut Client, fence: u64) {
         client.withheld.get_or_insert_default().fence(fence);
@@ -128,10 +136,11 @@ impl Confirmations {
         for reference in due {
             let Some(client) = clients.get_mut(reference) else { continue };
             let Some(mut withheld) = client.withheld.take() else { continue };
-            let kind = if client.hops.flags.moves_keys { FOR_SLOTS } else { 0 };
+            let kind = |has_ask: bool| if has_ask || client.hops.flags.moves_keys { FOR_SLOTS } else { 0 };
             match client.is_in_exec() {
                 true => self.due.push(reference),
-                false => withheld.seal(|policy| self.ticket_for(reference, policy, kind, earlier, now_ns)),
+                false => withheld
+                    .seal_group(|policy, has_ask| self.ticket_for(reference, policy, kind(has_ask), earlier, now_ns)),
             }
             withheld.pass_fence(self.passed);
             while let Some(replies) = withheld.release_chain() {
@@ -195,7 +204,7 @@ impl Confirmations {
     }
 
     /// Returns this turn's ticket for a policy. The first `earlier` unsent requests are from previous turns.
-    /// `kind` is the ticket's `FOR_SLOTS` bit, which marks replies to RESTORE-ASKING.
+    /// `kind` is the ticket's `FOR_SLOTS` bit, which marks ASK and the replies to RESTORE-ASKING.
     fn ticket_for(&mut self, client: ClientRef, policy: AckPolicy, kind: u64, earlier: usize, now_ns: u64) -> u64 {
         let known = self.unsent[earlier..]
             .iter()

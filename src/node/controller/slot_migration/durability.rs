@@ -3,7 +3,7 @@
 //! Invariant: the target asks for the slots of an atomic migration, or replies to MIGRATE's RESTORE-ASKING, only after a
 //! *barrier*: its AOF and its replicas have everything imported so far. The keys may have been on the source's disk and replicas
 //! for a long time, so the risk that `appendfsync everysec` and asynchronous replication accept for new writes does not cover
-//! them.
+//! them. The source's ASK redirects wait for a barrier too, which covers its deletions.
 //!
 //! A barrier waits for the commit log, then for the local disk, and then for the replicas. Its number, with the `FOR_SLOTS` bit,
 //! is the ticket of these waits.
@@ -100,7 +100,12 @@ impl Controller {
     pub(crate) fn on_import_durable(&mut self, number: u64, outgoing: &mut Outgoing) {
         let Some(mut barrier) = self.migrations.barriers.remove(&number) else { return };
         let copies = self.count_copies(number, barrier.offset);
-        let verdict = if self.is_cluster_replica() { Err(Shortfall::Deposed) } else { copies.check() };
+        let verdict = match &self.cluster {
+            _ if self.is_cluster_replica() => Err(Shortfall::Deposed),
+            // After a suspension, a replica may have disconnected because it has taken over.
+            Some(driver) if barrier.replies.is_some() && driver.cluster.is_down() => Err(Shortfall::Lease),
+            _ => copies.check(),
+        };
         let Err(shortfall) = verdict else { return self.pass_barrier(number, barrier.replies, outgoing) };
         let (acks, disks) = self.replication.count_acks(barrier.offset, false);
         barrier.shortfall = shortfall;

@@ -32,12 +32,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 /// Errors with which a node rejects a command, without executing any of it.
-const REJECTIONS: [&str; 13] = [
+const REJECTIONS: [&str; 14] = [
     "MOVED ",
     "ASK ",
     "CLUSTERDOWN ",
     "TRYAGAIN Multiple keys",
     "TRYAGAIN Later commands",
+    "TRYAGAIN The key may have moved",
     "LOADING ",
     "READONLY ",
     "MASTERDOWN ",
