@@ -224,10 +224,11 @@ pub(super) fn set_tcp_options(fd: &OwnedFd, keepalive: u32) {
 /// Builds a `NewClient` with the connection's local and remote addresses.
 fn describe(fd: OwnedFd, ListenerKind { is_shared, tls, is_proxied }: ListenerKind) -> NewClient {
     let socket = socket2::SockRef::from(&fd);
-    let name = |address: io::Result<socket2::SockAddr>| address.ok().and_then(|address| address.as_socket());
-    let (peer, local_address) = (name(socket.peer_addr()), name(socket.local_addr()));
+    let own = socket.local_addr().ok();
+    let peer = socket.peer_addr().ok().and_then(|address| address.as_socket());
+    let local_address = own.as_ref().and_then(socket2::SockAddr::as_socket);
     let local = peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
-    let unix = socket.local_addr().ok().and_then(|address| Some(address.as_pathname()?.display().to_string()));
+    let unix = own.and_then(|address| Some(address.as_pathname()?.display().to_string()));
     let text = |address: Option<std::net::SocketAddr>| match address {
         Some(address) => std::net::SocketAddr::new(address.ip().to_canonical(), address.port()).to_string(),
         None => format!("{}:0", unix.as_deref().unwrap_or("?")),
