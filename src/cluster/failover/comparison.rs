@@ -169,7 +169,7 @@ impl Comparison {
         let has_successor = self.reports(view).any(|(_, member)| member.has_stream && self.own.was_followed_by(member));
         members(view).filter(|member| !has_reported(view, *member)).find(|member| {
             let node = &view.nodes[*member];
-            let may_have_confirmed = view.is_in_strict_shard() && !node.has_failed();
+            let may_have_confirmed = view.is_in_strict_shard() && !(node.has_failed() && has_successor);
             let brief_ms = if node.dialing.refused.is_some() { REFUSED_TIMEOUT_MS } else { COLLECT_TIMEOUT_MS };
             let may_be_ahead = node.replicaof() == Some(view.me()) || self.own.files_predate_role();
             self.may_be_stale && may_be_ahead && !has_successor

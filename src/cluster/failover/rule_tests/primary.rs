@@ -47,6 +47,7 @@ fn a_silent_member_is_awaited_as_long_as_it_may_matter() {
     let rows = [
         (Some(10), "-3:unlinked 3:loading, -3:unlinked 3:suspected, 4:term, 4:stream strict, 3:stream"),
         (Some(10), "-3:unlinked 1:predecessor, 1:predecessor 4:stream 4:term=0, @files=log strict"),
+        (Some(10), "@files=log strict 3:failed"),
         (Some(5), "4:stream, 4:eligible, 4:foreign, 4:stream strict 3:failed, @files=snapshot saved"),
         (Some(2), "4:stream 3:crashed"),
         (Some(0), "-3:unlinked, 3:no_failover, 0:empty"),
