@@ -20,10 +20,29 @@ use fixture::{Node, pong, wait_until};
 const CLIENT: Requester = Requester { core: ThreadId(0), id: QueryId(1) };
 const PROMOTE: &str = "CLUSTER FAILOVER TAKEOVER";
 
+/// Returns primary `a` after its startup delay.
+fn serving(directives: &str) -> Node {
+    let mut node = Node::new(b'a', directives);
+    *node.cluster() = running(b'a');
+    node
+}
+
+#[test]
+fn a_suspended_primary_confirms_no_restore() {
+    for (is_suspended, expected) in [(false, Some(Ok(()))), (true, None)] {
+        let mut node = serving("");
+        if is_suspended {
+            node.cluster().was_stopped(at(60_000));
+        }
+        node.restore();
+        assert_eq!(node.confirmation(), expected);
+    }
+}
+
 #[test]
 fn a_restore_waits_for_the_aof_only_if_that_is_fsynced() {
     for (policy, expected) in [("appendfsync no", Some(Ok(()))), ("appendfsync everysec", None)] {
-        let mut node = Node::new(b'a', policy);
+        let mut node = serving(policy);
         node.open_aof();
         node.restore();
         assert_eq!(node.confirmation(), expected, "{policy}");
@@ -43,7 +62,7 @@ fn a_demoted_target_confirms_no_restore() {
 
 #[test]
 fn a_restore_waits_for_the_lease_that_reads_need() {
-    let mut node = Node::new(b'a', "read-policy lease");
+    let mut node = serving("read-policy lease");
     node.restore();
     assert_eq!(node.confirmation(), None);
     assert_eq!(node.it.replication.log().take_requests().len(), 1);
