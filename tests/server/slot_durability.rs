@@ -194,6 +194,8 @@ fn writers_get_ask_only_once_the_replica_of_the_source_has_the_deletion() {
         client.run_all("MULTI");
         assert!(is_refused(client.run("GET {b}0")));
         client.run_all("DISCARD");
+        ["CLIENT REPLY SKIP", "PING"].into_iter().for_each(|it| client.begin(it));
+        assert!(is_refused(client.run("SET {b}0 new")));
     }
     assert!(transactions.iter_mut().all(|client| is_refused(client.run("EXEC"))));
     source.connect().run_all("CONFIG SET ack-timeout 20000");

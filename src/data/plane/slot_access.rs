@@ -43,8 +43,9 @@ impl Plane {
             Some(key) => self.topology.migrating_to(key.slot).is_some(),
             None => command.spec.full_name() == "exec",
         };
-        let gets_reply = session.reply_mode == ReplyMode::On && !session.ends.is_proxied && !self.transacting(at);
-        let may_write = session.multi.is_some() || !command.spec.is(flag::READONLY);
+        let gets_reply =
+            session.reply_mode.of_next() == ReplyMode::On && !session.ends.is_proxied && !self.transacting(at);
+        let may_write = session.multi.is_some() || !command.spec.is(flag::READONLY | flag::PUBSUB);
         is_migrating && may_write && gets_reply && self.replication.log.on && !self.role.state().replica
     }
 
