@@ -76,7 +76,8 @@ fn has(byte: u8, key: &[u8]) -> bool {
     let zeros = |word: u64| word.wrapping_sub(ONES) & !word & (ONES << 7);
     let found = |bytes: &[u8; 8]| zeros(u64::from_ne_bytes(*bytes) ^ (ONES * u64::from(byte)));
     let Some(first) = key.first_chunk() else { return key.contains(&byte) };
-    key.as_rchunks().1.iter().fold(found(first), |sum, bytes| sum | found(bytes)) != 0
+    // The early exit keeps the compiler from vectorizing the loop, whose setup would cost more than a typical key.
+    found(first) != 0 || key[1..].as_rchunks().1.iter().any(|bytes| found(bytes) != 0)
 }
 
 #[cfg(test)]
