@@ -18,11 +18,16 @@ pub fn mget(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if let [_, key] = args {
         get_one(exec, &exec.key(key));
     } else {
-        for batch in args[1..].chunks(BATCH) {
-            prefetch_keys(exec, batch.iter().copied()).iter().for_each(|key| get_one(exec, key));
-        }
+        get_many(exec, &args[1..]);
     }
     Ok(())
+}
+
+#[inline(never)]
+fn get_many(exec: &mut Exec<'_>, keys: &[&[u8]]) {
+    for batch in keys.chunks(BATCH) {
+        prefetch_keys(exec, batch.iter().copied()).iter().for_each(|key| get_one(exec, key));
+    }
 }
 
 #[inline(always)]

@@ -56,11 +56,8 @@ impl Gathers {
         let gather = &mut self.all[number as usize];
         (gather.combine, gather.steps, gather.missing, gather.nanoseconds) = (combine, steps, steps, Some(0));
         gather.spans.resize(steps, Span { start: 0, len: 0 });
-        for arg in args {
-            gather
-                .spans
-                .push(Span { start: gather.long_arguments.write(&mut gather.bytes, arg, source), len: arg.len() });
-        }
+        let Gather { spans, bytes, long_arguments, .. } = gather;
+        spans.extend(args.iter().map(|arg| Span { start: long_arguments.write(bytes, arg, source), len: arg.len() }));
         number
     }
 

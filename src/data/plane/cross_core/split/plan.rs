@@ -7,9 +7,11 @@ use crate::request::{Command, Flow, Outcome, Request, Run, StallReason};
 use bumpalo::Bump;
 use bumpalo::collections::Vec as BumpVec;
 use coreslot_base::ids::{ClientSlot, CoreId};
+use coreslot_base::limits::MAX_CORES;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::spec::{Combine, flag};
 use coreslot_mesh::shared_stats::{Counts, Verdict};
+use coreslot_resp::parse::Span;
 use coreslot_slot::Slot;
 
 /// Larger work takes shard locks, which need no copy of each step.
@@ -19,8 +21,10 @@ const MAX_SUFFIX_BYTES: usize = 1 << 20;
 /// The steps of a command or transaction that needs no shard locks.
 pub(crate) struct Plan<'a> {
     steps: BumpVec<'a, (CoreId, Step, &'a [&'a [u8]])>,
-    /// The bit set of their cores.
-    cores: u128,
+    /// The bit set of their cores. Shifting a `u128` would take several times as many instructions.
+    cores: [u64; 2],
+    /// The index of each core's first step.
+    firsts: BumpVec<'a, u32>,
     flags: u32,
     /// `None` for a transaction.
     combine: Option<Combine>,
@@ -73,11 +77,16 @@ impl<'a> Plan<'a> {
     }
 
     fn new(steps: usize, combine: Option<Combine>, bump: &'a Bump) -> Plan<'a> {
-        Plan { steps: BumpVec::with_capacity_in(steps, bump), cores: 0, flags: 0, combine }
+        let firsts = BumpVec::with_capacity_in(steps.min(MAX_CORES), bump);
+        Plan { steps: BumpVec::with_capacity_in(steps, bump), cores: [0; 2], firsts, flags: 0, combine }
+    }
+
+    fn cores(&self) -> u128 {
+        u128::from(self.cores[1]) << 64 | u128::from(self.cores[0])
     }
 
     fn is_whole(&self) -> bool {
-        self.cores.is_power_of_two()
+        self.firsts.len() == 1
     }
 
     /// Returns the core for a key of `command`. Fails if its slot is not simply served, or it may wake a multi-core waiter.
@@ -101,7 +110,12 @@ impl<'a> Plan<'a> {
             hash: hashed.hash,
         };
         self.steps.push((core, step, args));
-        (self.cores, self.flags) = (self.cores | 1 << core.0, self.flags | command.spec.flags());
+        self.flags |= command.spec.flags();
+        let word = &mut self.cores[core.index() / 64];
+        if *word >> (core.0 % 64) & 1 == 0 {
+            *word |= 1 << (core.0 % 64);
+            self.firsts.push(step.index);
+        }
         Some(core)
     }
 
@@ -118,9 +132,9 @@ impl<'a> Plan<'a> {
 
     fn suits_transaction(&self, plane: &Plane, at: ClientSlot) -> bool {
         let (client, owners) = (&plane.clients[at], plane.routes.owners());
-        let is_local = self.cores == 0 || self.cores == 1 << plane.core().0 && !client.has_hops();
+        let is_local = self.cores() == 0 || self.cores() == 1 << plane.core().0 && !client.has_hops();
         !is_local
-            && client.session.watches.iter().all(|watch| self.cores == 1 << owners.of(Slot::of_key(&watch.key)).0)
+            && client.session.watches.iter().all(|watch| self.cores() == 1 << owners.of(Slot::of_key(&watch.key)).0)
             && !client.session.ends.is_proxied
             && !plane.push.monitors.is_on()
             && self.is_allowed(plane, at)
@@ -140,7 +154,7 @@ impl<'a> Plan<'a> {
         if client.queue.len() >= Threshold::MaxOwedReplies.get() {
             return Flow::Retry(StallReason::Backlog);
         }
-        let Some(order) = plane.cross_core.round.add_parts(client, self.cores, total + 1) else {
+        let Some(order) = plane.cross_core.round.add_parts(client, self.cores(), total + 1) else {
             return Flow::Retry(StallReason::Drain);
         };
         RarePath::WriteSplit.reached_if(self.needs_verdict());
@@ -156,7 +170,7 @@ impl<'a> Plan<'a> {
         let is_limited = own_limit.unwrap_or(plane.overflow.limit()) < usize::MAX;
         let replied = (is_limited && returns_steps && !self.is_whole()).then(|| Counts::new(1));
         let (session, number) = (&mut client.session, client.hops.last);
-        let (verdict, mut lacking) = (self.needs_verdict().then(Verdict::default), self.cores);
+        let verdict = self.needs_verdict().then(Verdict::default);
         let mut slot_access = if is_transaction { session.exec_slot_access() } else { Default::default() };
         slot_access.no_touch = session.library().no_touch;
         let gather = if self.is_whole() {
@@ -164,51 +178,66 @@ impl<'a> Plan<'a> {
         } else {
             plane.splits.gathers.start(request.args, &plane.stores.arguments, self.combine, self.steps.len())
         };
+        for (core, step, _) in self.firsts.iter().map(|index| &self.steps[*index as usize]) {
+            let batch = plane.outbox.batch_for(*core, plane.access.version(), &plane.cross_core.gate);
+            let entry = HopCommand {
+                client: client.reference,
+                number,
+                order,
+                command: request.admitted().id(),
+                db: session.db,
+                argc: 0,
+                slot: step.slot,
+                hash: step.hash,
+                key: 0,
+                proto: session.proto,
+                tracks: session.tracks_reads(),
+                slot_access,
+            };
+            batch.push(entry, &[]);
+            batch.reply_limits.extend(own_limit.map(|limit| (entry.client, limit)));
+            let extras = (is_transaction && !session.watches.is_empty())
+                .then(|| Box::new(Extras { watches: std::mem::take(&mut session.watches), ..Extras::default() }));
+            let (next, flags, verdict) = (batch.steps.list.len() as u32, self.flags, verdict.clone());
+            batch.parts.push(Part {
+                steps: next..next,
+                total,
+                flags,
+                is_transaction,
+                returns_steps,
+                replied: replied.clone(),
+                verdict,
+                gather,
+                nanoseconds: 0,
+                extras,
+            });
+            batch.flags |= self.flags;
+            if !self.is_whole() && !std::mem::replace(&mut batch.shares_time, true) {
+                plane.splits.clock.announce(*core);
+            }
+        }
+        self.push_steps(plane);
+        Flow::Done
+    }
+
+    /// Adds each step to the last part in its core's batch.
+    #[inline(never)]
+    fn push_steps(&self, plane: &mut Plane) {
         for (core, step, args) in &self.steps {
             let batch = plane.outbox.batch_for(*core, plane.access.version(), &plane.cross_core.gate);
-            if lacking & 1 << core.0 != 0 {
-                lacking ^= 1 << core.0;
-                let entry = HopCommand {
-                    client: client.reference,
-                    number,
-                    order,
-                    command: request.admitted().id(),
-                    db: session.db,
-                    argc: 0,
-                    slot: step.slot,
-                    hash: step.hash,
-                    key: 0,
-                    proto: session.proto,
-                    tracks: session.tracks_reads(),
-                    slot_access,
-                };
-                batch.push(entry, &[]);
-                batch.reply_limits.extend(own_limit.map(|limit| (entry.client, limit)));
-                let extras = (is_transaction && !session.watches.is_empty())
-                    .then(|| Box::new(Extras { watches: std::mem::take(&mut session.watches), ..Extras::default() }));
-                let (next, flags, verdict) = (batch.steps.list.len() as u32, self.flags, verdict.clone());
-                batch.parts.push(Part {
-                    steps: next..next,
-                    total,
-                    flags,
-                    is_transaction,
-                    returns_steps,
-                    replied: replied.clone(),
-                    verdict,
-                    gather,
-                    nanoseconds: 0,
-                    extras,
-                });
-                batch.flags |= self.flags;
-                if !self.is_whole() && !std::mem::replace(&mut batch.shares_time, true) {
-                    plane.splits.clock.announce(*core);
-                }
-            }
-            batch.push_args(args, &plane.stores.arguments);
-            batch.commands.last_mut().expect("added above").argc += step.argc;
-            batch.parts.last_mut().expect("added above").steps.end += 1;
+            let entry = batch.commands.last_mut().expect("`send` has added it");
+            let shares_name = entry.argc > 0 && self.combine.is_some();
+            entry.argc += step.argc;
+            batch.parts.last_mut().expect("`send` has added it").steps.end += 1;
             batch.steps.list.push(*step);
+            if let ([_, key, rest @ ..], true) = (args, shares_name) {
+                let name = batch.spans[batch.spans.len() - args.len()];
+                let start = batch.long_arguments.write(&mut batch.bytes, key, &plane.stores.arguments);
+                batch.spans.extend([name, Span { start, len: key.len() }]);
+                batch.push_args(rest, &plane.stores.arguments);
+            } else {
+                batch.push_args(args, &plane.stores.arguments);
+            }
         }
-        Flow::Done
     }
 }
