@@ -132,9 +132,14 @@ fn intersection(sets: &[Option<&Set>], mut visit: impl FnMut(Entry<'_>) -> bool)
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return };
     // Iterate over the smallest set, to minimize lookups.
     sets.sort_by_key(|set| set.len());
-    let Some((smallest, others)) = sets.split_first() else { return };
-    let is_in_all = |member| others.iter().all(|other| std::ptr::eq(*other, *smallest) || other.has(member));
-    smallest.iter().all(|member| !is_in_all(member) || visit(member));
+    let Some(&smallest) = sets.first() else { return };
+    sets.retain(|set| !std::ptr::eq(*set, smallest));
+    match (smallest, &sets[..]) {
+        (Set::Dict(members), [Set::Dict(other)]) => {
+            members.iter().all(|(member, ())| !other.contains(member) || visit(Entry::Bytes(member)))
+        }
+        _ => smallest.iter().all(|member| !sets.iter().all(|other| other.has(member)) || visit(member)),
+    };
 }
 
 /// Returns the union of the sets.
