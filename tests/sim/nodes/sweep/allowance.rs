@@ -79,9 +79,14 @@ fn was_isolated(ledger: &Ledger, write: &Write) -> bool {
     // The timeout runs from the first unanswered ping, which is due after half of it.
     let limit = NODE_TIMEOUT * 3 / 2 + 3 * TICK;
     ledger.incidents.iter().any(|it| {
+        let was_won_meanwhile = |takeover: &Takeover| {
+            let won = ledger.promotions.iter().rfind(|(node, time)| *node == takeover.node && *time < takeover.time);
+            write.sent < it.end && won.is_some_and(|(node, time)| *node != it.node && (it.start..it.end).contains(time))
+        };
+        let mut elections = ledger.takeovers.iter().filter(|takeover| takeover.is_election);
         (it.node, it.trouble) == (write.node, Trouble::Partitioned)
             && (it.start - IN_FLIGHT..it.start + limit).contains(&write.sent)
-            && ledger.takeovers.iter().any(|takeover| takeover.is_election && covers(it, takeover))
+            && elections.any(|takeover| covers(it, takeover) || was_won_meanwhile(takeover))
     })
 }
 

@@ -91,6 +91,8 @@ pub struct Ledger {
     pub writes: Vec<Write>,
     pub incidents: Vec<Incident>,
     pub takeovers: Vec<Takeover>,
+    /// When each election was won. The takeover is later if the winner stops before it has announced that.
+    pub promotions: Vec<(Node, u64)>,
     /// Whether keys move with `MIGRATE`, which is a client of its target.
     pub moves_keys: bool,
     /// The nodes that have not led since they stopped.

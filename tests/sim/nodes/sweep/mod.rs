@@ -99,6 +99,10 @@ impl log::Log for Logger {
             // Formatting can read a clock, so it must not depend on whether the run is traced.
             let text = record.args().to_string();
             trace!("{text}");
+            if text.starts_with("Failover election won") {
+                let winner = setup::node_of(kernel::with(|kernel| kernel.host())).expect("only nodes log");
+                ledger::lock().promotions.push((winner, kernel::now()));
+            }
             if hooks::DAMAGE.iter().any(|sign| text.contains(sign)) {
                 verdict::fail("a node logs damage", &text);
             }
