@@ -174,7 +174,11 @@ impl Cluster {
     /// Returns the status of this node's lease.
     pub fn lease_state(&mut self, now: Now) -> LeaseState {
         self.lease.check_clocks(&mut self.view, now);
-        self.lease.status(&self.view, now)
+        match self.lease.status(&self.view, now) {
+            // The votes for an unannounced winner expire, but its claim does not.
+            LeaseState::Held if self.failover.absence.can_settle(&self.view, now) => LeaseState::InDoubt,
+            state => state,
+        }
     }
 
     /// Returns whether a node reports that its shard is *strict*, which means that it has used `ack-policy` or `read-policy`.

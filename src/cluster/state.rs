@@ -28,6 +28,15 @@ const MAX_REJOIN_DELAY_MS: u64 = 5000;
 /// The minimum gap between ticks that is treated as a suspension of the process, rather than as scheduling delay.
 const MIN_SUSPENSION_MS: u64 = 500;
 
+/// Why a primary may have a successor that it has not heard of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// Too few nodes have replied since it started.
+    NoReplies,
+    /// A replica may have won an election.
+    OpenElection,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct State {
     down: Option<DownReason>,
@@ -42,8 +51,9 @@ pub struct State {
     leased_at: u64,
     /// Whether this primary must stop serving, because its lease has expired or its peers may consider it crashed.
     pub(super) has_lapsed: bool,
-    /// Whether this primary may have a successor that it has not heard of.
-    is_held: bool,
+    hold: Option<Hold>,
+    /// Whether nothing but [`Hold::OpenElection`] keeps it from serving.
+    only_awaits_election: bool,
 }
 
 impl State {
@@ -54,6 +64,12 @@ impl State {
 
     pub fn down(&self) -> Option<DownReason> {
         self.down
+    }
+
+    /// Returns the state to send on the bus. Replicas keep trying to replace a primary that is down, and each such election would
+    /// prolong a [`Hold::OpenElection`].
+    pub fn reports_down(&self) -> bool {
+        self.down.is_some() && !self.only_awaits_election
     }
 
     /// Returns the number of voters (primaries with slots) at the last evaluation.
@@ -86,6 +102,7 @@ impl State {
     /// Starts the rejoin delay. Returns whether the state changed.
     pub fn rejoin(&mut self, now: Now) -> bool {
         self.last_in_minority = Some(now);
+        self.only_awaits_election = false;
         self.transition(self.down.or(Some(DownReason::Rejoining)))
     }
 
@@ -94,9 +111,9 @@ impl State {
         self.leased_at = requested_at;
     }
 
-    /// Extends the startup or rejoin delay while `is_held`. Returns whether that changed.
-    pub fn hold(&mut self, is_held: bool) -> bool {
-        std::mem::replace(&mut self.is_held, is_held) != is_held
+    /// Extends the startup or rejoin delay while there is a hold. Returns whether that changed.
+    pub fn hold(&mut self, hold: Option<Hold>) -> bool {
+        std::mem::replace(&mut self.hold, hold) != hold
     }
 
     /// Returns whether this node knows that no failover has replaced it. It must not vote without that knowledge, because its
@@ -133,6 +150,7 @@ impl State {
         if minority || self.resumed.is_some() {
             self.last_in_minority = Some(now);
         }
+        self.only_awaits_election = false;
         let down = if uncovered {
             Some(DownReason::SlotsUncovered)
         } else if minority || self.has_lapsed {
@@ -142,7 +160,8 @@ impl State {
         {
             Some(DownReason::Rejoining)
         } else {
-            let held = self.down.filter(|_| am_primary && self.is_held);
+            self.only_awaits_election = self.hold == Some(Hold::OpenElection);
+            let held = self.down.filter(|_| am_primary && self.hold.is_some());
             held.map(|down| if down == DownReason::Starting { down } else { DownReason::Rejoining })
         };
         self.transition(down)

@@ -8,10 +8,14 @@
 //!
 //! **Invariant:** a restarted primary serves only after its replicas or a quorum could have told it of a winner. Otherwise a
 //! partition would have it accept writes for slots that it lost while it was down.
+//!
+//! **Invariant:** while enough voters are reachable to settle the question, a returning primary accepts and confirms no write until
+//! it is settled. The fault sweep stops the winner at each step of an election.
 
 use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
+use crate::state::Hold;
 use crate::view::View;
 use coreslot_contract::topology::DownReason;
 
@@ -19,8 +23,10 @@ use coreslot_contract::topology::DownReason;
 pub const STALLED_MS: u64 = 1000;
 /// How long the replies to a final question are valid.
 pub const FRESH_MS: u64 = 2000;
-/// The longest that a returning primary waits for the outcome of an election.
+/// How long a returning primary waits for the outcome of an election that it cannot settle.
 const MAX_HOLD_MS: u64 = 2500;
+/// How long it tries to settle one. This covers the rejoin delay, and questions that further elections have invalidated.
+const MAX_SETTLE_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Doubt {
@@ -159,6 +165,8 @@ pub struct Absence {
     is_unheard: bool,
     /// Since when a quorum is reachable, and a replica may have won.
     contested_since: Option<Now>,
+    /// Since when, during that time, nothing else has forbidden a higher epoch.
+    settling_since: Option<Now>,
 }
 
 impl Absence {
@@ -178,16 +186,24 @@ impl Absence {
 
     /// Keeps a returning primary from serving while a late claim could discard its writes.
     pub fn hold(&mut self, view: &mut View, now: Now) {
-        // A replica that reaches this node would announce a win at once. The packets of a dead one may have waited out a partition.
-        let is_silent = |replica: NodeIx| {
-            let node = &view.nodes[replica];
-            node.dialing.refused.is_some() || node.data_received.is_none_or(|at| now.since(at) > STALLED_MS)
-        };
-        let is_contested = self.doubt.is_some_and(|doubt| doubt.has_cause(view) && doubt.suspects(view).any(is_silent));
+        // Only a reply clears a replica: its other packets may have waited out a partition.
+        let is_contested =
+            self.doubt.is_some_and(|doubt| doubt.has_cause(view) && doubt.suspects(view).next().is_some());
         let earlier = self.contested_since.filter(|_| view.state.down() != Some(DownReason::Minority));
         self.contested_since = is_contested.then(|| earlier.unwrap_or(now));
-        let is_held = self.is_unheard || self.contested_since.is_some_and(|since| now.since(since) <= MAX_HOLD_MS);
-        view.pending.evaluate |= view.state.hold(is_held);
+        self.settling_since = earlier.and(self.contested_since).and(self.settling_since);
+        let is_open = self.contested_since.is_some_and(|since| now.since(since) <= MAX_HOLD_MS)
+            || self.settling_since.is_some() && self.can_settle(view, now);
+        let hold = if self.is_unheard { Some(Hold::NoReplies) } else { is_open.then_some(Hold::OpenElection) };
+        view.pending.evaluate |= view.state.hold(hold);
+    }
+
+    /// Returns whether a replica may have won, and the reachable voters can still rule out its claim in time.
+    pub fn can_settle(&self, view: &View, now: Now) -> bool {
+        let is_unreachable = |voter: &NodeIx| view.nodes[*voter].silence_ms(now) > STALLED_MS;
+        self.contested_since.is_some()
+            && self.settling_since.is_none_or(|since| now.since(since) <= MAX_SETTLE_MS)
+            && view.slots.owners().filter(is_unreachable).count() + 1 < view.quorum()
     }
 
     pub fn tick(&mut self, view: &mut View, bus: &mut Bus, may_outbid: bool, now: Now) {
@@ -198,6 +214,7 @@ impl Absence {
             *self = Absence::new(view);
             return;
         }
+        self.settling_since = may_outbid.then(|| self.settling_since.unwrap_or(now));
         let doubt = self.doubt.get_or_insert(Doubt::since(self.epoch));
         // A lease ends the rejoin delay early. No newer claim is outstanding once every voter has answered.
         let is_confirmed = view.state.is_role_confirmed(view.options(), now) && doubt.silent_voters(view).count() == 0;

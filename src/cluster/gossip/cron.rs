@@ -81,7 +81,9 @@ impl Bus {
 
     /// Pings this replica's primary if its lease renewal is late, or to measure the replication lag.
     pub fn probe_primary(&mut self, view: &mut View, now: Now) {
-        if let Some(primary) = self.inquiry.watch_primary(view, now) {
+        // Only a pong clears the FAIL flag, and so ends an election against a primary that has recovered.
+        let may_be_back = |primary: &NodeIx| view.is_fenced() && !view.nodes[*primary].reports_down;
+        if let Some(primary) = self.inquiry.watch_primary(view, now).or(view.myself().replicaof().filter(may_be_back)) {
             self.ping_if_idle(view, primary, now);
         }
         if let Some(primary) = self.lag.poll(view, now) {

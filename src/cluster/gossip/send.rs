@@ -42,7 +42,7 @@ impl View {
             offset: self.reported_offset(),
             slots: if asks_for_votes { Box::new(*self.slots.bits(owner)) } else { self.slots.claimed_bits(owner) },
             replicaof: myself.replicaof().map(|primary| self.nodes[primary].id),
-            down: self.state.down().is_some(),
+            down: self.state.reports_down(),
             message_flags: MessageFlags { extensions: true, batches: true, paused, force_ack: self.own.force_ack },
             extras: Some(Extras {
                 secondary_port: myself.secondary_port,

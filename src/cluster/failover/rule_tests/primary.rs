@@ -7,6 +7,7 @@ use crate::failover::comparison::Comparison;
 use crate::failover::doubt::{Absence, Doubt, Outcome};
 use crate::failover::election::Win;
 use crate::failover::step_down::StepDown;
+use crate::lease::LeaseState;
 use crate::state::State;
 use crate::view::dataset::Loaded;
 use coreslot_contract::topology::DownReason;
@@ -181,8 +182,8 @@ fn only_fresh_replies_to_a_late_question_in_a_new_epoch_allow_an_outbid() {
 #[test]
 fn a_returning_primary_waits_a_limited_time_for_a_replica_that_may_have_won() {
     let rows = [
-        (true, "@after=2500, lapsed @after=2501, 34:heard=1000 3:crashed"),
-        (false, "@after=2501, -current, 34:detached, 34:heard=1000"),
+        (true, "@after=2500, lapsed @after=2501, 34:heard, 34:answered 3:candidate"),
+        (false, "@after=2501, -current, 34:detached, 34:answered"),
     ];
     check("rejoining current=1", &rows, |view, bus, facts| {
         view.evaluate(NOW);
@@ -193,6 +194,40 @@ fn a_returning_primary_waits_a_limited_time_for_a_replica_that_may_have_won() {
         view.state.has_lapsed = false;
         view.evaluate(after(9000));
         view.state.down() == Some(DownReason::Rejoining)
+    });
+}
+
+#[test]
+fn a_returning_primary_waits_while_it_can_settle_the_election() {
+    let rows = [("waits", "@after=10000"), ("serves", "@after=10001, @blocked, @silent")];
+    check("rejoining current=1 @after=2501", &rows, |view, bus, facts| {
+        let mut absence = Absence::default();
+        for now in [NOW, NOW, facts.now()] {
+            view.nodes[NodeIx(1)].data_received = (!facts.has("@silent")).then_some(now);
+            view.nodes[NodeIx(2)].data_received = Some(now);
+            absence.tick(view, bus, !facts.has("@blocked"), now);
+            absence.hold(view, now);
+        }
+        view.evaluate(NOW);
+        assert!(view.state.reports_down());
+        view.evaluate(after(20_000));
+        assert!(!view.state.reports_down(), "a replica would keep holding elections");
+        if view.state.down().is_some() { "waits" } else { "serves" }
+    });
+}
+
+#[test]
+fn a_lease_confirms_nothing_while_an_election_can_be_settled() {
+    let rows = [(LeaseState::InDoubt, ""), (LeaseState::Held, "-current, 34:answered, 2:silent=1001")];
+    check("rejoining current=1", &rows, |view, bus, _| {
+        let cluster = &mut Cluster::assemble(std::mem::take(view), bus.random.clone()).unwrap();
+        cluster.lease_state(ago(1));
+        let Cluster { view, bus, lease, failover, .. } = cluster;
+        failover.absence = Absence::default();
+        failover.absence.tick(view, bus, false, NOW);
+        failover.absence.hold(view, NOW);
+        [0, 1].into_iter().for_each(|voter| lease.record_grant(view, NodeIx(voter), NOW.mono_ms, NOW));
+        cluster.lease_state(NOW)
     });
 }
 
