@@ -267,6 +267,13 @@ impl Cluster {
         }
     }
 
+    /// Returns how long this node can be silent on the bus without any risk of a failover.
+    #[doc(hidden)]
+    pub fn max_silence_ms(&self) -> u64 {
+        let options = self.view.options();
+        options.lease_ms().min(options.node_timeout_ms) / 2
+    }
+
     /// Returns the config epoch and the slots that this node would claim.
     #[doc(hidden)]
     pub fn own_claim(&self) -> (u64, &wire::SlotBits) {

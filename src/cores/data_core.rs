@@ -275,7 +275,9 @@ impl DataCore {
             self.port.fence();
         }
         self.plane.cross_core.migrations.begin_turn(self.plane.now.unix_ms);
-        if started.saturating_sub(self.idle_since) > limits::STOP_NS {
+        if self.plane.options.common.heartbeat.is_overdue(started) {
+            self.plane.bus_core_is_overdue();
+        } else if started.saturating_sub(self.idle_since) > limits::STOP_NS {
             self.check_suspension(self.idle_since, started);
         }
     }

@@ -87,9 +87,22 @@ impl Plane {
     /// until the bus core acknowledges the suspension. If the whole process was suspended, a failover may have replaced this
     /// node. The bus core reports such a failover before it sends the acknowledgement.
     pub fn was_stopped(&mut self) {
+        self.await_bus_core(holds::Scope::Writes);
+    }
+
+    /// Holds all commands until the bus core, whose heartbeat is overdue, has resumed and checked for a failover.
+    #[cold]
+    #[doc(hidden)]
+    pub fn bus_core_is_overdue(&mut self) {
+        if !matches!(self.holds.get(Reason::Suspended), Some(holds::Hold { scope: holds::Scope::Commands, .. })) {
+            self.await_bus_core(holds::Scope::Commands);
+        }
+    }
+
+    fn await_bus_core(&mut self, scope: holds::Scope) {
         if self.settings.cluster_enabled {
             self.cron.suspensions += 1;
-            self.hold(Reason::Suspended, holds::Scope::Writes);
+            self.hold(Reason::Suspended, scope);
             self.outbox.notify(ThreadId::BUS, Notice::WasStopped(self.cron.suspensions));
         }
     }

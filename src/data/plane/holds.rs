@@ -25,7 +25,7 @@ pub enum Reason {
     Failover,
     /// Slots are about to be handed over to another node.
     SlotMigration,
-    /// This core's thread did not run for a while (for example, after SIGSTOP), so a failover may have replaced this node.
+    /// This core or the bus core did not run for a while (for example, after SIGSTOP), so a failover may have replaced this node.
     Suspended,
     /// Not all cores have the node's new state yet.
     StateChange,
@@ -49,7 +49,7 @@ pub enum Reason {
     BusyScript,
     /// A blocked command has keys both on this core and on other cores.
     MultiCoreWaiter,
-    /// `ack-policy`, `read-policy` or an open slot delays replies.
+    /// `ack-policy`, `read-policy` or an importing slot delays replies.
     Confirmation,
 }
 

@@ -104,7 +104,7 @@ impl Controller {
     }
 
     pub(crate) fn tick_cluster(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
-        self.resizer.shared().heartbeat.beat(clock::monotonic_ns());
+        self.resizer.shared().heartbeat.beat(clock::monotonic_ns(), self.cluster().map(Cluster::max_silence_ms));
         self.cluster.iter_mut().for_each(ClusterDriver::tick);
         if self.cluster().is_some_and(Cluster::has_replicas) {
             // Keep the backlog. Without one, writes do not advance the offset, so a stale replica would not appear to be behind.

@@ -133,6 +133,33 @@ fn a_primary_with_a_hung_disk_stops_writes_before_it_is_replaced() {
     eventually("the former primary redirects", || client.run("INCR bar").starts_with(b"-MOVED"));
 }
 
+#[test]
+fn a_primary_with_a_hung_log_stops_serving_before_it_is_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = folder.path().join("log");
+    let args = args(&["--cluster-node-timeout", "2500"]);
+    let logging = [&args[..], &["--logfile", log.to_str().unwrap()]].concat();
+    let [primary, _, _, replica] = &join([&logging, &args, &args, &args].map(|args| Node::start(args)));
+    let mut clients = [(); 3].map(|()| primary.connect());
+    clients.iter_mut().for_each(|client| client.run_all("PING"));
+    replicate(primary, "old");
+    // The log is reopened for each batch of records.
+    let fifo = folder.path().join("fifo");
+    assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    fs::rename(fifo, &log).unwrap();
+    let [logger, writer, reader] = &mut clients;
+    logger.begin("BGSAVE");
+    await_service(replica, "bar");
+    writer.begin("SET bar lost");
+    reader.begin("GET bar");
+    assert!(!writer.is_readable_within(Duration::from_millis(300)), "{:?}", writer.reply());
+    let _drain = fs::File::open(&log).unwrap();
+    for reply in [writer.reply(), reader.reply()] {
+        assert!(reply.starts_with(b"-MOVED") || reply.starts_with(b"-CLUSTERDOWN"), "{reply:?}");
+    }
+    assert_converges([primary, replica], "bar", "old");
+}
+
 /// Sends SIGTERM to a replica, and returns during its final save, which takes 4 s.
 fn begin_slow_shutdown(primary: &Node, replica: &Node) {
     (0..40).for_each(|number| ok(primary, &format!("SET {{bar}}{number} x")));
