@@ -204,6 +204,28 @@ fn writers_get_ask_only_once_the_replica_of_the_source_has_the_deletion() {
     assert_eq!(count(&replica), KEYS / 2);
 }
 
+#[test]
+fn ask_does_not_wait_for_a_stalled_replica_that_has_all_deletions() {
+    let [source, target, replica] = cluster([coreslot(), coreslot(), coreslot()]);
+    attach(&replica, &source, &target);
+    move_half(&source, &target);
+    source.connect().run_all("CONFIG SET ack-timeout 20000");
+    assert!(source.connect().run("SET {b}0 new").starts_with(b"-ASK"));
+    source.connect().run_all("CONFIG SET ack-timeout 200");
+    replica.freeze();
+    for mut client in [(); 2].map(|()| source.connect()) {
+        client.send(&b"SET {b}9 kept\r\nSET {b}0 new\r\nMULTI\r\nSET {b}9 kept\r\nEXEC\r\n".repeat(50));
+        for expected in ["+OK", "-ASK", "+OK", "+QUEUED", "*1"].repeat(50) {
+            let reply = client.reply();
+            assert!(reply.starts_with(expected.as_bytes()), "{reply:?}");
+        }
+        // A failover would undo this deletion, and hide a confirmed write on the target.
+        client.run("DEL {b}8");
+        client.run_all("CLIENT ACK-POLICY replicas 1");
+        assert!(client.run("SET {b}8 new").starts_with(b"-TRYAGAIN"));
+    }
+}
+
 fn with_aof(policy: &str) -> Node {
     Node::start(&args(&format!(
         "--data-cores 2 --pin-cores no --ack-timeout 20000 --appendonly yes --appendfsync {policy}"

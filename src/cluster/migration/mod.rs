@@ -338,6 +338,12 @@ impl Cluster {
     pub fn imports_from_strict_shard(&self) -> bool {
         self.view.slots.all_open(Direction::Importing).any(|(_, source)| self.is_strict(self.view.nodes[source].id))
     }
+
+    /// Returns whether this node is the source of a key-by-key migration.
+    #[doc(hidden)]
+    pub fn has_migrating_slots(&self) -> bool {
+        self.view.slots.all_open(Direction::Migrating).next().is_some()
+    }
 }
 
 impl View {

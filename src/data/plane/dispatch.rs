@@ -432,6 +432,9 @@ impl Plane {
         {
             return flow;
         }
+        if PLAIN && self.may_ask_writer(at, request) {
+            return self.dispatch_migrating(at, request);
+        }
         let slot_access = match self.clients[at].fast_path {
             true => self.clients[at].session.plain_slot_access(command.spec),
             false => self.clients[at].session.slot_access_for(command),

@@ -226,6 +226,9 @@ impl Plane {
         let has_queries = self.cross_core.queries.end_turn();
         self.outbox.end_turn();
         if self.replication.confirmations.is_used() {
+            if !self.is_in_atomic_work() {
+                self.replication.confirmations.report_deletions();
+            }
             for (ticket, policy) in
                 self.replication.confirmations.end_turn(&mut self.clients, &mut self.output.replies, self.now.mono_ns)
             {

@@ -25,6 +25,7 @@ pub mod commands;
 pub mod connection_end;
 pub mod cron;
 pub mod cross_core;
+mod deletions;
 mod discovery;
 pub mod dispatch;
 mod events;
@@ -250,6 +251,7 @@ impl Plane {
         };
 
         plane.push.invalidations.fences = push::fence::Fences::new(plane.options.common.fences.clone());
+        plane.replication.confirmations.share(plane.options.common.deletions.clone());
         if plane.settings.cluster_enabled {
             plane.cross_core.round.respect(plane.options.common.rounds.clone());
         }
@@ -353,8 +355,7 @@ impl Plane {
     /// Makes commands leave the fast path while their replies may need confirmation.
     fn update_confirmation_check(&mut self) {
         let has_policy = self.settings.ack_policy.is_strict() || self.settings.reads_need_lease;
-        let has_open_slots = !self.topology.importing.is_empty() || !self.topology.migrating.is_empty();
-        self.holds.set_check(Reason::Confirmation, has_policy || has_open_slots);
+        self.holds.set_check(Reason::Confirmation, has_policy || !self.topology.importing.is_empty());
     }
 
     /// Passes new settings or a new node state on to the subsystems.

@@ -246,12 +246,7 @@ impl Out {
     #[inline(never)]
     fn dequeue_guard(&self, client: &mut Client, guard: Guard) {
         let preceding_bytes = self.bytes_of(client);
-        let withheld = client.withheld.get_or_insert_default();
-        if withheld.gaps().dequeue(client.front) {
-            withheld.place_gap(preceding_bytes)
-        } else {
-            withheld.guard(preceding_bytes, guard)
-        }
+        client.withheld.get_or_insert_default().dequeue(client.front, preceding_bytes, guard);
     }
 
     /// Finalizes the segments and merges their spill buffers.

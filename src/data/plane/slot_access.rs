@@ -49,13 +49,10 @@ impl Plane {
         is_migrating && may_write && gets_reply && self.replication.log.on && !self.role.state().replica
     }
 
-    /// Dispatches a command for which `may_ask_writer` holds, and withholds its reply if that is ASK.
+    /// Dispatches a command for which `may_ask_writer` holds, and guards its reply in case that is ASK.
     #[cold]
     pub(crate) fn dispatch_migrating(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let client = &mut self.clients[at];
-        if !client.queue.is_empty() {
-            return Flow::Retry(StallReason::Drain);
-        }
         let policy = self.role.confirmation_policy(&client.session).unwrap_or_default();
         self.replication.confirmations.guard_ask(client, &self.output.replies, policy);
         let flow = self.dispatch_other(at, request);

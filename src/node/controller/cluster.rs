@@ -228,6 +228,7 @@ impl Controller {
                     self.rdb.make_save_due();
                 }
                 self.migrations.promoted();
+                self.resizer.shared().deletions.inherit();
                 self.set_primary(None, None, outgoing)
             }
             // Already replicating this primary: at startup, replication can begin while this action still waits for nodes.conf.

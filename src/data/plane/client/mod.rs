@@ -369,6 +369,7 @@ impl Client {
         self.session.reply_mode = ReplyMode::Discard;
         self.refresh_fast_path();
         (self.backlog.unsent, self.backlog.parcels) = (Vec::new(), None);
+        self.withheld.iter_mut().for_each(|withheld| withheld.retract_asks());
         for entry in &mut self.queue {
             *entry = match entry {
                 PendingReply::Ready(_) | PendingReply::Guard(_) => PendingReply::Ready(Vec::new()),

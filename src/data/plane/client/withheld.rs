@@ -28,8 +28,12 @@ struct Mark {
 }
 
 impl Mark {
-    fn applies_to(self, reply: &[u8]) -> bool {
-        if self.is_for_ask { reply.starts_with(b"-ASK ") } else { reply.first().is_some_and(|kind| *kind != b'-') }
+    fn applies_to(self, reply: &[u8], has_deletions: bool) -> bool {
+        match self.is_for_ask {
+            // Under a policy, the key may also be missing because of another client's unconfirmed DEL.
+            true => reply.starts_with(b"-ASK ") && (has_deletions || self.guard.policy.is_strict()),
+            false => reply.first().is_some_and(|kind| *kind != b'-'),
+        }
     }
 
     fn error(self, shortfall: Shortfall) -> Error {
@@ -68,6 +72,8 @@ pub struct Withheld {
     early: Vec<u8>,
     pinned: usize,
     gaps: Gaps,
+    /// The sequence numbers of the guards in the reply queue that apply only to ASK.
+    queued_asks: VecDeque<u32>,
 }
 
 impl Withheld {
@@ -78,7 +84,7 @@ impl Withheld {
 
     /// Returns whether there are no withheld replies and no guards for future replies.
     pub fn is_empty(&self) -> bool {
-        self.bytes() == 0 && self.open.guards.is_empty() && self.gaps.is_empty()
+        self.bytes() == 0 && self.open.guards.is_empty() && self.gaps.is_empty() && self.queued_asks.is_empty()
     }
 
     pub(crate) fn gaps(&mut self) -> &mut Gaps {
@@ -101,10 +107,33 @@ impl Withheld {
         self.open.guards.push(Mark { at: self.open.bytes.len() + preceding_bytes, guard, is_for_ask: false });
     }
 
-    /// Like `guard`, but only if the reply is ASK.
-    pub(crate) fn guard_ask(&mut self, preceding_bytes: usize, policy: AckPolicy) {
-        let guard = Guard { policy, is_write: true };
-        self.open.guards.push(Mark { at: self.open.bytes.len() + preceding_bytes, guard, is_for_ask: true });
+    /// Makes the newest guard apply only to ASK. `queued` is its sequence number, if it is still in the reply queue.
+    pub(crate) fn restrict_to_ask(&mut self, queued: Option<u32>) {
+        match queued {
+            Some(number) => self.queued_asks.push_back(number),
+            None => self.open.guards.last_mut().expect("the caller has added a guard").is_for_ask = true,
+        }
+    }
+
+    /// Records that entry `number` was removed from the end of the reply queue.
+    pub(crate) fn retract_ask(&mut self, number: u32) {
+        self.queued_asks.pop_back_if(|last| *last == number);
+    }
+
+    /// Records that all guards were removed from the reply queue.
+    pub(crate) fn retract_asks(&mut self) {
+        self.queued_asks.clear();
+    }
+
+    /// Takes over entry `number` of the reply queue, which is a gap or a guard.
+    pub(crate) fn dequeue(&mut self, number: u32, preceding_bytes: usize, guard: Guard) {
+        if self.gaps.dequeue(number) {
+            return self.place_gap(preceding_bytes);
+        }
+        self.guard(preceding_bytes, guard);
+        if self.queued_asks.pop_front_if(|first| *first == number).is_some() {
+            self.restrict_to_ask(None);
+        }
     }
 
     /// Removes the last guard.
@@ -145,12 +174,17 @@ impl Withheld {
     /// Closes the current group of replies.
     #[deprecated(note = "`Confirmations::end_turn` seals the replies")]
     pub fn seal(&mut self, request_confirmation: impl FnOnce(AckPolicy) -> u64) {
-        self.seal_group(|policy, _| request_confirmation(policy));
+        self.seal_group(false, |policy, _| request_confirmation(policy));
     }
 
     /// Closes the current group of replies, which must not end in a partial reply. If any of them needs confirmation, calls
-    /// `request_confirmation` with their combined policy, and whether one is ASK, to get a ticket (a request ID).
-    pub(crate) fn seal_group(&mut self, request_confirmation: impl FnOnce(AckPolicy, bool) -> u64) {
+    /// `request_confirmation` with their combined policy, and whether one waits for deletions, to get a ticket (a request ID).
+    /// `has_deletions` says whether MIGRATE has made any that are unconfirmed.
+    pub(crate) fn seal_group(
+        &mut self,
+        has_deletions: bool,
+        request_confirmation: impl FnOnce(AckPolicy, bool) -> u64,
+    ) {
         if self.open.bytes.is_empty() && self.open.gaps.is_empty() {
             return;
         }
@@ -167,11 +201,12 @@ impl Withheld {
                 // The guarded command is still in flight, so keep the guard for the next group.
                 self.open.guards.push(Mark { at: 0, ..*mark });
             }
-            mark.applies_to(read(mark.at))
+            mark.applies_to(read(mark.at), has_deletions)
         });
         drop(read);
         let policy = guards.iter().map(|mark| mark.guard.policy).reduce(AckPolicy::and);
-        let ticket = policy.map(|policy| request_confirmation(policy, guards.iter().any(|mark| mark.is_for_ask)));
+        let awaits_deletions = has_deletions && guards.iter().any(|mark| mark.is_for_ask);
+        let ticket = policy.map(|policy| request_confirmation(policy, awaits_deletions));
         self.sealed_bytes += bytes.len();
         self.sealed.push_back(ReplyGroup { bytes, guards, ticket, fence, gaps });
     }

@@ -138,6 +138,9 @@ impl Plane {
                 self.effects.events.push(Event::new("del", db, key.bytes.into()));
             }
         }
+        if self.settings.cluster_enabled && self.replication.log.on {
+            self.replication.confirmations.add_deletion();
+        }
         self.effects.changed += keys.len() as u64;
         self.executor().propagate(db, &[vec![&b"DEL"[..]], borrowed(keys)].concat());
         self.deliver_notices(None);

@@ -12,6 +12,7 @@ use crate::admission_limits::AdmissionLimits;
 use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::split::SharedSplits;
+use crate::deletions::Deletions;
 use crate::discovery::Versions;
 use crate::heartbeat::Heartbeat;
 use crate::holds::board::HoldBoard;
@@ -58,6 +59,9 @@ pub struct SharedState {
     /// Shows that the bus core is running.
     #[doc(hidden)]
     pub heartbeat: Heartbeat,
+    /// The deletions that ASK has to wait for.
+    #[doc(hidden)]
+    pub deletions: Deletions,
     /// The limits on new connections.
     #[doc(hidden)]
     pub admission: AdmissionLimits,
@@ -91,6 +95,7 @@ impl Default for SharedState {
             versions: Versions::default(),
             admission: AdmissionLimits::default(),
             heartbeat: Heartbeat::default(),
+            deletions: Deletions::default(),
             waiters,
             awaited,
             script_permit: Permit::default(),

@@ -15,6 +15,7 @@ use super::sync_group::SyncGroup;
 use crate::client::table::Clients;
 use crate::client::withheld::Guard;
 use crate::client::{Client, NO_SEGMENT, PendingReply};
+use crate::deletions::Deletions;
 use crate::message::stats::AckStats;
 use crate::output::Out;
 use coreslot_base::chain::chunk_size;
@@ -47,6 +48,9 @@ pub struct Confirmations {
     stats: AckStats,
     /// The end of the previous turn in microseconds, and the value of `waiting` at that time.
     previous_turn: (u64, u64),
+    deletions: Deletions,
+    /// The number of this core's deletions that `deletions` does not count as logged yet.
+    unlogged: u32,
 }
 
 impl Confirmations {
@@ -59,12 +63,29 @@ impl Confirmations {
         }
     }
 
-    /// Withholds the client's next reply if it is ASK. The client must have no pending replies.
+    /// Withholds the client's next reply if it is ASK, and `policy` or an unconfirmed deletion requires that.
     pub(crate) fn guard_ask(&mut self, client: &mut Client, out: &Out, policy: AckPolicy) {
-        debug_assert!(client.queue.is_empty());
+        self.guard(client, out, Guard { policy, is_write: true });
+        let queued = client.queue.len().checked_sub(1).map(|index| client.front.wrapping_add(index as u32));
+        client.withheld.get_or_insert_default().restrict_to_ask(queued);
+    }
+
+    pub(crate) fn share(&mut self, deletions: Deletions) {
+        self.deletions = deletions;
+    }
+
+    /// Records that MIGRATE has deleted keys. Their store must still be locked.
+    pub(crate) fn add_deletion(&mut self) {
         self.is_used = true;
-        let preceding_bytes = out.bytes_of(client);
-        client.withheld.get_or_insert_default().guard_ask(preceding_bytes, policy);
+        self.unlogged += 1;
+        self.deletions.add();
+    }
+
+    /// Lets the bus core confirm this core's deletions. No script or transaction may be in progress.
+    pub(crate) fn report_deletions(&mut self) {
+        if self.unlogged > 0 {
+            self.deletions.add_logged(std::mem::take(&mut self.unlogged));
+        }
     }
 
     /// Withholds the client's replies of this turn until a fence has completed.
@@ -136,11 +157,13 @@ impl Confirmations {
         for reference in due {
             let Some(client) = clients.get_mut(reference) else { continue };
             let Some(mut withheld) = client.withheld.take() else { continue };
-            let kind = |has_ask: bool| if has_ask || client.hops.flags.moves_keys { FOR_SLOTS } else { 0 };
+            let kind =
+                |awaits_deletions: bool| if awaits_deletions || client.hops.flags.moves_keys { FOR_SLOTS } else { 0 };
             match client.is_in_exec() {
                 true => self.due.push(reference),
-                false => withheld
-                    .seal_group(|policy, has_ask| self.ticket_for(reference, policy, kind(has_ask), earlier, now_ns)),
+                false => withheld.seal_group(!self.deletions.are_confirmed(), |policy, awaits_deletions| {
+                    self.ticket_for(reference, policy, kind(awaits_deletions), earlier, now_ns)
+                }),
             }
             withheld.pass_fence(self.passed);
             while let Some(replies) = withheld.release_chain() {
@@ -227,7 +250,11 @@ impl Confirmations {
 /// Undoes [`Confirmations::guard`] for a command that will be retried.
 pub fn unguard(client: &mut Client) {
     match client.queue.iter().rposition(|pending| matches!(pending, PendingReply::Guard(_))) {
-        Some(index) => client.queue.truncate(index),
+        Some(index) => {
+            client.queue.truncate(index);
+            let number = client.front.wrapping_add(index as u32);
+            client.withheld.iter_mut().for_each(|withheld| withheld.retract_ask(number));
+        }
         None => client.withheld.iter_mut().for_each(|withheld| withheld.unguard()),
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: the target asks for the slots of an atomic migration, or replies to MIGRATE's RESTORE-ASKING, only after a
 //! *barrier*: its AOF and its replicas have everything imported so far. The keys may have been on the source's disk and replicas
 //! for a long time, so the risk that `appendfsync everysec` and asynchronous replication accept for new writes does not cover
-//! them. The source's ASK redirects wait for a barrier too, which covers its deletions.
+//! them. On the source, barriers confirm the deletions of MIGRATE, for which its ASK redirects wait.
 //!
 //! A barrier waits for the commit log, then for the local disk, and then for the replicas. Its number, with the `FOR_SLOTS` bit,
 //! is the ticket of these waits.
@@ -13,6 +13,7 @@ use super::import::state::Stage;
 use crate::config::key;
 use crate::controller::{Controller, FOR_SLOTS, Then, now};
 use coreslot_base::ids::CoreId;
+use coreslot_cluster::Cluster;
 use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_plane::message::Notice;
@@ -22,10 +23,21 @@ use coreslot_replication::primary::{DiskWait, OwnDisk};
 /// The interval at which a barrier recounts the replicas that it needs.
 const RECHECK_MS: u64 = 500;
 
-/// There is one per atomic import, and one per group of withheld replies until `ack-timeout`.
+/// What waits for a barrier.
+#[derive(Clone, Copy)]
+pub(super) enum Waiter {
+    /// The atomic import with the barrier's number.
+    Import,
+    /// A group of withheld replies, until `ack-timeout`.
+    Replies(ConfirmRequest),
+    /// Nothing yet: the barrier confirms the deletions so far in the background. There is at most one of these.
+    FutureAsks,
+}
+
 pub(super) struct Barrier {
-    /// The replies that wait, or `None` for the atomic import with the barrier's number.
-    replies: Option<ConfirmRequest>,
+    waiter: Waiter,
+    /// The total of the deletions that it covers.
+    deletions: u64,
     offset: u64,
     /// What the barrier is waiting for.
     shortfall: Shortfall,
@@ -63,14 +75,28 @@ impl Copies {
 }
 
 impl Controller {
-    /// Starts a barrier for replies to RESTORE-ASKING that a data core withholds.
+    /// Starts a barrier for the ASK redirects and the replies to RESTORE-ASKING that a data core withholds.
     pub(crate) fn confirm_restores(&mut self, core: CoreId, ticket: u64, policy: AckPolicy, outgoing: &mut Outgoing) {
         let number = self.migrations.imports.next_number();
-        self.begin_barrier(number, Some(ConfirmRequest { core, ticket, policy, made_ms: now().mono_ms }), outgoing);
+        let request = ConfirmRequest { core, ticket, policy, made_ms: now().mono_ms };
+        self.begin_barrier(number, Waiter::Replies(request), outgoing);
     }
 
-    pub(super) fn begin_barrier(&mut self, number: u64, replies: Option<ConfirmRequest>, outgoing: &mut Outgoing) {
-        self.migrations.barriers.insert(number, Barrier { replies, offset: u64::MAX, shortfall: Shortfall::Disk });
+    /// Starts a barrier for the unconfirmed deletions, if an ASK could have to wait for them.
+    pub(super) fn confirm_deletions(&mut self, outgoing: &mut Outgoing) {
+        if !self.resizer.shared().deletions.are_confirmed()
+            && self.migrations.barriers.values().all(|barrier| !matches!(barrier.waiter, Waiter::FutureAsks))
+            && self.cluster().is_some_and(Cluster::has_migrating_slots)
+        {
+            let number = self.migrations.imports.next_number();
+            self.begin_barrier(number, Waiter::FutureAsks, outgoing);
+        }
+    }
+
+    pub(super) fn begin_barrier(&mut self, number: u64, waiter: Waiter, outgoing: &mut Outgoing) {
+        let deletions = if matches!(waiter, Waiter::Import) { 0 } else { self.resizer.shared().deletions.logged() };
+        let barrier = Barrier { waiter, deletions, offset: u64::MAX, shortfall: Shortfall::Disk };
+        self.migrations.barriers.insert(number, barrier);
         self.cores.drain(&[], Then::Import(number, ImportStep::Logged), outgoing);
     }
 
@@ -81,7 +107,10 @@ impl Controller {
         barrier.offset = self.replication.log().offset_at(u64::MAX);
         let own = self.config.choice(key!("appendfsync")) != "no";
         // A reply already follows write(2), and MIGRATE blocks its source, so it cannot wait for the AOF's first rewrite.
-        let awaits_aof = if barrier.replies.is_some() { own && self.aof.is_on() } else { !self.aof.is_off() };
+        let awaits_aof = match barrier.waiter {
+            Waiter::Import => !self.aof.is_off(),
+            _ => own && self.aof.is_on(),
+        };
         if !awaits_aof {
             return self.on_import_durable(number, outgoing);
         }
@@ -103,10 +132,12 @@ impl Controller {
         let verdict = match &self.cluster {
             _ if self.is_cluster_replica() => Err(Shortfall::Deposed),
             // After a suspension, a replica may have disconnected because it has taken over.
-            Some(driver) if barrier.replies.is_some() && driver.cluster.is_down() => Err(Shortfall::Lease),
+            Some(driver) if !matches!(barrier.waiter, Waiter::Import) && driver.cluster.is_down() => {
+                Err(Shortfall::Lease)
+            }
             _ => copies.check(),
         };
-        let Err(shortfall) = verdict else { return self.pass_barrier(number, barrier.replies, outgoing) };
+        let Err(shortfall) = verdict else { return self.pass_barrier(number, &barrier, outgoing) };
         let (acks, disks) = self.replication.count_acks(barrier.offset, false);
         barrier.shortfall = shortfall;
         self.migrations.barriers.insert(number, barrier);
@@ -139,13 +170,15 @@ impl Controller {
         Copies { connected: self.replication.online_replicas(), acked, ..copies }
     }
 
-    fn pass_barrier(&mut self, number: u64, replies: Option<ConfirmRequest>, outgoing: &mut Outgoing) {
-        match replies {
-            Some(request) if request.policy.is_strict() || self.config.settings().reads_need_lease => {
+    fn pass_barrier(&mut self, number: u64, barrier: &Barrier, outgoing: &mut Outgoing) {
+        self.resizer.shared().deletions.confirm(barrier.deletions);
+        match barrier.waiter {
+            Waiter::Replies(request) if request.policy.is_strict() || self.config.settings().reads_need_lease => {
                 self.replication.log().confirm(request)
             }
-            Some(request) => outgoing.notify(request.core.into(), Notice::Confirmed(request.ticket, Ok(()))),
-            None => {
+            Waiter::Replies(request) => outgoing.notify(request.core.into(), Notice::Confirmed(request.ticket, Ok(()))),
+            Waiter::FutureAsks => {}
+            Waiter::Import => {
                 if self.migrations.imports.on_durable(number, &mut self.cores, outgoing) {
                     self.cluster.iter_mut().for_each(|driver| driver.saver.prepare());
                 }
@@ -153,17 +186,18 @@ impl Controller {
         }
     }
 
-    /// Ends the barriers of failed imports, and fails the replies that have waited for `ack-timeout`.
+    /// Ends the barriers that are no longer needed, and fails the replies that have waited for `ack-timeout`.
     pub(super) fn expire_barriers(&mut self, outgoing: &mut Outgoing) {
         let timeout: u64 = self.config.number(key!("ack-timeout"));
         let imports = &mut self.migrations.imports;
-        let has_ended = |number: &u64, barrier: &mut Barrier| match barrier.replies {
-            Some(request) => now().mono_ms >= request.made_ms + timeout,
-            None => imports.get(*number).is_none_or(|import| import.stage() != Stage::Syncing),
+        let has_ended = |number: &u64, barrier: &mut Barrier| match barrier.waiter {
+            Waiter::Replies(request) => now().mono_ms >= request.made_ms + timeout,
+            Waiter::FutureAsks => self.cluster.as_ref().is_none_or(|driver| !driver.cluster.has_migrating_slots()),
+            Waiter::Import => imports.get(*number).is_none_or(|import| import.stage() != Stage::Syncing),
         };
         for (number, barrier) in self.migrations.barriers.extract_if(.., has_ended) {
             self.waits.cancel(number | FOR_SLOTS, &mut self.replication);
-            if let Some(request) = barrier.replies {
+            if let Waiter::Replies(request) = barrier.waiter {
                 outgoing.notify(request.core.into(), Notice::Confirmed(request.ticket, Err(barrier.shortfall)));
             }
         }

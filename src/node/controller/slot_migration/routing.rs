@@ -1,5 +1,6 @@
 //! Connects slot migrations to the cluster, replication and the AOF.
 
+use super::durability::Waiter;
 use super::export::changes::filter;
 use super::export::{Export, ExportEvent, ExportResult};
 use super::import::ImportEvent;
@@ -125,6 +126,7 @@ impl Controller {
         }
         self.advance_imports(outgoing);
         self.expire_barriers(outgoing);
+        self.confirm_deletions(outgoing);
         while is_replica && !self.migrations.exports.is_empty() && !self.migrations.has_granted() {
             self.end_export(Outcome::Failed(DEMOTED), outgoing);
         }
@@ -269,7 +271,7 @@ impl Controller {
         {
             match self.migrations.imports.poll(cluster, &mut self.cores, outgoing) {
                 None => return,
-                Some(ImportEvent::Sync(number)) => self.begin_barrier(number, None, outgoing),
+                Some(ImportEvent::Sync(number)) => self.begin_barrier(number, Waiter::Import, outgoing),
                 Some(ImportEvent::Granted(number)) => self.claim_slots(number, outgoing),
                 Some(ImportEvent::Aborted(import)) => {
                     self.migrations.archive(import.job.clone(), import.outcome(), &self.config)

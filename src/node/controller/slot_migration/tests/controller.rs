@@ -2,6 +2,7 @@
 
 pub(super) mod fixture;
 
+use super::super::durability::Waiter;
 use super::super::export::Stage as ExportStage;
 use super::*;
 use crate::aof::writer::Event;
@@ -37,6 +38,27 @@ fn a_suspended_primary_confirms_no_restore() {
         node.restore();
         assert_eq!(node.confirmation(), expected);
     }
+}
+
+#[test]
+fn deletions_are_confirmed_in_the_background_while_a_slot_migrates() {
+    let mut node = serving("");
+    let deletions = node.it.resizer.shared().deletions.clone();
+    let barriers_after_tick = |node: &mut Node| {
+        node.it.tick_migrations(&mut node.out);
+        node.it.migrations.barriers.len()
+    };
+    let open = format!("CLUSTER SETSLOT 5 MIGRATING {}", id(b'b'));
+    deletions.inherit();
+    assert_eq!(barriers_after_tick(&mut node), 0);
+    for (command, barriers) in [(&*open, 1), (&open, 1), ("CLUSTER SETSLOT 5 STABLE", 0), (&open, 1)] {
+        node.plan(command);
+        assert_eq!(barriers_after_tick(&mut node), barriers);
+    }
+    assert!(!deletions.are_confirmed());
+    node.answer();
+    assert!(deletions.are_confirmed());
+    assert_eq!(barriers_after_tick(&mut node), 0);
 }
 
 #[test]
@@ -76,7 +98,7 @@ fn awaiting_replica_disk(ack: Option<&str>) -> (Node, LinkId, u64) {
     assert_eq!(node.it.replication.offset(), 50);
     ack.into_iter().for_each(|ack| node.ack(link, ack));
     let number = node.add_import(Stage::Syncing);
-    node.it.begin_barrier(number, None, &mut node.out);
+    node.it.begin_barrier(number, Waiter::Import, &mut node.out);
     node.answer();
     assert_eq!(node.import(number).stage(), Stage::Syncing);
     (node, link, number)
