@@ -352,6 +352,12 @@ impl Replication {
         &self.history.id
     }
 
+    /// Returns the ID of the history that the data is in at `offset`. After a failover, a lagging replica gets the new ID first.
+    #[doc(hidden)]
+    pub fn id_at(&self, offset: u64) -> &str {
+        self.history.reached_at(offset)
+    }
+
     /// Makes the histories that this node writes have IDs that end in `label`.
     #[doc(hidden)]
     pub fn label_histories(&mut self, label: String) {

@@ -60,7 +60,7 @@ impl Replication {
                      from offset {next}.",
                     replica.name()
                 );
-                replica.accept_partial_resync(&self.history.id, &mut self.actions);
+                replica.accept_partial_resync(&self.history.id, self.history.start_after(next), &mut self.actions);
             }
             _ => {
                 self.counters.partial_err += u64::from(from.is_some());

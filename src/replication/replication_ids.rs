@@ -6,6 +6,9 @@ use rand_xoshiro::rand_core::Rng;
 /// The placeholder for an unset ID.
 const NONE: &str = "0000000000000000000000000000000000000000";
 
+/// The most failovers that a replica remembers having fallen behind.
+const MAX_UNFINISHED: usize = 8;
+
 /// The current and previous replication IDs.
 #[derive(Clone, Debug)]
 pub struct ReplicationIds {
@@ -15,6 +18,9 @@ pub struct ReplicationIds {
     pub former: String,
     /// The 1-based offset of the first byte that is not part of the previous history, or -1 if there is no previous ID.
     pub second_offset: i64,
+    /// The earlier histories that this replica was still in when it adopted a new ID, oldest first, and the offset at which each
+    /// ends.
+    unfinished: Vec<(String, u64)>,
     /// How new IDs end.
     label: String,
     random: Xoshiro256PlusPlus,
@@ -27,6 +33,7 @@ impl ReplicationIds {
             id: String::new(),
             former: NONE.to_owned(),
             second_offset: -1,
+            unfinished: Vec::new(),
             label: String::new(),
             random,
         };
@@ -60,12 +67,35 @@ impl ReplicationIds {
     pub fn forget_former(&mut self) {
         self.former = NONE.to_owned();
         self.second_offset = -1;
+        self.unfinished.clear();
     }
 
     /// Switches to `id` after offset `end`. The current ID becomes the previous one.
     pub fn fork(&mut self, id: String, end: u64) {
+        self.adopt(id, end, end);
+    }
+
+    /// Like `fork` at `offset`, for a history whose own writes only follow offset `start`.
+    pub(crate) fn adopt(&mut self, id: String, offset: u64, start: u64) {
         self.former = std::mem::replace(&mut self.id, id);
-        self.second_offset = end as i64 + 1;
+        self.second_offset = offset as i64 + 1;
+        self.unfinished.push((self.former.clone(), start));
+        self.unfinished.iter_mut().for_each(|(_, end)| *end = start.min(*end));
+        self.unfinished.retain(|(_, end)| *end > offset);
+        self.unfinished.truncate(MAX_UNFINISHED);
+    }
+
+    /// Returns the latest history whose start a copy at `offset` has reached.
+    ///
+    /// **Invariant:** a copy ranks by a history only if it has all that the history inherited. It would otherwise win an election
+    /// against a copy of the previous history that has more. The fault sweep stops a new primary just after its +CONTINUE.
+    pub(crate) fn reached_at(&self, offset: u64) -> &str {
+        self.unfinished.iter().find(|(_, end)| offset < *end).map_or(&self.id, |(id, _)| id)
+    }
+
+    /// Returns the offset at which the current history starts, if a replica that resumes at `next` has not reached it.
+    pub(crate) fn start_after(&self, next: i64) -> Option<i64> {
+        (next < self.second_offset).then(|| self.second_offset - 1)
     }
 
     /// Records that the current history continues history `id`, which ended at offset `end`.
@@ -85,6 +115,20 @@ impl ReplicationIds {
 mod tests {
     use super::*;
     use rand_xoshiro::rand_core::SeedableRng;
+
+    #[test]
+    fn a_history_is_reached_at_its_start() {
+        let mut history = ReplicationIds::new(Xoshiro256PlusPlus::seed_from_u64(1));
+        history.id = "a".into();
+        history.adopt("b".into(), 10, 50);
+        history.adopt("c".into(), 20, 70);
+        assert_eq!([49, 50, 69, 70].map(|offset| history.reached_at(offset)), ["a", "b", "b", "c"]);
+        history.adopt("d".into(), 20, 30);
+        assert_eq!([29, 30].map(|offset| history.reached_at(offset)), ["a", "d"]);
+        history.fork("e".into(), 20);
+        assert_eq!(history.reached_at(20), "e");
+        assert_eq!([20, 21].map(|next| history.start_after(next)), [Some(20), None]);
+    }
 
     #[test]
     fn previous_id_is_valid_up_to_fork() {

@@ -324,16 +324,16 @@ impl Replication {
         let Some(upstream) = &mut self.upstream else { return };
         match PsyncReply::parse(line) {
             Ok(PsyncReply::FullResync { id, offset }) => upstream.expect_snapshot(id, offset),
-            Ok(PsyncReply::Continue { id }) => self.finish_partial_resync(id),
+            Ok(PsyncReply::Continue { id, start }) => self.finish_partial_resync(id, start),
             Err(reason) => self.close_upstream(&reason),
         }
     }
 
-    fn finish_partial_resync(&mut self, id: Option<&str>) {
+    fn finish_partial_resync(&mut self, id: Option<&str>, start: Option<u64>) {
         log::info!("Successful partial resynchronization with master.");
         if let Some(id) = id.filter(|id| *id != self.history.id) {
             log::info!("Master replication ID changed to {id}");
-            self.history.fork(id.to_owned(), self.offset());
+            self.history.adopt(id.to_owned(), self.offset(), start.unwrap_or(0));
             self.disconnect_replicas("the replication ID changed");
         }
         self.start_streaming();

@@ -72,13 +72,14 @@ impl Controller {
             false if self.aof.is_on() => Files::Log,
             false => Files::Stale,
         };
+        let status = driver.status(&self.replication, self.pause.is_drained());
         driver.cluster.data_status(DataStatus {
-            replication_id: self.replication.id(),
+            replication_id: self.replication.id_at(status.offset),
             is_loading: !has_started || self.replication.is_loading(),
             is_stopping: self.shutdown.is_active(),
             files: has_started.then_some(files),
         });
-        driver.cluster.replication(driver.status(&self.replication, self.pause.is_drained()));
+        driver.cluster.replication(status);
     }
 
     /// Makes the replication IDs of this primary name its shard and term.

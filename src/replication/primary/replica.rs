@@ -195,11 +195,15 @@ impl Replica {
         }
     }
 
-    /// Replies +CONTINUE and starts the stream.
-    pub(super) fn accept_partial_resync(&mut self, id: &str, actions: &mut Vec<Action>) {
+    /// Replies +CONTINUE and starts the stream. `start` is where history `id` begins, which only coreslot can be told.
+    pub(super) fn accept_partial_resync(&mut self, id: &str, start: Option<i64>, actions: &mut Vec<Action>) {
         self.state = State::Online;
-        let id = if self.info.psync2 { format!(" {id}") } else { String::new() };
-        self.send(format!("+CONTINUE{id}\r\n").into(), actions);
+        let reply = match start {
+            _ if !self.info.psync2 => "+CONTINUE\r\n".to_owned(),
+            Some(start) if self.info.reads_any_format => format!("+CONTINUE {id} {start}\r\n"),
+            _ => format!("+CONTINUE {id}\r\n"),
+        };
+        self.send(reply.into(), actions);
         actions.push(Action::Follow(self.link));
     }
 

@@ -174,7 +174,7 @@ fn is_auth_error(error: &str) -> bool {
 /// A successful reply to PSYNC.
 pub(super) enum PsyncReply<'a> {
     FullResync { id: &'a str, offset: u64 },
-    Continue { id: Option<&'a str> },
+    Continue { id: Option<&'a str>, start: Option<u64> },
 }
 
 impl<'a> PsyncReply<'a> {
@@ -185,7 +185,9 @@ impl<'a> PsyncReply<'a> {
                 let offset = offset.parse().map_err(|_| "Master replied with wrong +FULLRESYNC syntax.")?;
                 Ok(PsyncReply::FullResync { id, offset })
             }
-            (Some("+CONTINUE"), id, _) => Ok(PsyncReply::Continue { id }),
+            (Some("+CONTINUE"), id, start) => {
+                Ok(PsyncReply::Continue { id, start: start.and_then(|it| it.parse().ok()) })
+            }
             _ => Err(format!("PSYNC was refused: {line}")),
         }
     }
