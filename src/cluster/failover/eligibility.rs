@@ -18,7 +18,7 @@
 //! stream. The winner is not behind any surviving replica (rule 2), so it has the write unless all N are lost. The proof does not
 //! depend on clocks.
 //!
-//! A replica counts as lost while the majority cannot reach it, and after a restart until it connects to its primary. If N
+//! A replica counts as lost while the majority cannot reach it, and after a restart that lost its position. If N
 //! replicas become unreachable together with the primary, the election waits two more node timeouts for them.
 
 use super::succession::outranks;
@@ -52,7 +52,8 @@ pub struct Evidence {
 impl Evidence {
     pub fn own(view: &View) -> Evidence {
         let Replication { data_missing, primary_silent_ms, .. } = view.replication;
-        let is_fresh = max_data_age_ms(view).is_none_or(|max| primary_silent_ms.is_some_and(|age| age <= max));
+        let is_fresh = max_data_age_ms(view).is_none_or(|max| primary_silent_ms.is_some_and(|age| age <= max))
+            || view.qualifies_without_stream();
         Evidence { is_enabled: !view.options().replica_no_failover, has_data: !data_missing, is_fresh }
     }
 
@@ -94,9 +95,25 @@ pub fn primary_to_replace(view: &View) -> Option<NodeIx> {
 }
 
 impl View {
-    /// Returns whether this replica is eligible and has replicated from its current primary.
+    /// Returns whether this replica is eligible, with data that can be ranked.
     pub fn is_eligible(&self) -> bool {
-        self.has_stream() && !self.dataset.is_stopping() && Evidence::own(self).check().is_ok()
+        (self.has_stream() || self.qualifies_without_stream())
+            && !self.dataset.is_stopping()
+            && Evidence::own(self).check().is_ok()
+    }
+
+    /// Returns whether this replica may replace a primary that has failed before they were connected. As in Redis, it may if it
+    /// recently followed the shard's previous primary. It also may if a sibling with older data would win otherwise.
+    fn qualifies_without_stream(&self) -> bool {
+        let known = |node: NodeIx| self.position_of(node).filter(|position| position.term().is_some());
+        if !self.is_fenced() || known(self.me()).is_none() {
+            return false;
+        }
+        let is_worse = |(ix, sibling): (NodeIx, &Node)| {
+            sibling.terms().is_eligible && known(ix).is_some() && outranks(self.position(), known(ix))
+        };
+        self.data_age_ms().is_some_and(|age| age <= max_data_age_ms(self).unwrap_or(u64::MAX))
+            || self.siblings(self.me(), self.shard_of(self.me())).any(is_worse)
     }
 
     /// Returns whether this replica has replicated from its current primary, however long ago.

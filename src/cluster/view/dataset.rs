@@ -6,6 +6,7 @@
 use super::tenure::Files;
 use crate::nodes::NodeIx;
 use crate::nodes::position::{Label, Position, Report, ShardHash, Term};
+use crate::now::Now;
 use crate::view::View;
 use crate::wire::{Body, GossipKind, Header};
 
@@ -41,6 +42,8 @@ pub struct Dataset {
     shard: Option<ShardHash>,
     /// The term and offset of the files, until this node writes or replicates.
     loaded: Option<(Option<Term>, u64)>,
+    /// When this replica's last stream was current: the time of the last report of its link, and the link's silence until then.
+    last_contact: Option<(Now, u64)>,
     /// See [`Report::is_whole`].
     is_whole: bool,
     is_loading: bool,
@@ -83,7 +86,15 @@ impl View {
         if is_replaced || self.is_leading() {
             self.dataset.shard = Some(self.shard_hash());
             self.dataset.loaded = None;
+            self.dataset.last_contact =
+                self.own.clock.zip(self.replication.primary_silent_ms.filter(|_| self.has_stream()));
         }
+    }
+
+    /// Returns the time since this replica last heard from a primary, which may have been replaced since.
+    pub fn data_age_ms(&self) -> Option<u64> {
+        let (at, silent_ms) = self.dataset.last_contact?;
+        Some(self.own.clock?.since(at) + silent_ms)
     }
 
     /// Records the data that was loaded at startup, and returns its position.

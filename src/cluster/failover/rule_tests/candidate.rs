@@ -5,6 +5,7 @@ use crate::failover::delay::{Ranking, Request};
 use crate::failover::election::{Blocker, Election, Step};
 use crate::failover::eligibility::{Ineligible, primary_to_replace};
 use crate::failover::manual::Mode;
+use crate::nodes::position::{Label, ShardHash};
 
 fn failover_of(view: &mut View, facts: &Facts) -> Failover {
     let mut failover = Failover::default();
@@ -26,6 +27,31 @@ fn requesting(view: &mut View) -> Election {
     election.schedule(view, NodeIx(0), 0, 0, ago(5000));
     assert_eq!(election.poll(view, NodeIx(0), NOW), Ok(Step::RequestVotes(1)));
     election
+}
+
+#[test]
+fn a_replica_that_has_not_reached_its_new_primary_can_replace_it() {
+    let rows = [
+        (true, "-4:eligible @followed @after=175000, -4:eligible @followed @after=175001 any_age"),
+        (false, "-4:eligible, -4:term, 4:term=1, 4:offset=5, 4:failed, -0:failed, -@labelled, -@labelled @followed"),
+        (false, "-4:eligible @followed @after=175001, -4:eligible @followed @led"),
+    ];
+    check("me=3 034:shard=0 0:failed offset=5 4:eligible 4:term @labelled", &rows, |view, _, facts| {
+        let label = Label { shard: ShardHash::of(view.myself().shard_id()), term: Term::default() };
+        let id = if facts.has("@labelled") { format!("{:014}{label}", 0) } else { String::new() };
+        view.set_data_status(DataStatus { replication_id: &id, ..DataStatus::default() });
+        if facts.has("@followed") {
+            view.track_dataset();
+        }
+        if facts.has("@led") {
+            view.set_primary(view.me());
+            view.track_dataset();
+            view.set_replica_of(view.me(), NodeIx(0));
+        }
+        view.replication = view.replication.without_link();
+        view.own.clock = Some(facts.now());
+        view.is_eligible()
+    });
 }
 
 #[test]
