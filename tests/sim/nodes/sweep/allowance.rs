@@ -98,11 +98,14 @@ fn covers(incident: &Incident, takeover: &Takeover) -> bool {
 /// Returns the row that allows a copy to be missing from the files after a stop.
 fn erased(ledger: &Ledger, copy: Custody, stop: &Incident) -> Option<Row> {
     let age = stop.start - copy.since;
-    let had_bad_disk = |within: u64| {
+    let could_not_save = |within: u64| {
         let overlaps = |it: &Incident| it.start < copy.since + within && stop.start < it.end + SECOND;
-        ledger.incidents.iter().any(|it| it.node == stop.node && matches!(it.trouble, Trouble::Disk(_)) && overlaps(it))
+        ledger
+            .incidents
+            .iter()
+            .any(|it| it.node == stop.node && matches!(it.trouble, Trouble::Disk(_) | Trouble::Paused) && overlaps(it))
     };
-    let is_within = |time: u64| age < time || had_bad_disk(time);
+    let is_within = |time: u64| age < time || could_not_save(time);
     match (deployment().setup.persistence, stop.trouble) {
         (Persistence::None, _) => Some(SNAPSHOTS_ONLY),
         (_, Trouble::Down(Stop::Clean)) => ledger.had_full_disk(stop.node, copy.since).then_some(CRASH),
