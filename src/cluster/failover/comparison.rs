@@ -6,7 +6,8 @@
 //! manual failover.
 //!
 //! A member that does not answer is awaited briefly if it is unlikely to matter, and otherwise for `cluster-startup-wait`. In a strict
-//! shard, a member that is known to be ahead is awaited without limit, because confirmed writes are at stake.
+//! shard, a member that is known to be ahead is awaited without limit, because confirmed writes are at stake. So is one that only
+//! this node cannot reach.
 
 use super::succession::{self, Member, Restarted};
 use crate::gossip::Bus;
@@ -85,6 +86,18 @@ impl Comparison {
                 );
                 return true;
             }
+        }
+        if let Some(cut_off) =
+            members(view).find(|member| view.is_in_strict_shard() && view.nodes[*member].is_suspected())
+        {
+            let node = &view.nodes[cut_off];
+            self.log(
+                format_args!(
+                    "Node {node} may have confirmed writes, and is not marked as failed. Check the cluster bus"
+                ),
+                now,
+            );
+            return true;
         }
         let ahead = self.reports(view).filter(|(_, member)| self.own.must_yield_to(*member));
         let ahead = ahead.filter(|(ix, _)| !self.passed_over.contains(&view.nodes[*ix].id));

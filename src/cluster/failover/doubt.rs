@@ -140,12 +140,11 @@ impl Doubt {
         self.asked.is_some_and(|asked| asked.epoch == view.epochs().current() && node.reply.ping > asked.after_ping)
     }
 
-    /// Returns the replicas that have not denied being elected.
+    /// Returns the replicas that have not denied being elected. A predecessor may have become one without reaching this node's bus.
     pub fn suspects(self, view: &View) -> impl Iterator<Item = NodeIx> {
-        let replicas = view.nodes.replicas_of(view.me());
-        replicas
-            .filter(move |(_, node)| !self.has_replied(view, node) || node.reply.terms.is_candidate)
-            .map(|(ix, _)| ix)
+        let predecessors = view.tenure.predecessors().iter().filter_map(|id| view.find_peer(*id));
+        let members = view.nodes.replicas_of(view.me()).map(|(ix, _)| ix).chain(predecessors);
+        members.filter(move |ix| !self.has_replied(view, &view.nodes[*ix]) || view.nodes[*ix].reply.terms.is_candidate)
     }
 
     /// Returns the voters that may know of a winner. One that does sends UPDATE, on its own link.

@@ -50,6 +50,7 @@ fn a_silent_member_is_awaited_as_long_as_it_may_matter() {
         (Some(10), "-3:unlinked 1:predecessor, 1:predecessor 4:stream 4:term=0, @files=log strict"),
         (Some(10), "@files=log strict 3:failed"),
         (Some(5), "4:stream, 4:eligible, 4:foreign, 4:stream strict 3:failed, @files=snapshot saved"),
+        (None, "strict 3:suspected"),
         (Some(2), "4:stream 3:crashed"),
         (Some(0), "-3:unlinked, 3:no_failover, 0:empty"),
     ];
@@ -182,7 +183,7 @@ fn only_fresh_replies_to_a_late_question_in_a_new_epoch_allow_an_outbid() {
 #[test]
 fn a_returning_primary_waits_a_limited_time_for_a_replica_that_may_have_won() {
     let rows = [
-        (true, "@after=2500, lapsed @after=2501, 34:heard, 34:answered 3:candidate"),
+        (true, "@after=2500, lapsed @after=2501, 34:heard, 34:answered 3:candidate, 34:detached 3:predecessor"),
         (false, "@after=2501, -current, 34:detached, 34:answered"),
     ];
     check("rejoining current=1", &rows, |view, bus, facts| {
