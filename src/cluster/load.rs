@@ -42,7 +42,7 @@ impl Cluster {
         if view.myself().is_replica() {
             view.record_files(Files::Stale);
         }
-        view.set_shard(conf.shard.unwrap_or(view.implied_shard()));
+        view.restore_shard(conf.shard.unwrap_or(view.implied_shard()));
         for (source, slots) in &conf.arrived {
             let Some(source) = view.nodes.find(*source).filter(|source| *source != me) else { continue };
             let mine = slots.iter().filter(|slot| view.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();

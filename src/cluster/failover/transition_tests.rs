@@ -51,6 +51,25 @@ fn a_tenure_is_read_in_any_letter_case_and_written_back() {
 }
 
 #[test]
+fn files_stay_with_their_shard_if_the_node_moves_while_it_loads() {
+    for (primary, offset) in [(1, 0), (3, 100)] {
+        let network = &mut three_shards(Options::default());
+        network.set(0, Machine::Dead);
+        network.set(0, Machine::Up);
+        let primary = network.id(primary);
+        network.run(500);
+        let view = &mut cluster(network, 0).view;
+        let primary = view.nodes.find(primary).unwrap();
+        view.slots.unassign_all_of(view.me());
+        view.set_primary(primary);
+        view.replicate(primary);
+        view.follow_shard();
+        view.set_loaded(Loaded::Log(Some(100)));
+        assert_eq!(view.reported_offset(), offset);
+    }
+}
+
+#[test]
 fn a_moved_replica_reports_no_offset_even_after_a_restart() {
     for is_labelled in [false, true] {
         let network = &mut three_shards(Options::default());

@@ -9,6 +9,7 @@ use crate::nodes::position::{Label, Position, Report, ShardHash, Term};
 use crate::now::Now;
 use crate::view::View;
 use crate::wire::{Body, GossipKind, Header};
+use coreslot_contract::topology::NodeId;
 
 /// What the driver reports in addition to [`Replication`](crate::Replication).
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,6 +41,8 @@ pub struct Dataset {
     label: Option<Label>,
     /// The shard in which this node last wrote, replicated or loaded data.
     shard: Option<ShardHash>,
+    /// The shard that nodes.conf named at startup. The node can be moved to another one while it loads its files.
+    startup_shard: Option<ShardHash>,
     /// The term and offset of the files, until this node writes or replicates.
     loaded: Option<(Option<Term>, u64)>,
     /// When this replica's last stream was current: the time of the last report of its link, and the link's silence until then.
@@ -97,9 +100,16 @@ impl View {
         Some(self.own.clock?.since(at) + silent_ms)
     }
 
+    /// Sets the shard that nodes.conf names.
+    pub fn restore_shard(&mut self, shard: NodeId) {
+        self.set_shard(shard);
+        self.dataset.startup_shard = Some(self.shard_hash());
+    }
+
     /// Records the data that was loaded at startup, and returns its position.
     pub fn set_loaded(&mut self, loaded: Loaded<'_>) -> Option<Position> {
-        self.dataset.shard = Some(self.shard_hash());
+        let shard = self.dataset.startup_shard.unwrap_or(self.shard_hash());
+        self.dataset.shard = Some(shard);
         self.dataset.is_whole = self.has_own_log(loaded);
         self.dataset.is_loading = true;
         self.dataset.loaded = match loaded {
@@ -107,7 +117,7 @@ impl View {
             Loaded::Log(offset) if self.dataset.is_whole => Some((Some(self.tenure.term()), offset.unwrap_or(0))),
             Loaded::Log(_) => Some((None, 0)),
             Loaded::Snapshot(id, offset) => match Label::parse(id) {
-                Some(label) if label.shard != self.shard_hash() => Some((None, 0)),
+                Some(label) if label.shard != shard => Some((None, 0)),
                 Some(label) => Some((Some(label.term), offset)),
                 // A primary without a backlog saves no replication ID.
                 None => Some(((self.tenure.files() == Files::Saved).then_some(self.tenure.term()), offset)),
