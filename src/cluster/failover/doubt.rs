@@ -111,6 +111,8 @@ impl Doubt {
         if asked.is_final && now.since(asked.at) <= FRESH_MS {
             log::warn!("An unreachable replica may have won an election without announcing it: keeping the slots.");
             view.take_next_epoch();
+            // The winner's data has a new term, and would otherwise outrank all later writes until it has resynchronized.
+            view.begin_term_in_epoch();
             view.pending.config_changed();
             view.pending.announce = true;
             return true;

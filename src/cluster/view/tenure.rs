@@ -95,6 +95,11 @@ impl View {
         };
         let predecessors = self.nodes.iter().filter(|(ix, node)| *ix == old || was_replaced(*ix, node));
         self.tenure.predecessors = predecessors.map(|(_, node)| node.id).collect();
+        self.begin_term_in_epoch();
+    }
+
+    /// Begins a history that also follows those of all winners in lower epochs than this node's.
+    pub fn begin_term_in_epoch(&mut self) {
         self.begin_term();
         self.tenure.term = self.tenure.term.max(Term::elected(self.myself().config_epoch()));
     }

@@ -176,6 +176,7 @@ fn only_fresh_replies_to_a_late_question_in_a_new_epoch_allow_an_outbid() {
         doubt.ask(view, bus, NOW);
         assert!(!doubt.outbid(view, bus, facts.now()));
         doubt.outbid(view, bus, after(facts.get("@later")));
+        assert_eq!(view.tenure.term(), Term::elected(view.myself().config_epoch()));
         (view.epochs().current(), view.myself().config_epoch())
     });
 }
