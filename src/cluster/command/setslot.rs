@@ -5,11 +5,11 @@
 //! |---|---|---|
 //! | MIGRATING | write(2) | treat migrated keys as nonexistent |
 //! | IMPORTING | write(2) | claim the slot under a stale epoch and lose it |
-//! | NODE on the target | fsync, if the epoch changes | reuse an epoch |
+//! | NODE on the target | fsync, if the epoch changes | reuse an epoch, or leave the slot unclaimed |
 //! | NODE on the source | write(2) | reclaim a released slot |
 //! | NODE elsewhere, STABLE | nothing | be repaired by gossip or `redis-cli --cluster fix` |
 //!
-//! On a node with replicas, MIGRATING and IMPORTING wait for fsync.
+//! On a node with replicas, MIGRATING, IMPORTING and NODE on the target wait for fsync.
 //! If writes wait for the disk, MIGRATING and NODE on the target always wait for fsync (`Cluster::fsync_slot_moves`).
 
 use super::{Call, Refusal, find_node, format_arg, parse_slot};

@@ -219,7 +219,8 @@ impl Migration {
         self.sync.check_intent(view, slot, Direction::Importing, view.me(), now)?;
         let is_bumped = view.bump_epoch(now)?;
         self.sync.complete(slot, Direction::Importing);
-        view.pending.save |= self.fsyncs_moves;
+        // If a power loss undid the step after the source has released the slot, no node would claim it.
+        view.pending.save |= self.fsyncs_moves || view.nodes.replicas_of(view.me()).next().is_some();
         Ok(is_bumped)
     }
 

@@ -426,7 +426,7 @@ fn a_new_peer_is_saved() {
 #[test]
 fn each_setslot_step_waits_for_as_much_of_the_disk_as_it_needs() {
     let steps = ["1 IMPORTING b", "1 NODE a", "0 MIGRATING b", "0 NODE b", "2 NODE b"];
-    for (is_wanted, replicated, expected) in [(false, B, "wwww-"), (true, B, "wffw-"), (false, A, "fwfw-")] {
+    for (is_wanted, replicated, expected) in [(false, B, "wwww-"), (true, B, "wffw-"), (false, A, "fffw-")] {
         let cluster = &mut ready(A);
         [D, E].into_iter().for_each(|node| _ = cluster.view.nodes.set_replicaof(node, Some(replicated)));
         cluster.view.take_next_epoch();
