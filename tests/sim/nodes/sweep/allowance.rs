@@ -137,6 +137,15 @@ fn unreachable(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
     if has_rebooted(ledger, takeover, write, node) {
         return Some(REBOOT);
     }
+    // No node can take over from a restarted primary that is cut off from its shard for the whole startup wait.
+    let is_cut_off = |it: &Incident| {
+        it.node == takeover.node
+            && matches!(it.trouble, Trouble::BusStalled | Trouble::Partitioned)
+            && (it.start + 2 * NODE_TIMEOUT..it.end + RECONNECT).contains(&takeover.time)
+    };
+    if !takeover.is_election && !deployment().setup.is_strict && ledger.incidents.iter().any(is_cut_off) {
+        return resumed_alone(ledger, takeover);
+    }
     ledger.incidents.iter().filter(|it| it.node == node && covers(it, takeover)).find_map(|outage| {
         let has_timed_out = takeover.time.min(outage.end) + TICK >= outage.start + NODE_TIMEOUT;
         match outage.trouble {

@@ -113,6 +113,10 @@ pub fn observe(node: Node, io: Io<'_>) {
         }
         Io::Received(bytes) => {
             for header in Header::all(bytes).filter(|it| it.message().is_none() && !it.is_replica()) {
+                // The source of a migration does not replace its target, which defends the slot against such a claim.
+                if role.owns(Tag::Neighbor) && !header.has(Tag::Neighbor) {
+                    continue;
+                }
                 for tag in Tag::ALL {
                     if role.owns(tag) && header.has(tag) && header.config_epoch() > role.epoch {
                         role.rivals[tag as usize].get_or_insert((header.config_epoch(), kernel::now()));
