@@ -21,7 +21,7 @@
 //! A replica counts as lost while the majority cannot reach it, and after a restart that lost its position. If N
 //! replicas become unreachable together with the primary, the election waits two more node timeouts for them.
 
-use super::succession::outranks;
+use super::succession::{has_all_and_more, outranks};
 use crate::Replication;
 use crate::nodes::position::Position;
 use crate::nodes::{Node, NodeIx};
@@ -105,12 +105,11 @@ impl View {
     /// Returns whether this replica may replace a primary that has failed before they were connected. As in Redis, it may if it
     /// recently followed the shard's previous primary. It also may if a sibling with older data would win otherwise.
     fn qualifies_without_stream(&self) -> bool {
-        let known = |node: NodeIx| self.position_of(node).filter(|position| position.term().is_some());
-        if !self.is_fenced() || known(self.me()).is_none() {
+        let Some(own) = self.is_fenced().then(|| self.position()).flatten().filter(|own| own.term().is_some()) else {
             return false;
-        }
+        };
         let is_worse = |(ix, sibling): (NodeIx, &Node)| {
-            sibling.terms().is_eligible && known(ix).is_some() && outranks(self.position(), known(ix))
+            sibling.terms().is_eligible && self.position_of(ix).is_some_and(|theirs| has_all_and_more(own, theirs))
         };
         self.data_age_ms().is_some_and(|age| age <= max_data_age_ms(self).unwrap_or(u64::MAX))
             || self.siblings(self.me(), self.shard_of(self.me())).any(is_worse)

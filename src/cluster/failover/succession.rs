@@ -23,6 +23,12 @@ pub fn outranks(one: Option<Position>, other: Option<Position>) -> bool {
     one.is_some_and(|one| other.is_none_or(|other| one.is_newer(other)))
 }
 
+/// Returns whether `one` provably has every write of `other`, and more. A later term does not show that: a replaced primary can
+/// begin one from older files.
+pub fn has_all_and_more(one: Position, other: Position) -> bool {
+    one.term() == other.term() && one.extends(other)
+}
+
 /// Returns the first candidate that no other outranks.
 pub fn best<T>(candidates: impl Iterator<Item = (T, Option<Position>)>) -> Option<T> {
     candidates.reduce(|best, next| if outranks(next.1, best.1) { next } else { best }).map(|(candidate, _)| candidate)
