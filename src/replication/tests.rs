@@ -542,6 +542,21 @@ fn a_lagging_replica_learns_where_a_new_history_starts() {
 }
 
 #[test]
+fn a_silent_sync_is_probed() {
+    for reply in ["\n".to_owned(), format!("+FULLRESYNC {} 0\r\n", "b".repeat(40))] {
+        let mut replica = node(1);
+        finish_handshake(&mut replica, &reply);
+        assert!(replica.upstream().unwrap().may_get_snapshot());
+        let start = replica.now;
+        let probed_at = (1..40).find(|tick| {
+            replica.tick(start + tick * 100);
+            replica.take_actions().iter().any(|action| matches!(action, Action::Send(_, bytes) if bytes == "\n"))
+        });
+        assert!(probed_at.is_some_and(|tick| tick > 15), "{probed_at:?}");
+    }
+}
+
+#[test]
 fn reconnect_waits_for_received_commands() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, "+CONTINUE\r\n");

@@ -16,7 +16,7 @@ use coreslot_contract::topology::NodeId;
 pub struct DataStatus<'a> {
     /// The ID of the history that the replication offset counts.
     pub replication_id: &'a str,
-    /// Whether the node is starting, or is loading its primary's snapshot.
+    /// Whether the node is starting, or is receiving or loading its primary's snapshot.
     pub is_loading: bool,
     /// Whether the node is shutting down.
     pub is_stopping: bool,

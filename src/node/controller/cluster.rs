@@ -72,10 +72,12 @@ impl Controller {
             false if self.aof.is_on() => Files::Log,
             false => Files::Stale,
         };
+        // A snapshot can still complete after its sender has restarted with less data.
+        let is_syncing = self.replication.upstream().is_some_and(|upstream| upstream.may_get_snapshot());
         let status = driver.status(&self.replication, self.pause.is_drained());
         driver.cluster.data_status(DataStatus {
             replication_id: self.replication.id_at(status.offset),
-            is_loading: !has_started || self.replication.is_loading(),
+            is_loading: !has_started || is_syncing,
             is_stopping: self.shutdown.is_active(),
             files: has_started.then_some(files),
         });

@@ -59,6 +59,10 @@ impl Handshake {
         self.identity = Identity::Expected(id);
     }
 
+    pub fn has_sent_psync(&self) -> bool {
+        self.pending.front() == Some(&Request::Psync)
+    }
+
     /// Starts the handshake on a new connection.
     pub fn start(&mut self, mut send: impl FnMut(&[&[u8]])) {
         self.pending = [Request::Ping].into();

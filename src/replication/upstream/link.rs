@@ -130,6 +130,12 @@ impl Upstream {
         matches!(self.state, State::AwaitingSnapshot(..) | State::Receiving(_) | State::Loading)
     }
 
+    /// Returns whether a snapshot may be on its way, or is being loaded.
+    #[doc(hidden)]
+    pub fn may_get_snapshot(&self) -> bool {
+        self.is_synchronising() || matches!(self.state, State::Handshake) && self.handshake.has_sent_psync()
+    }
+
     /// Returns the link's state as ROLE reports it.
     pub fn state_name(&self) -> &'static str {
         match self.state {

@@ -44,9 +44,11 @@ impl Upstream {
         log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
     }
 
-    /// Sends a newline while a snapshot is loading, so that the primary does not disconnect this replica for a timeout.
+    /// Sends a newline while a snapshot is loading, so that the primary does not disconnect this replica for a timeout. Also probes
+    /// a sync that has gone silent: a rebooted primary waits for its outcome, and resets the old connection only if it gets data.
     pub(crate) fn send_keepalive(&self, actions: &mut Vec<Action>) {
-        if matches!(self.state, State::Loading) {
+        const PROBE_AFTER_MS: u64 = 1500;
+        if matches!(self.state, State::Loading) || self.may_get_snapshot() && self.silence.exceeds(PROBE_AFTER_MS) {
             actions.extend(self.link.map(|link| Action::Send(link, "\n".into())));
         }
     }
