@@ -7,6 +7,7 @@ use super::Action;
 use super::gossip::Bus;
 use super::lease::Lease;
 use super::migration::Migration;
+use super::migration::arrivals::inherit_arrival;
 use super::migration::handover::Event;
 use super::nodes::NodeIx;
 use super::now::Now;
@@ -126,7 +127,10 @@ impl Claim {
                 view.slots.set_claimed(slot, is_claimed);
                 continue;
             }
-            if is_imported_from_other(view, slot, claimer) || !self.wins(view, migration, slot) {
+            if !self.wins(view, migration, slot)
+                || inherit_arrival(view, slot, claimer)
+                || is_imported_from_other(view, slot, claimer)
+            {
                 continue;
             }
             if view.slots.arrived_from(slot).is_some() {

@@ -21,6 +21,7 @@ use crate::now::Now;
 use crate::slots::has_slot;
 use crate::view::View;
 use crate::wire::Header;
+use coreslot_contract::topology::Direction;
 use coreslot_slot::Slot;
 
 /// The minimum interval between broadcasts within one epoch. Resharding can move 1,000 slots per second.
@@ -55,6 +56,22 @@ impl Announcements {
 pub fn slot_arrived(view: &mut View, slot: Slot, source: NodeIx) {
     view.slots.arrive(slot, source);
     view.nodes[source].mark_pings_stale();
+}
+
+/// Takes an importing slot if `claimer` is the primary that this node replaced, and so had completed the import. Its late claim would
+/// otherwise hide the writes that this node has accepted since. Returns whether it did.
+pub fn inherit_arrival(view: &mut View, slot: Slot, claimer: NodeIx) -> bool {
+    let is_inherited = |source: &NodeIx| {
+        ![claimer, view.me()].contains(source) && view.tenure.predecessors().contains(&view.nodes[claimer].id)
+    };
+    let Some(source) = view.slots.opened(slot, Direction::Importing).filter(is_inherited) else { return false };
+    log::warn!("The former primary had completed the import of slot {}: claiming it.", slot.number());
+    view.slots.close(slot, Direction::Importing);
+    view.assign(slot, view.me());
+    slot_arrived(view, slot, source);
+    view.pending.config_changed();
+    view.pending.announce = true;
+    true
 }
 
 /// Records that `source` released slots. Asks the next eligible replica of its shard to release them too. If there is none, the

@@ -28,6 +28,15 @@ fn a_repeated_update_takes_only_slots_of_this_node() {
 }
 
 #[test]
+fn a_successor_completes_the_import_that_its_predecessor_claims() {
+    let rows = [(0, "released=1"), (1, "@epoch=0, -3:predecessor"), (3, "-1:source, 3:source=1")];
+    check("3:primary 3:predecessor 1:source=1 @from=3 @epoch=1 @slots=1", &rows, |view, _, facts| {
+        apply(&claim_of(view, facts), view);
+        view.slots.owner(slot(1)).unwrap().0
+    });
+}
+
+#[test]
 fn a_header_is_a_claim_only_if_it_can_change_the_map() {
     let rows = [(false, "@from=3 @slots=5"), (true, "@slots=15, released=1")];
     check("@from=1", &rows, |view, _, facts| {
