@@ -47,11 +47,13 @@ pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>,
     }
     // A replica that moves away gives up its copy, and so does the source of a slot once the target has one.
     let is_of_shard = |(node, copy): &(Node, Custody)| {
-        shard.contains(node) && copy.is_with_neighbor == claims::role(*node).is_in_shard_of(Tag::Neighbor)
+        let has_stayed = copy.is_with_neighbor == claims::role(*node).is_in_shard_of(Tag::Neighbor);
+        shard.contains(node) && (has_stayed || copy.origin == Origin::Import)
     };
     if copies.iter().any(is_of_shard) {
         copies.retain(is_of_shard);
     }
+    copies.retain(|(_, copy)| !arrived_after_restart(ledger, write, *copy));
     let excuse = |(node, copy): (Node, Custody)| {
         let holder = match copy.origin {
             Origin::Client => "the primary",
@@ -88,6 +90,13 @@ fn was_isolated(ledger: &Ledger, write: &Write) -> bool {
             && (it.start - IN_FLIGHT..it.start + limit).contains(&write.sent)
             && elections.any(|takeover| covers(it, takeover) || was_won_meanwhile(takeover))
     })
+}
+
+/// Returns whether a copy was still in transit when the primary that sent it had resumed without it.
+fn arrived_after_restart(ledger: &Ledger, write: &Write, copy: Custody) -> bool {
+    let has_resumed = |it: &Takeover| it.node == write.node && !it.is_election && lacks(ledger, it, write);
+    copy.origin == Origin::Replication
+        && ledger.takeovers.iter().any(|it| (write.sent..copy.since).contains(&it.time) && has_resumed(it))
 }
 
 /// Returns whether another node has taken over during an incident.
@@ -137,9 +146,9 @@ fn unreachable(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
     if has_rebooted(ledger, takeover, write, node) {
         return Some(REBOOT);
     }
-    // No node can take over from a restarted primary that is cut off from its shard for the whole startup wait.
+    // No node can take over from a restarted primary that it cannot reach for the whole startup wait.
     let is_cut_off = |it: &Incident| {
-        it.node == takeover.node
+        [node, takeover.node].contains(&it.node)
             && matches!(it.trouble, Trouble::BusStalled | Trouble::Partitioned)
             && (it.start + 2 * NODE_TIMEOUT..it.end + RECONNECT).contains(&takeover.time)
     };

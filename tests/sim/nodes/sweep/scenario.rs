@@ -205,7 +205,7 @@ fn move_keys() {
     ledger::lock().moves_keys = true;
     let slot = Tag::Main.slot();
     let attempt = || -> Result<(), String> {
-        let source = claims::owner(Tag::Resident).ok_or("no source")?;
+        let source = claims::owner(if has_moved() { Tag::Resident } else { Tag::Main }).ok_or("no source")?;
         let target = claims::owner(Tag::Neighbor).ok_or("no target")?;
         if !has_moved() {
             run(target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", id(source)))?;
