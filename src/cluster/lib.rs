@@ -262,7 +262,8 @@ impl Cluster {
     /// cause a failover, as it does after a suspension.
     #[doc(hidden)]
     pub fn was_silenced(&mut self, silent_ms: u64, now: Now) {
-        if silent_ms > self.view.options().node_timeout_ms / 2 && self.is_voting_primary() && self.has_replicas() {
+        let is_long = silent_ms > self.view.options().node_timeout_ms / 2;
+        if is_long && self.is_voting_primary() && self.view.shard_members().next().is_some() {
             self.view.pending.publish |= self.view.state.rejoin(now);
         }
     }

@@ -34,6 +34,8 @@ pub struct Comparison {
     may_be_stale: bool,
     /// The predecessors at startup, including those that have become replicas since.
     predecessors: Vec<NodeId>,
+    /// The members at startup.
+    first_members: Vec<NodeId>,
     /// The members that did not take over in time.
     passed_over: Vec<NodeId>,
     began: Now,
@@ -63,6 +65,7 @@ impl Comparison {
             own,
             may_be_stale,
             predecessors,
+            first_members: view.shard_members().map(|ix| view.nodes[ix].id).collect(),
             passed_over: Vec::new(),
             began: now,
             chosen: None,
@@ -87,9 +90,8 @@ impl Comparison {
                 return true;
             }
         }
-        if let Some(cut_off) =
-            members(view).find(|member| view.is_in_strict_shard() && view.nodes[*member].is_suspected())
-        {
+        let cut_off = self.members(view).find(|member| view.nodes[*member].is_suspected());
+        if let Some(cut_off) = cut_off.filter(|_| view.is_in_strict_shard()) {
             let node = &view.nodes[cut_off];
             self.log(
                 format_args!(
@@ -122,7 +124,7 @@ impl Comparison {
 
     /// Asks the members for their positions.
     pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
-        Vec::from_iter(members(view)).into_iter().for_each(|member| bus.ping_if_idle(view, member, now));
+        Vec::from_iter(self.members(view)).into_iter().for_each(|member| bus.ping_if_idle(view, member, now));
     }
 
     fn may_be_electing(&self, view: &View, now: Now) -> bool {
@@ -132,7 +134,7 @@ impl Comparison {
     /// Returns the member of a strict shard that was asked to take over, if it has gone silent since.
     fn lost_successor(&self, view: &View) -> Option<NodeIx> {
         let (id, _) = self.chosen.filter(|_| view.is_in_strict_shard())?;
-        let member = members(view).find(|member| view.nodes[*member].id == id)?;
+        let member = self.members(view).find(|member| view.nodes[*member].id == id)?;
         (!view.nodes[member].is_foreign() && !has_reported(view, member)).then_some(member)
     }
 
@@ -180,7 +182,7 @@ impl Comparison {
     fn awaited(&self, view: &View, now: Now) -> Option<NodeIx> {
         // A replica that was following this node when it stopped is as good a successor as in any failover.
         let has_successor = self.reports(view).any(|(_, member)| member.has_stream && self.own.was_followed_by(member));
-        members(view).filter(|member| !has_reported(view, *member)).find(|member| {
+        self.members(view).filter(|member| !has_reported(view, *member)).find(|member| {
             let node = &view.nodes[*member];
             let may_have_confirmed = view.is_in_strict_shard() && !(node.has_failed() && has_successor);
             let brief_ms = if node.dialing.refused.is_some() { REFUSED_TIMEOUT_MS } else { COLLECT_TIMEOUT_MS };
@@ -192,7 +194,7 @@ impl Comparison {
     }
 
     fn reports(&self, view: &View) -> impl Iterator<Item = (NodeIx, Member)> {
-        members(view).filter(|member| has_reported(view, *member)).map(|ix| {
+        self.members(view).filter(|member| has_reported(view, *member)).map(|ix| {
             let node = &view.nodes[ix];
             let member = Member {
                 position: view.position_at(ix, node.replication_offset),
@@ -207,14 +209,14 @@ impl Comparison {
             (ix, member)
         })
     }
-}
 
-/// Returns the other nodes that may have this shard's data and may be promoted.
-fn members(view: &View) -> impl Iterator<Item = NodeIx> {
-    let replicas = |primary: NodeIx| view.nodes.replicas_of(primary).map(|(ix, _)| ix);
-    let predecessors = view.tenure.predecessors().iter().filter_map(|id| view.find_peer(*id));
-    let all = replicas(view.me()).chain(predecessors).flat_map(move |ix| replicas(ix).chain([ix]));
-    all.filter(|ix| !view.nodes[*ix].flags().any(NodeFlags::NO_FAILOVER))
+    /// Returns the other nodes that may have this shard's data and may be promoted.
+    fn members(&self, view: &View) -> impl Iterator<Item = NodeIx> {
+        // A rival for this node's slots, and its replicas, are about to follow this node.
+        let is_returning = |ix: &NodeIx| !view.is_voter(view.shard_of(*ix)) && view.nodes[*ix].disjoint_in.is_none();
+        let returning = self.first_members.iter().filter_map(|id| view.find_peer(*id)).filter(is_returning);
+        view.shard_members().chain(returning).filter(|ix| !view.nodes[*ix].flags().any(NodeFlags::NO_FAILOVER))
+    }
 }
 
 /// Returns whether `member` has loaded its data, and has reported its position as a replica of this node.

@@ -142,11 +142,10 @@ impl Doubt {
         self.asked.is_some_and(|asked| asked.epoch == view.epochs().current() && node.reply.ping > asked.after_ping)
     }
 
-    /// Returns the replicas that have not denied being elected. A predecessor may have become one without reaching this node's bus.
+    /// Returns the nodes of this shard that have not denied being elected.
     pub fn suspects(self, view: &View) -> impl Iterator<Item = NodeIx> {
-        let predecessors = view.tenure.predecessors().iter().filter_map(|id| view.find_peer(*id));
-        let members = view.nodes.replicas_of(view.me()).map(|(ix, _)| ix).chain(predecessors);
-        members.filter(move |ix| !self.has_replied(view, &view.nodes[*ix]) || view.nodes[*ix].reply.terms.is_candidate)
+        view.shard_members()
+            .filter(move |ix| !self.has_replied(view, &view.nodes[*ix]) || view.nodes[*ix].reply.terms.is_candidate)
     }
 
     /// Returns the voters that may know of a winner. One that does sends UPDATE, on its own link.
@@ -172,7 +171,9 @@ pub struct Absence {
 
 impl Absence {
     pub fn new(view: &View) -> Absence {
-        Absence { epoch: view.epochs().current(), ..Absence::default() }
+        // The voters may not have heard of the epoch that was taken for an import, and can elect a replica in it.
+        let is_unannounced = view.slots.arrivals().next().is_some();
+        Absence { epoch: view.epochs().current().saturating_sub(is_unannounced.into()), ..Absence::default() }
     }
 
     /// Like `new`, but resumes the doubt that nodes.conf records.
@@ -229,6 +230,6 @@ impl Absence {
             _ if doubt.has_cause(view) => return doubt.ask(view, bus, now),
             _ => return,
         }
-        *self = Absence::new(view);
+        *self = Absence { epoch: view.epochs().current(), ..Absence::default() };
     }
 }

@@ -88,6 +88,14 @@ impl View {
         (self.myself().is_primary() && is_shared).then(|| format!(" {TENURE} {term},{}{rest}", files.name()))
     }
 
+    /// Returns this primary's replicas, its predecessors, and the replicas of both. Any of them may have followed it, or have won an
+    /// election, without its knowledge.
+    pub fn shard_members(&self) -> impl Iterator<Item = NodeIx> {
+        let replicas = |primary: NodeIx| self.nodes.replicas_of(primary).map(|(ix, _)| ix);
+        let predecessors = self.tenure.predecessors.iter().filter_map(|id| self.find_peer(*id));
+        replicas(self.me()).chain(predecessors).flat_map(move |ix| replicas(ix).chain([ix]))
+    }
+
     /// Records this replica's promotion. Must be called after its epoch is raised, and before its role changes.
     pub fn succeed(&mut self, old: NodeIx) {
         let was_replaced = |ix: NodeIx, node: &Node| {

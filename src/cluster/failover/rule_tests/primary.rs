@@ -51,6 +51,8 @@ fn a_silent_member_is_awaited_as_long_as_it_may_matter() {
         (Some(10), "@files=log strict 3:failed"),
         (Some(5), "4:stream, 4:eligible, 4:foreign, 4:stream strict 3:failed, @files=snapshot saved"),
         (None, "strict 3:suspected"),
+        (Some(10), ">3:primary"),
+        (Some(1), ">3:primary >3:disjoint, >3:follows=1"),
         (Some(2), "4:stream 3:crashed"),
         (Some(0), "-3:unlinked, 3:no_failover, 0:empty"),
     ];
@@ -184,7 +186,10 @@ fn only_fresh_replies_to_a_late_question_in_a_new_epoch_allow_an_outbid() {
 #[test]
 fn a_returning_primary_waits_a_limited_time_for_a_replica_that_may_have_won() {
     let rows = [
-        (true, "@after=2500, lapsed @after=2501, 34:heard, 34:answered 3:candidate, 34:detached 3:predecessor"),
+        (
+            true,
+            "@after=2500, lapsed @after=2501, 34:heard, 34:answered 3:candidate, 34:detached 3:predecessor, 3:answered 4:listed_under=3",
+        ),
         (false, "@after=2501, -current, 34:detached, 34:answered"),
     ];
     check("rejoining current=1", &rows, |view, bus, facts| {
@@ -215,6 +220,15 @@ fn a_returning_primary_waits_while_it_can_settle_the_election() {
         view.evaluate(after(20_000));
         assert!(!view.state.reports_down(), "a replica would keep holding elections");
         if view.state.down().is_some() { "waits" } else { "serves" }
+    });
+}
+
+#[test]
+fn an_election_can_share_the_epoch_of_an_unfinished_import() {
+    check("rejoining current=3", &[(Some(3), ""), (Some(2), "1:gave=0")], |view, bus, _| {
+        let mut absence = Absence::new(view);
+        absence.tick(view, bus, true, NOW);
+        absence.since()
     });
 }
 
