@@ -6,7 +6,7 @@
 
 use super::claims;
 use super::ledger::{Custody, Fate, Incident, Ledger, Origin, Stop, Takeover, Trouble, Write};
-use super::setup::{NODE_TIMEOUT, Persistence, SLOW_FSYNC, Tag, deployment};
+use super::setup::{NEIGHBOR, NODE_TIMEOUT, Persistence, SLOW_FSYNC, Tag, deployment};
 use crate::kernel::{MS, SECOND};
 use crate::nodes::fleet::Node;
 
@@ -151,8 +151,10 @@ fn unreachable(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
         [node, takeover.node].contains(&it.node)
             && matches!(it.trouble, Trouble::BusStalled | Trouble::Partitioned)
             && (it.start + 2 * NODE_TIMEOUT..it.end + RECONNECT).contains(&takeover.time)
+            // A strict primary gives up only on a node that two of the three voters cannot reach.
+            && (!deployment().setup.is_strict || it.node == node && deployment().takes_part(NEIGHBOR))
     };
-    if !takeover.is_election && !deployment().setup.is_strict && ledger.incidents.iter().any(is_cut_off) {
+    if !takeover.is_election && ledger.incidents.iter().any(is_cut_off) {
         return resumed_alone(ledger, takeover);
     }
     ledger.incidents.iter().filter(|it| it.node == node && covers(it, takeover)).find_map(|outage| {
