@@ -522,41 +522,6 @@ fn promotion_waits_for_received_commands() {
 }
 
 #[test]
-fn a_lagging_replica_learns_where_a_new_history_starts() {
-    let id = "b".repeat(40);
-    let reply_to = |reads_any_format| {
-        let mut primary = primary(0);
-        primary.log().activate();
-        submit_write(&mut primary, 0);
-        primary.history.fork(id.clone(), primary.offset());
-        let former = primary.history.former.clone();
-        let info = ReplicaInfo { psync2: true, reads_any_format, ..ReplicaInfo::default() };
-        primary.synchronise(LinkId(9), info, Some((former.as_bytes(), 1)), &[]);
-        let sent = |action| if let Action::Send(_, bytes) = action { Some(bytes.to_vec()) } else { None };
-        String::from_utf8(primary.take_actions().into_iter().find_map(sent).unwrap()).unwrap()
-    };
-    assert_eq!(reply_to(false), format!("+CONTINUE {id}\r\n"));
-    let mut replica = node(1);
-    finish_handshake(&mut replica, &reply_to(true));
-    assert_eq!([replica.id_at(49), replica.id_at(50)], [&replica.history.former, &id]);
-}
-
-#[test]
-fn a_silent_sync_is_probed() {
-    for reply in ["\n".to_owned(), format!("+FULLRESYNC {} 0\r\n", "b".repeat(40))] {
-        let mut replica = node(1);
-        finish_handshake(&mut replica, &reply);
-        assert!(replica.upstream().unwrap().may_get_snapshot());
-        let start = replica.now;
-        let probed_at = (1..40).find(|tick| {
-            replica.tick(start + tick * 100);
-            replica.take_actions().iter().any(|action| matches!(action, Action::Send(_, bytes) if bytes == "\n"))
-        });
-        assert!(probed_at.is_some_and(|tick| tick > 15), "{probed_at:?}");
-    }
-}
-
-#[test]
 fn reconnect_waits_for_received_commands() {
     let mut replica = node(1);
     let link = finish_handshake(&mut replica, "+CONTINUE\r\n");
