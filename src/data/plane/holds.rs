@@ -176,10 +176,11 @@ impl Holds {
             .any(|hold| matches!(hold.scope, Scope::Backpressure(mask) | Scope::Admission(mask) if flags() & mask != 0))
     }
 
-    /// Returns whether backpressure delays the commands from other cores.
+    /// Returns whether backpressure delays the commands from other cores. A suspension does too, because they may have been
+    /// admitted before a failover.
     #[inline]
     pub fn has_backpressure(&self) -> bool {
-        self.any(|scope| matches!(scope, Scope::Backpressure(_)))
+        self.0.iter().any(|hold| matches!(hold.scope, Scope::Backpressure(_)) || hold.reason == Reason::Suspended)
     }
 
     #[inline]

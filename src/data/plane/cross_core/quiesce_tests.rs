@@ -1,6 +1,7 @@
 //! Tests of multi-turn transactions and scripts under concurrent state changes.
 
 use crate::Plane;
+use crate::holds::{Reason, Scope};
 use crate::message::query::{Answer, Pause, Query, StoreQuery};
 use crate::message::{Message, Notice, ThreadId};
 use crate::testing::{Connection, Node, encode, replies};
@@ -45,6 +46,19 @@ fn ask_all(node: &mut Node, query: &Query) {
     for core in 0..node.planes.len() as u16 {
         node.send_from_bus(ThreadId(core), Message::Ask(QueryId(1), query.clone()));
     }
+}
+
+#[test]
+fn a_suspended_core_delays_forwarded_writes() {
+    let mut node = Node::new(2, 7, Settings::default());
+    let client = node.connect(0);
+    node.planes[1].hold(Reason::Suspended, Scope::Writes);
+    node.send(client, &encode("SET a 1"));
+    (0..100).for_each(|_| _ = node.turn());
+    assert_eq!(node.take_replies(client), b"");
+    node.send_from_bus(ThreadId(1), Message::Notice(Notice::WasStopped(0)));
+    node.settle();
+    assert_eq!(node.take_replies(client), b"+OK\r\n");
 }
 
 #[test]
