@@ -226,6 +226,23 @@ fn ask_does_not_wait_for_a_stalled_replica_that_has_all_deletions() {
     }
 }
 
+#[test]
+fn a_retried_command_on_a_migrating_slot_keeps_invalidations_in_place() {
+    let [source, target, replica] = cluster([coreslot(), coreslot(), coreslot()]);
+    attach(&replica, &source, &target);
+    open(&source, &target);
+    for (number, mut client) in [(); 2].map(|()| source.connect()).into_iter().enumerate() {
+        client.run("HELLO 3");
+        client.run_all("CLIENT TRACKING ON");
+        // A new script waits for the earlier replies.
+        client.send(format!("GET {{b}}9\r\nEVAL return({number}) 1 {{b}}9\r\n").as_bytes());
+        assert!(client.reply().contains("value") && client.reply().int() == number as i64);
+        client.send(b"GET {b}0\r\nSET {b}0 new\r\nECHO end\r\n");
+        let mut before_end = std::iter::repeat_with(|| client.reply()).take_while(|reply| !reply.contains("end"));
+        assert!(before_end.any(|reply| reply.contains("invalidate")));
+    }
+}
+
 fn with_aof(policy: &str) -> Node {
     Node::start(&args(&format!(
         "--data-cores 2 --pin-cores no --ack-timeout 20000 --appendonly yes --appendfsync {policy}"

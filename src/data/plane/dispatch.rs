@@ -79,7 +79,7 @@ impl Plane {
             return self.keyed::<true>(at, request, command);
         }
         if self.may_ask_writer(at, request) {
-            return self.dispatch_migrating(at, request);
+            return self.dispatch_checked(at, request);
         }
         self.dispatch_other(at, request)
     }
@@ -100,7 +100,7 @@ impl Plane {
 
     /// Dispatches a command that missed the fast path, skipping checks where possible.
     #[inline(never)]
-    pub(crate) fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+    fn dispatch_other(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let is_plain = |command: &&Command| {
             command.spec.arity_fits(request.args.len()) && !command.spec.is(flag::PROTECTED | flag::NO_MULTI)
         };
@@ -133,6 +133,7 @@ impl Plane {
     /// Dispatches a command with all session and admission checks. This is the slow path.
     #[inline(never)]
     fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+        let may_ask = self.may_ask_writer(at, request);
         let client = &mut self.clients[at];
         if client.session.closing {
             return Flow::Done;
@@ -147,8 +148,16 @@ impl Plane {
         if client.session.tracking.is_some() {
             self.push.invalidations.begin_command(client, request, &self.output.replies);
         }
+        // The guard must follow the gap that `begin_command` may have queued, because only the last entry can be retracted.
+        if may_ask {
+            let policy = self.role.confirmation_policy(&client.session).unwrap_or_default();
+            self.replication.confirmations.guard_ask(client, &self.output.replies, policy);
+        }
         let flow = self.dispatch_in_order(at, request);
         if matches!(flow, Flow::Retry(_)) {
+            if may_ask {
+                super::replication::confirmations::unguard(&mut self.clients[at]);
+            }
             self.push.invalidations.retract_command(&self.clients[at]);
             if let Some((current, before)) = self.clients[at].session.caching().zip(caching) {
                 *current = before;
@@ -433,7 +442,7 @@ impl Plane {
             return flow;
         }
         if PLAIN && self.may_ask_writer(at, request) {
-            return self.dispatch_migrating(at, request);
+            return self.dispatch_checked(at, request);
         }
         let slot_access = match self.clients[at].fast_path {
             true => self.clients[at].session.plain_slot_access(command.spec),

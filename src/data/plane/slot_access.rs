@@ -49,19 +49,6 @@ impl Plane {
         is_migrating && may_write && gets_reply && self.replication.log.on && !self.role.state().replica
     }
 
-    /// Dispatches a command for which `may_ask_writer` holds, and guards its reply in case that is ASK.
-    #[cold]
-    pub(crate) fn dispatch_migrating(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
-        let client = &mut self.clients[at];
-        let policy = self.role.confirmation_policy(&client.session).unwrap_or_default();
-        self.replication.confirmations.guard_ask(client, &self.output.replies, policy);
-        let flow = self.dispatch_other(at, request);
-        if matches!(flow, Flow::Retry(_)) {
-            crate::replication::confirmations::unguard(&mut self.clients[at]);
-        }
-        flow
-    }
-
     /// Checks that this node serves the slot of a command's keys to client `at`.
     pub(crate) fn admit_slot(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
         let command = request.admitted();
