@@ -127,10 +127,11 @@ impl Claim {
                 view.slots.set_claimed(slot, is_claimed);
                 continue;
             }
-            if !self.wins(view, migration, slot)
-                || inherit_arrival(view, slot, claimer)
-                || is_imported_from_other(view, slot, claimer)
-            {
+            if !self.wins(view, migration, slot) {
+                continue;
+            }
+            inherit_arrival(view, slot, claimer);
+            if is_imported_from_other(view, slot, claimer) {
                 continue;
             }
             if view.slots.arrived_from(slot).is_some() {

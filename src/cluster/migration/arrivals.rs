@@ -59,19 +59,18 @@ pub fn slot_arrived(view: &mut View, slot: Slot, source: NodeIx) {
 }
 
 /// Takes an importing slot if `claimer` is the primary that this node replaced, and so had completed the import. Its late claim would
-/// otherwise hide the writes that this node has accepted since. Returns whether it did.
-pub fn inherit_arrival(view: &mut View, slot: Slot, claimer: NodeIx) -> bool {
+/// otherwise hide the writes that this node has accepted since.
+pub fn inherit_arrival(view: &mut View, slot: Slot, claimer: NodeIx) {
     let is_inherited = |source: &NodeIx| {
         ![claimer, view.me()].contains(source) && view.tenure.predecessors().contains(&view.nodes[claimer].id)
     };
-    let Some(source) = view.slots.opened(slot, Direction::Importing).filter(is_inherited) else { return false };
+    let Some(source) = view.slots.opened(slot, Direction::Importing).filter(is_inherited) else { return };
     log::warn!("The former primary had completed the import of slot {}: claiming it.", slot.number());
     view.slots.close(slot, Direction::Importing);
     view.assign(slot, view.me());
     slot_arrived(view, slot, source);
     view.pending.config_changed();
     view.pending.announce = true;
-    true
 }
 
 /// Records that `source` released slots. Asks the next eligible replica of its shard to release them too. If there is none, the
