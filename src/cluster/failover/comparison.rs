@@ -94,9 +94,7 @@ impl Comparison {
         if let Some(cut_off) = cut_off.filter(|_| view.is_in_strict_shard()) {
             let node = &view.nodes[cut_off];
             self.log(
-                format_args!(
-                    "Node {node} may have confirmed writes, and is not marked as failed. Check the cluster bus"
-                ),
+                format_args!("Node {node} may have confirmed writes. Make it or a majority of the primaries reachable"),
                 now,
             );
             return true;
