@@ -146,6 +146,9 @@ fn unreachable(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
     if has_rebooted(ledger, takeover, write, node) {
         return Some(REBOOT);
     }
+    if takeover.is_election && has_restarted_alone(ledger, takeover, write, node) {
+        return Some(LOST_COPY);
+    }
     // No node can take over from a restarted primary that it cannot reach for the whole startup wait.
     let is_cut_off = |it: &Incident| {
         [node, takeover.node].contains(&it.node)
@@ -175,6 +178,15 @@ fn unreachable(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Opt
             Trouble::Down(Stop::Kill) => unreported(ledger, copy, outage),
             _ => None,
         }
+    })
+}
+
+/// Returns whether a replica has restarted while its primary was down, and so could not reconnect before the takeover.
+fn has_restarted_alone(ledger: &Ledger, takeover: &Takeover, write: &Write, replica: Node) -> bool {
+    let stops =
+        |node| ledger.incidents.iter().filter(move |it| it.node == node && matches!(it.trouble, Trouble::Down(_)));
+    stops(write.node).filter(|outage| covers(outage, takeover)).any(|outage| {
+        stops(replica).any(|restart| restart.was_replica && (outage.start..takeover.time).contains(&restart.end))
     })
 }
 
