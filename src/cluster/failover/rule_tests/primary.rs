@@ -140,7 +140,7 @@ fn a_primary_outbids_an_unannounced_winner_once_it_is_back() {
 
 #[test]
 fn a_lease_lets_a_rejoining_primary_outbid_early_if_all_voters_have_answered() {
-    let rows = [(3, ""), (0, "-@leased, -2:inbound")];
+    let rows = [(3, ""), (0, "-@leased, -2:inbound, 4:primary 4:owns=5")];
     check("rejoining 124:answered 1:inbound 2:inbound 3:silent=1001 @leased", &rows, |view, bus, facts| {
         let mut absence = Absence::new(view);
         view.raise_current_epoch(1);
@@ -229,6 +229,14 @@ fn an_election_can_share_the_epoch_of_an_unfinished_import() {
         let mut absence = Absence::new(view);
         absence.tick(view, bus, true, NOW);
         absence.since()
+    });
+}
+
+#[test]
+fn an_absence_is_recorded_only_if_there_was_an_election() {
+    check("current=3", &[(None, ""), (Some(3), "current=4")], |view, _, _| {
+        view.record_open_election(Some(3));
+        view.tenure.open_election()
     });
 }
 
