@@ -11,7 +11,7 @@ use coreslot_base::notify::Class;
 use coreslot_resp::Error;
 use coreslot_storage::key::Key;
 use coreslot_storage::store::Deadline;
-use coreslot_storage::types::hyperloglog::{self as hll, Encoding, REGISTERS};
+use coreslot_storage::types::hyperloglog::{self as hll, Encoding, Union};
 
 /// The HyperLogLog commands by name.
 pub const HANDLERS: &[(&str, Handler)] = &[
@@ -78,8 +78,8 @@ pub fn pfadd(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// `PFCOUNT key [key ...]`
 pub fn pfcount(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let [_, bytes] = args else {
-        let registers = merge_keys(exec, &args[1..])?.registers;
-        exec.reply.int(hll::count_registers(&registers) as i64);
+        let count = merge_keys(exec, &args[1..])?.count();
+        exec.reply.int(count as i64);
         return Ok(());
     };
     let key = exec.key(bytes);
@@ -110,14 +110,10 @@ pub fn pfmerge(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let merged = merge_keys(exec, &args[1..])?;
     let key = exec.key(args[1]);
     let (db, now, sparse_max) = (exec.db, exec.now, exec.settings.encodings.hll_sparse_bytes);
-    let mut bytes = current(exec.stores, db, &key, now)?.map_or_else(hll::new, <[u8]>::to_vec);
-    if merged.any_dense {
-        hll::set_dense(&mut bytes, &merged.registers);
-    } else {
-        for (index, &value) in merged.registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-            hll::raise(&mut bytes, index, value, sparse_max)?;
-        }
-    }
+    let mut bytes = match current(exec.stores, db, &key, now)? {
+        Some(target) => merged.replace(target, sparse_max)?,
+        None => merged.replace(&hll::new(), sparse_max)?,
+    };
     hll::forget_cached_count(&mut bytes);
     announce_new(exec, &key);
     exec.store(key.slot).set_string_owned(db, &key, bytes, Deadline::Keep, now);
@@ -127,20 +123,14 @@ pub fn pfmerge(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The union of several HyperLogLogs: the maximum of each register.
-struct Merged {
-    registers: Box<[u8; REGISTERS]>,
-    any_dense: bool,
-}
-
-fn merge_keys(exec: &mut Exec<'_>, keys: &[&[u8]]) -> Result<Merged, Error> {
-    let mut merged = Merged { registers: Box::new([0; REGISTERS]), any_dense: false };
+fn merge_keys(exec: &mut Exec<'_>, keys: &[&[u8]]) -> Result<Union, Error> {
+    let mut merged = Union::default();
     for bytes in keys {
         let key: Key<'_> = exec.key(bytes);
         match read(exec.stores, exec.db, &key, exec.now)? {
             Some(value) => {
-                merged.any_dense |= encoding_of(value)? == Encoding::Dense;
-                hll::merge_into(&mut merged.registers, value)?;
+                encoding_of(value)?;
+                merged.add(value)?;
             }
             None => missed(exec, &key),
         }

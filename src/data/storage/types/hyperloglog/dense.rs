@@ -50,6 +50,23 @@ pub(super) fn merge_into(merged: &mut [u8; REGISTERS], registers: &[u8], width: 
     )
 }
 
+/// Raises each register to the same one of `other`, without unpacking either.
+pub(super) fn raise_all(registers: &mut [u8], other: &[u8], width: Width) {
+    width.run(
+        #[inline(always)]
+        || {
+            for (packed, [a, b, c]) in registers.as_chunks_mut::<3>().0.iter_mut().zip(other.as_chunks().0) {
+                let [x, y, z] = *packed;
+                let first = (a & 63).max(x & 63);
+                let second = ((a >> 6 | b << 2) & 63).max((x >> 6 | y << 2) & 63);
+                let third = ((b >> 4 | c << 4) & 63).max((y >> 4 | z << 4) & 63);
+                let fourth = (c >> 2).max(z >> 2);
+                *packed = [first | second << 6, second >> 2 | third << 4, third >> 4 | fourth << 2];
+            }
+        },
+    )
+}
+
 /// Overwrites all registers.
 pub(super) fn pack(values: &[u8; REGISTERS], registers: &mut [u8], width: Width) {
     width.run(
@@ -108,7 +125,11 @@ mod tests {
                 pack(&values, &mut registers, width);
                 prop_assert!((0..REGISTERS).all(|index| get(&registers, index) == values[index]));
                 let mut merged = std::array::from_fn(|index| pairs[index].1);
+                let mut raised = [0; SIZE];
+                pack(&merged, &mut raised, width);
+                raise_all(&mut raised, &registers, width);
                 merge_into(&mut merged, &registers, width);
+                prop_assert!((0..REGISTERS).all(|index| get(&raised, index) == merged[index]));
                 prop_assert!(merged.into_iter().eq(pairs.iter().map(|(one, other)| *one.max(other))));
                 let counts = std::array::from_fn(|wanted| values.iter().filter(|it| usize::from(**it) == wanted).count() as u32);
                 prop_assert_eq!(histogram(&values, width), counts);

@@ -11,9 +11,13 @@
 
 pub mod dense;
 pub mod sparse;
+mod union;
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use union::Union;
 
 use coreslot_base::simd::Width;
 
