@@ -42,25 +42,16 @@ impl Quicklist {
         if index >= self.len {
             return None;
         }
-        if index < self.len / 2 {
-            let mut before = 0;
-            for (at, node) in self.nodes.iter().enumerate() {
-                if index < before + node.count() {
-                    return Some((at, index - before));
-                }
-                before += node.count();
-            }
+        // `position` scans each slice of nodes in a tight loop, unlike `for`.
+        let is_near_head = index < self.len / 2;
+        let mut rest = if is_near_head { index } else { self.len - 1 - index };
+        let has_it = |node: &Node| rest.checked_sub(node.count()).map(|after| rest = after).is_none();
+        if is_near_head {
+            Some((self.nodes.iter().position(has_it)?, rest))
         } else {
-            let (mut at, mut before) = (self.nodes.len(), self.len);
-            for node in self.nodes.iter().rev() {
-                at -= 1;
-                before -= node.count();
-                if index >= before {
-                    return Some((at, index - before));
-                }
-            }
+            let at = self.nodes.len() - 1 - self.nodes.iter().rev().position(has_it)?;
+            Some((at, self.nodes[at].count() - 1 - rest))
         }
-        None
     }
 
     /// Calls `visit` on each element from the head or tail, skipping the first `skip` elements. Stops if `visit` returns `Break`.

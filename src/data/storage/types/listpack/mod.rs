@@ -15,6 +15,7 @@
 //! are always valid; [`from_bytes`](Listpack::from_bytes) fully validates external input. All integers are little-endian.
 
 mod encoding;
+mod skip;
 
 use super::block::Block;
 use crate::codec;
@@ -329,15 +330,10 @@ impl Listpack {
         if !(0..length).contains(&index) {
             return None;
         }
-        let mut at;
-        if index <= length / 2 {
-            at = HEADER;
-            (0..index).for_each(|_| at = self.after(at));
-        } else {
-            at = self.end();
-            (index..length).for_each(|_| at = self.before(at));
-        }
-        Some(Place(at))
+        Some(Place(match index <= length / 2 {
+            true => self.skip_forward(HEADER, index as usize),
+            false => self.skip_back(self.end(), (length - index) as usize),
+        }))
     }
 
     /// Returns the entry at `place`.
