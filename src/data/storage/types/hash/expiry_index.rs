@@ -1,4 +1,4 @@
-//! The field TTLs of a large hash, by field and by time.
+//! Expiry times, by name and by time. The names are the fields of a large hash, or the keys of hashes with field TTLs.
 
 use crate::key::KeyHasher;
 use crate::types::dict::{Dict, Raw, Value};
@@ -32,7 +32,7 @@ impl Raw for u64 {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct ExpiryIndex {
+pub(crate) struct ExpiryIndex {
     times: Dict<Moment>,
     /// The expiry time and hash of each field that has a TTL, sorted.
     order: SharedVec<(u64, u64)>,
@@ -45,6 +45,10 @@ impl ExpiryIndex {
 
     pub fn get(&self, field: &[u8]) -> Option<u64> {
         self.times.get(field)
+    }
+
+    pub fn names(&self) -> &Dict<Moment> {
+        &self.times
     }
 
     pub fn earliest(&self) -> Option<u64> {

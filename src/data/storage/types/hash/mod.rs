@@ -2,7 +2,7 @@
 //! identical fields share the field names ([`record`]).
 
 pub mod expiring;
-mod expiry_index;
+pub(crate) mod expiry_index;
 pub mod record;
 pub(crate) mod template;
 
