@@ -71,6 +71,17 @@ fn timeout_exempts_monitors() {
 }
 
 #[test]
+fn a_monitor_gets_nothing_after_its_quit() {
+    for cores in CORES {
+        let node = Node::start(&["--data-cores", cores]);
+        let mut monitor = node.connect();
+        assert_eq!(monitor.run("MONITOR"), "+OK\r\n");
+        monitor.begin("QUIT");
+        assert_eq!(monitor.read_to_end(), "+OK\r\n");
+    }
+}
+
+#[test]
 fn xreadgroup_block_ends_when_its_stream_expires() {
     for cores in CORES {
         let node = Node::start(&["--data-cores", cores]);

@@ -131,7 +131,10 @@ impl Monitors {
         if !self.fresh.is_empty() || !self.held.is_empty() {
             let due = self.take_due(cores > 1);
             for (client, _) in self.local.iter().filter(|(_, has_ok)| *has_ok) {
-                due.iter().for_each(|line| out.message_to(&mut clients[client.index]).raw(&line.text));
+                let client = &mut clients[client.index];
+                if !client.session.closing {
+                    due.iter().for_each(|line| out.message_to(client).raw(&line.text));
+                }
             }
         }
     }
