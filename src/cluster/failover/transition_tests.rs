@@ -43,8 +43,8 @@ fn a_tenure_is_read_in_any_letter_case_and_written_back() {
     for text in [sample, &sample.replace("tenure 7.2,stale", "TENURE 7.2,Stale").replace('\n', "\r\n")] {
         assert_eq!(load(text).unwrap().nodes_conf().lines().last(), sample.lines().last());
     }
-    let with_election = sample.replace("stale", "stale,?6");
-    assert_eq!(load(&with_election).unwrap().nodes_conf().lines().last(), with_election.lines().last());
+    let with_election = include_str!("../../../tests/formats/coreslot-open-election.conf");
+    assert_eq!(load(with_election).unwrap().nodes_conf().lines().last(), with_election.lines().last());
     for (good, bad) in [("7.2", "7"), ("stale", "fresh"), (",bbb", ","), ("stale", "stale,?")] {
         assert!(load(&sample.replace(good, bad)).err().unwrap().to_string().contains("line 3"));
     }
