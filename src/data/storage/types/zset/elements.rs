@@ -26,10 +26,20 @@ pub struct Element {
 /// A member's bytes.
 #[derive(Clone, Debug)]
 enum Member {
-    Short { length: u8, bytes: [u8; SHORT] },
+    Short {
+        length: u8,
+        bytes: [u8; SHORT],
+    },
     Long(Box<[u8]>),
-    Shared(Arc<[u8]>),
+    /// Hashing such a member again would read all of it, so it keeps its hash.
+    Shared {
+        hash: [u8; 7],
+        bytes: Arc<[u8]>,
+    },
 }
+
+/// The bits of a hash that an element can keep. The index ignores the others.
+pub const HASH_BITS: u64 = !(0xFF << 48);
 
 const _: () = assert!(size_of::<Element>() == 32);
 
@@ -40,7 +50,8 @@ impl Default for Element {
 }
 
 impl Element {
-    pub fn new(member: &[u8], score: f64) -> Element {
+    /// Creates an element. `hash` is called only for a long member.
+    pub fn new(member: &[u8], score: f64, hash: impl FnOnce() -> u64) -> Element {
         let member = if member.len() <= SHORT {
             let mut bytes = [0; SHORT];
             bytes[..member.len()].copy_from_slice(member);
@@ -48,7 +59,8 @@ impl Element {
         } else if member.len() <= LONG {
             Member::Long(member.into())
         } else {
-            Member::Shared(member.into())
+            let [a, b, c, d, e, f, _, h] = hash().to_le_bytes();
+            Member::Shared { hash: [a, b, c, d, e, f, h], bytes: member.into() }
         };
         Element { score, member }
     }
@@ -58,8 +70,14 @@ impl Element {
         match &self.member {
             Member::Short { length, bytes } => &bytes[..usize::from(*length)],
             Member::Long(bytes) => bytes,
-            Member::Shared(bytes) => bytes,
+            Member::Shared { bytes, .. } => bytes,
         }
+    }
+
+    /// Returns the hash that a long member was created with.
+    pub fn kept_hash(&self) -> Option<u64> {
+        let Member::Shared { hash: [a, b, c, d, e, f, h], .. } = self.member else { return None };
+        Some(u64::from_le_bytes([a, b, c, d, e, f, 0, h]))
     }
 
     /// Returns the heap usage in bytes.
@@ -67,7 +85,7 @@ impl Element {
         match &self.member {
             Member::Short { .. } => 0,
             Member::Long(bytes) => touched(bytes.len()),
-            Member::Shared(bytes) => touched(bytes.len() + 2 * size_of::<usize>()),
+            Member::Shared { bytes, .. } => touched(bytes.len() + 2 * size_of::<usize>()),
         }
     }
 }
@@ -144,7 +162,7 @@ impl Defrag for Element {
         match &mut self.member {
             Member::Short { .. } => false,
             Member::Long(bytes) => bytes.defrag(part, relocator),
-            Member::Shared(bytes) => {
+            Member::Shared { bytes, .. } => {
                 relocator.arc_slice(bytes);
                 false
             }

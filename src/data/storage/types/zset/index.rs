@@ -3,7 +3,7 @@
 //! It uses linear hashing over many small tables, splitting or merging one at a time as the load changes. Resize pauses therefore
 //! do not grow with the size of the set.
 
-use super::elements::{Elements, Id};
+use super::elements::{Element, Elements, HASH_BITS, Id};
 use coreslot_base::bytes::are_equal;
 use coreslot_base::chunks::Chunks;
 use coreslot_base::hash::RandomState;
@@ -45,10 +45,10 @@ impl Probe<'_> {
 }
 
 impl Index {
-    /// Indexes all `elements`, with the tables that insertions would have created.
-    pub fn of(elements: &Elements) -> Index {
-        let mut index = Index { length: elements.len(), ..Index::default() };
-        let hashes = Vec::from_iter((0..elements.len()).map(|id| index.hash(elements.get(id as Id).member())));
+    /// Fills an empty index with all `elements`, in the tables that insertions would have created.
+    pub fn filled(self, elements: &Elements) -> Index {
+        let mut index = Index { length: elements.len(), ..self };
+        let hashes = Vec::from_iter((0..elements.len()).map(|id| index.hash_of(elements.get(id as Id))));
         let mut sizes = vec![0; hashes.len().div_ceil(TARGET)];
         let count = sizes.len();
         hashes.iter().for_each(|hash| sizes[shard_of(*hash, count)] += 1);
@@ -63,9 +63,11 @@ impl Index {
     }
 
     pub fn hash(&self, member: &[u8]) -> u64 {
-        let mut hasher = self.state.build_hasher();
-        hasher.write(member);
-        hasher.finish()
+        hash_member(&self.state, member)
+    }
+
+    pub fn hash_of(&self, element: &Element) -> u64 {
+        hash_element(&self.state, element)
     }
 
     /// Returns the ID of `member`, given its hash.
@@ -131,11 +133,7 @@ impl Index {
         let table = &mut self.shards[shard];
         // Only a full table can grow, so measure the allocation only in that case.
         let before = (table.len() == table.capacity()).then(|| rounded(table.allocation_size()));
-        table.insert_unique(hash, id, |id| {
-            let mut hasher = state.build_hasher();
-            hasher.write(elements.get(*id).member());
-            hasher.finish()
-        });
+        table.insert_unique(hash, id, |id| hash_element(&state, elements.get(*id)));
         if let Some(before) = before {
             self.bytes += rounded(table.allocation_size()) - before;
         }
@@ -151,7 +149,7 @@ impl Index {
         let mut moved = Vec::new();
         let mut old = std::mem::take(&mut self.shards[parent_of(new)]);
         old.retain(|&mut id| {
-            let hash = self.hash(elements.get(id).member());
+            let hash = self.hash_of(elements.get(id));
             let stays = shard_of(hash, new + 1) != new;
             if !stays {
                 moved.push((hash, id));
@@ -166,7 +164,7 @@ impl Index {
     fn merge(&mut self, elements: &Elements) {
         let Some(table) = self.pop_shard() else { return };
         for id in table {
-            self.insert_into(parent_of(self.shards.len()), self.hash(elements.get(id).member()), id, elements);
+            self.insert_into(parent_of(self.shards.len()), self.hash_of(elements.get(id)), id, elements);
         }
     }
 
@@ -188,9 +186,21 @@ impl Index {
     }
 }
 
+#[inline]
+fn hash_member(state: &RandomState, member: &[u8]) -> u64 {
+    let mut hasher = state.build_hasher();
+    hasher.write(member);
+    hasher.finish() & HASH_BITS
+}
+
+#[inline]
+fn hash_element(state: &RandomState, element: &Element) -> u64 {
+    element.kept_hash().unwrap_or_else(|| hash_member(state, element.member()))
+}
+
 /// Maps a hash to one of `count` tables. Ignores the hash's low bits and top seven bits, which `HashTable` uses internally.
 fn shard_of(hash: u64, count: usize) -> usize {
-    let bits = (hash >> 24) as usize & ((1 << 32) - 1);
+    let bits = (hash >> 16) as u32 as usize;
     let mask = count.next_power_of_two() - 1;
     match bits & mask {
         shard if shard < count => shard,

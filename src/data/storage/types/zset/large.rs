@@ -26,10 +26,13 @@ impl Large {
     /// Builds a set from distinct members in ascending order.
     pub fn from_sorted<'z>(pairs: impl Iterator<Item = Pair<'z>>) -> Large {
         let mut elements = Elements::default();
+        let index = Index::default();
         for (member, score) in pairs {
-            elements.push(Element::new(member.text(&mut itoa::Buffer::new()), score));
+            let mut buffer = itoa::Buffer::new();
+            let member = member.text(&mut buffer);
+            elements.push(Element::new(member, score, || index.hash(member)));
         }
-        Large { index: Index::of(&elements), tree: Tree::of_sorted(&elements), elements }
+        Large { index: index.filled(&elements), tree: Tree::of_sorted(&elements), elements }
     }
 
     pub fn len(&self) -> usize {
@@ -71,7 +74,7 @@ impl Large {
         let old = found.map(|id| self.elements.get(id).score);
         let Some(score) = change(old) else { return };
         let Some(id) = found else {
-            let id = self.elements.push(Element::new(member, score));
+            let id = self.elements.push(Element::new(member, score, || hash));
             self.index.insert(hash, id, &self.elements);
             return self.tree.insert(id, &self.elements);
         };
@@ -102,7 +105,7 @@ impl Large {
         // In this order, the last element is never one that is yet to be freed.
         ids.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
         for id in ids {
-            self.index.remove(self.index.hash(self.elements.get(id).member()), id, &self.elements);
+            self.index.remove(self.index.hash_of(self.elements.get(id)), id, &self.elements);
             self.free_element(id);
         }
     }
@@ -129,7 +132,7 @@ impl Large {
         let last = (self.elements.len() - 1) as Id;
         if last != id {
             let moved = self.elements.get(last);
-            self.index.renumber(self.index.hash(moved.member()), last, id);
+            self.index.renumber(self.index.hash_of(moved), last, id);
             self.tree.renumber(last, id, &self.elements);
         }
         self.elements.remove(id);
@@ -200,8 +203,8 @@ mod tests {
     }
 
     fn member(number: u16) -> Vec<u8> {
-        // Some members are too long to be stored inline.
-        format!("{number}{}", "x".repeat(if number.is_multiple_of(7) { 30 } else { 0 })).into_bytes()
+        // Some members are too long to be stored inline, and some keep their hash.
+        format!("{number}{}", "x".repeat([30, 300].get(usize::from(number % 7)).map_or(0, |it| *it))).into_bytes()
     }
 
     fn assert_same(large: &Large, model: &Model) {

@@ -131,7 +131,7 @@ mod tests {
         for (length, (ties, shared)) in (0..=70_u8).flat_map(|length| shapes.map(|shape| (length, shape))) {
             let member = |byte: u8| [&vec![0; shared][..], &[byte]].concat();
             let mut elements = Elements::default();
-            (0..length).for_each(|at| _ = elements.push(Element::new(&member(2 * at + 1), f64::from(at / ties))));
+            (0..length).for_each(|at| _ = elements.push(Element::new(&member(2 * at + 1), f64::from(at / ties), || 0)));
             let key = |at: usize| (elements.get(at as Id).score, at as Id);
             let prefix = |at: usize| Prefix::of(elements.get(at as Id).member());
             for (member, score) in (0..=2 * length).map(|byte| (member(byte), f64::from(byte / 2 / ties))) {
