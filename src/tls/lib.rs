@@ -14,6 +14,7 @@ mod session;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod wire;
 
 pub use client::ClientOptions;
 pub use identity::{ClientAuth, Identity, Options, Pair};

@@ -3,12 +3,13 @@
 //! A session is owned by the connection's thread. OpenSSL reads and writes an in-memory [`Wire`] instead of a socket. Invariant:
 //! between calls, the `Wire` holds no unread input, and it keeps the output until the caller takes it.
 
+use crate::wire::{Wire, with_input};
 use coreslot_base::certificate::NameField;
 use openssl::error::ErrorStack;
 use openssl::ssl::{ErrorCode, Ssl, SslStream};
 use openssl::x509::X509VerifyResult;
 use std::fmt;
-use std::io::{self, Read, Write};
+use std::io;
 
 /// The TLS state of one connection.
 pub struct Session {
@@ -18,15 +19,6 @@ pub struct Session {
     closed: bool,
     /// Plaintext to send once the handshake completes.
     waiting: Vec<u8>,
-}
-
-/// The ciphertext buffers for input and output.
-#[derive(Default)]
-struct Wire {
-    received: Vec<u8>,
-    /// How many of the received bytes have been read.
-    read: usize,
-    sent: Vec<u8>,
 }
 
 /// A fatal TLS error. The session's remaining output carries the alert for the peer.
@@ -39,7 +31,7 @@ impl Session {
         let mut session = Session { stream, handshaking: true, has_input: false, closed: false, waiting: Vec::new() };
         if !session.stream.ssl().is_server() {
             // This produces the ClientHello.
-            session.advance_handshake()?;
+            session.advance(&[], &mut Vec::new())?;
         }
         Ok(session)
     }
@@ -53,12 +45,8 @@ impl Session {
             // Discard all input after close_notify.
             return Ok(());
         }
-        self.stream.get_mut().received.extend_from_slice(wire);
-        if self.handshaking {
-            self.has_input = true;
-            self.advance_handshake()?;
-        }
-        if self.handshaking { Ok(()) } else { self.read(plain) }
+        self.has_input |= self.handshaking;
+        self.advance(wire, plain)
     }
 
     /// Encrypts `plain`, or buffers it until the handshake completes.
@@ -136,42 +124,29 @@ impl Session {
         trusted.map(|certificate| crate::certificate::names(field, &certificate)).unwrap_or_default()
     }
 
-    fn advance_handshake(&mut self) -> Result<(), Error> {
-        match self.stream.do_handshake() {
-            Ok(()) => {
+    /// Continues the handshake if it is in progress, and then decrypts all complete records.
+    fn advance(&mut self, input: &[u8], plain: &mut Vec<u8>) -> Result<(), Error> {
+        let result = with_input(&mut self.stream, input, |stream| {
+            if self.handshaking {
+                stream.do_handshake()?;
                 self.handshaking = false;
-                let waiting = std::mem::take(&mut self.waiting);
-                self.send(&waiting)
             }
-            Err(error) if error.code() == ErrorCode::WANT_READ => Ok(()),
-            Err(error) => Err(error.into()),
+            while stream.available() > 0 {
+                stream.read_record(plain).or_else(unless_input_is_missing)?;
+            }
+            Ok(())
+        });
+        match result.or_else(unless_input_is_missing) {
+            Err(error) if error.code() == ErrorCode::ZERO_RETURN && !self.handshaking => self.closed = true,
+            result => result?,
         }
+        let waiting = std::mem::take(&mut self.waiting);
+        self.send(&waiting)
     }
+}
 
-    /// Decrypts all complete records.
-    fn read(&mut self, plain: &mut Vec<u8>) -> Result<(), Error> {
-        let mut end = plain.len();
-        let mut result = Ok(());
-        while !self.closed && result.is_ok() && self.available() > 0 {
-            if end == plain.len() {
-                plain.resize(end + self.available(), 0);
-            }
-            match self.stream.ssl_read(&mut plain[end..]) {
-                Ok(count) => end += count,
-                Err(error) if error.code() == ErrorCode::WANT_READ => {}
-                Err(error) if error.code() == ErrorCode::ZERO_RETURN => self.closed = true,
-                Err(error) => result = Err(error.into()),
-            }
-        }
-        plain.truncate(end);
-        result
-    }
-
-    /// Estimates the number of readable plaintext bytes. Record overhead makes the estimate too high, and a partial record
-    /// received earlier can make it too low.
-    fn available(&self) -> usize {
-        self.stream.get_ref().unread().len() + self.stream.ssl().pending()
-    }
+fn unless_input_is_missing(error: openssl::ssl::Error) -> Result<(), openssl::ssl::Error> {
+    if error.code() == ErrorCode::WANT_READ { Ok(()) } else { Err(error) }
 }
 
 /// Returns an approximate upper bound on the encrypted size of `plain` bytes.
@@ -182,38 +157,6 @@ fn encrypted_size(plain: usize) -> usize {
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session").field("handshaking", &self.handshaking).field("closed", &self.closed).finish()
-    }
-}
-
-impl Wire {
-    fn unread(&self) -> &[u8] {
-        &self.received[self.read..]
-    }
-}
-
-impl Read for Wire {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread().is_empty() {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        let count = self.unread().read(buffer)?;
-        self.read += count;
-        if self.unread().is_empty() {
-            // Free the input buffer, so that an idle connection does not keep it allocated.
-            *self = Wire { sent: std::mem::take(&mut self.sent), ..Wire::default() };
-        }
-        Ok(count)
-    }
-}
-
-impl Write for Wire {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.sent.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
