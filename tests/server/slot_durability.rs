@@ -227,6 +227,17 @@ fn ask_does_not_wait_for_a_stalled_replica_that_has_all_deletions() {
 }
 
 #[test]
+fn a_transaction_can_publish_to_a_migrating_slot() {
+    let [source, target] = cluster([coreslot(), coreslot()]);
+    open(&source, &target);
+    for mut client in [(); 2].map(|()| source.connect()) {
+        client.run_all("MULTI");
+        assert_eq!(client.run("SPUBLISH {b}news hello"), "+QUEUED\r\n");
+        assert_eq!(client.run("EXEC"), "*1\r\n:0\r\n");
+    }
+}
+
+#[test]
 fn a_retried_command_on_a_migrating_slot_keeps_invalidations_in_place() {
     let [source, target, replica] = cluster([coreslot(), coreslot(), coreslot()]);
     attach(&replica, &source, &target);

@@ -293,6 +293,7 @@ impl Session {
             write: self.flags_in_effect(command) & flag::WRITE != 0,
             asking: slot_access.asking || command.spec.is(flag::ASKING),
             migrates: command.spec.full_name() == "migrate",
+            channels: command.spec.is(flag::PUBSUB),
             no_touch: slot_access.no_touch && command.spec.full_name() != "touch",
             ..slot_access
         }
