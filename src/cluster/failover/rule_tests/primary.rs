@@ -225,7 +225,7 @@ fn a_returning_primary_waits_while_it_can_settle_the_election() {
 
 #[test]
 fn resharding_in_other_shards_does_not_prolong_the_wait() {
-    let rows = [(true, "@epochs=3, strict, -@taken"), (false, "")];
+    let rows = [(false, ""), (true, "@epochs=3, strict, -@taken")];
     check("rejoining @epochs=4 @taken", &rows, |view, bus, facts| {
         let mut absence = Absence::default();
         for epoch in 1..=facts.get("@epochs") {
