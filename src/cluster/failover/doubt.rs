@@ -10,8 +10,7 @@
 //! partition would have it accept writes for slots that it lost while it was down.
 //!
 //! **Invariant:** while enough voters are reachable to settle the question, a returning primary accepts and confirms no write until
-//! it is settled. The fault sweep stops the winner at each step of an election. Constant resharding prevents that, because any new
-//! epoch may hide an election. Only a strict shard keeps waiting then.
+//! it is settled. The fault sweep stops the winner at each step of an election.
 
 use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx};
@@ -28,16 +27,12 @@ pub const FRESH_MS: u64 = 2000;
 const MAX_HOLD_MS: u64 = 2500;
 /// How long it tries to settle one. This covers the rejoin delay, and questions that further elections have invalidated.
 const MAX_SETTLE_MS: u64 = 10_000;
-/// The number of questions that other shards' epochs can invalidate before a primary stops expecting a quiet second.
-const MAX_INTERRUPTIONS: u8 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Doubt {
     /// The current epoch before the possible election.
     epoch: u64,
     asked: Option<Question>,
-    /// The number of questions that another shard's new config epoch has invalidated.
-    interruptions: u8,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,7 +61,7 @@ pub enum Outcome {
 
 impl Doubt {
     pub fn since(epoch: u64) -> Doubt {
-        Doubt { epoch, asked: None, interruptions: 0 }
+        Doubt { epoch, asked: None }
     }
 
     /// Returns whether this node has heard of any election since.
@@ -78,9 +73,6 @@ impl Doubt {
     pub fn ask(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         let is_repeated = self.asked.is_some_and(|asked| asked.epoch == view.epochs().current());
         if !is_repeated {
-            let has_taken_it = |ix: NodeIx| view.nodes[ix].config_epoch() == view.epochs().current();
-            let is_interrupted = self.asked.is_some() && view.slots.owners().any(has_taken_it);
-            self.interruptions = self.interruptions.saturating_add(is_interrupted.into());
             self.asked = Some(Question::new(view, bus, false, now));
         }
         let mut peers = Vec::from_iter(self.suspects(view));
@@ -212,7 +204,6 @@ impl Absence {
     pub fn can_settle(&self, view: &View, now: Now) -> bool {
         let is_unreachable = |voter: &NodeIx| view.nodes[*voter].silence_ms(now) > STALLED_MS;
         self.contested_since.is_some()
-            && self.doubt.is_some_and(|doubt| doubt.interruptions <= MAX_INTERRUPTIONS || view.is_in_strict_shard())
             && self.settling_since.is_none_or(|since| now.since(since) <= MAX_SETTLE_MS)
             && view.slots.owners().filter(is_unreachable).count() + 1 < view.quorum()
     }

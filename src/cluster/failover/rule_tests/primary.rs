@@ -224,24 +224,6 @@ fn a_returning_primary_waits_while_it_can_settle_the_election() {
 }
 
 #[test]
-fn resharding_in_other_shards_does_not_prolong_the_wait() {
-    let rows = [(false, ""), (true, "@epochs=3, strict, -@taken")];
-    check("rejoining @epochs=4 @taken", &rows, |view, bus, facts| {
-        let mut absence = Absence::default();
-        for epoch in 1..=facts.get("@epochs") {
-            view.raise_current_epoch(epoch);
-            if facts.has("@taken") {
-                view.nodes[NodeIx(1)].learn_epoch(epoch);
-            }
-            [1, 2].into_iter().for_each(|voter| view.nodes[NodeIx(voter)].data_received = Some(NOW));
-            absence.tick(view, bus, true, NOW);
-            absence.hold(view, NOW);
-        }
-        absence.can_settle(view, NOW)
-    });
-}
-
-#[test]
 fn an_election_can_share_the_epoch_of_an_unfinished_import() {
     check("rejoining current=3", &[(Some(3), ""), (Some(2), "1:gave=0")], |view, bus, _| {
         let mut absence = Absence::new(view);
