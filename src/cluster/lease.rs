@@ -17,13 +17,14 @@
 //!   a voter, and starts no election until that promise expires. The bus core answers lease requests, so load on the data cores
 //!   does not delay them.
 //! - A lease shortens the *rejoin delay*, during which a primary that was cut off rejects commands in case it has been replaced.
+//! - Grants show a returning primary that a new epoch is not an election (`failover/quiet.rs`).
 //!
 //! A crashed process (`gossip/crash.rs`) forfeits its lease. Reads can be stale for one lease time in two cases: a network proxy
 //! closes all of a primary's connections without the primary noticing, or `CLUSTER FAILOVER FORCE` or `TAKEOVER` is used. Leases
 //! are disabled in a cluster that has Redis or Valkey nodes.
 
 use super::LinkId;
-use super::nodes::{Node, NodeIx};
+use super::nodes::{Node, NodeIx, Pong};
 use super::now::Now;
 use super::view::View;
 use coreslot_contract::topology::NodeId;
@@ -156,7 +157,7 @@ impl Lease {
         let is_awaited =
             now.mono_ms < self.wanted_until && self.held_from.is_none_or(|from| !self.is_unexpired(from, now));
         let period = if is_awaited || is_down { RETRY_MS } else { self.time_ms / RENEWALS };
-        now.mono_ms >= self.requested_at + period
+        view.own.is_settling || now.mono_ms >= self.requested_at + period
     }
 
     /// Returns the primary if it must be notified that this replica is eligible. A primary uses a short lease only once it knows
@@ -171,7 +172,7 @@ impl Lease {
     /// Starts a renewal if a lease is needed. Returns the links on which to request it.
     pub fn renew(&mut self, view: &mut View, now: Now) -> Option<Vec<LinkId>> {
         let is_late = view.own.lapses && now.mono_ms > self.safe_at + 3 * self.time_ms / RENEWALS / 2;
-        let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now);
+        let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now) || view.own.is_settling;
         if !view.is_voter(view.me()) || view.foreign_nodes() > 0 || !view.own.lapses && !asks_voters {
             return None;
         }
@@ -185,9 +186,11 @@ impl Lease {
         Some(links)
     }
 
-    /// Records that `node` granted the lease requested at `stamp`.
+    /// Records a pong of `node`, which grants the lease requested at `stamp` if that is a valid time.
     pub fn record_grant(&mut self, view: &mut View, node: NodeIx, stamp: u64, now: Now) {
-        if !(self.valid_from..=now.mono_ms).contains(&stamp) {
+        let is_grant = (self.valid_from..=now.mono_ms).contains(&stamp);
+        view.nodes[node].lease.last_pong = Some(Pong { at: now, is_grant });
+        if !is_grant {
             return;
         }
         view.nodes[node].lease.granted_from = stamp;

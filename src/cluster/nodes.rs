@@ -15,7 +15,7 @@ use coreslot_base::hash::RandomState;
 use coreslot_contract::topology::{NO_NODE, NodeFlags, NodeId};
 use coreslot_slot::layout::Layout;
 use coreslot_slot::owner::CorePorts;
-pub use evidence::{Confirmed, CrashEvidence, NodeLease, Reply, SyncEvidence};
+pub use evidence::{Confirmed, CrashEvidence, NodeLease, Pong, Reply, SyncEvidence};
 use position::Report;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;

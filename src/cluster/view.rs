@@ -60,6 +60,10 @@ pub struct OwnStatus {
     pub is_candidate: bool,
     /// Set by `announcement`: whether writes wait until a quorum has heard of this node's promotion.
     pub is_announcing: bool,
+    /// Set by `failover`: whether writes wait for the outcome of an election that may have replaced this primary.
+    pub is_settling: bool,
+    /// Set by `failover`: when the last vote request of any candidate arrived.
+    pub vote_requested_at: Option<Now>,
     /// Set by `manual`: whether a manual failover is in progress.
     pub in_manual_failover: bool,
     /// Set by `manual`: whether the election of the manual failover may start.

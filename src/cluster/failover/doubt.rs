@@ -12,6 +12,7 @@
 //! **Invariant:** while enough voters are reachable to settle the question, a returning primary accepts and confirms no write until
 //! it is settled. The fault sweep stops the winner at each step of an election.
 
+use super::quiet::QuietPeriod;
 use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
@@ -33,11 +34,14 @@ pub struct Doubt {
     /// The current epoch before the possible election.
     epoch: u64,
     asked: Option<Question>,
+    quiet: Option<QuietPeriod>,
+    /// Whether the question has outlasted an epoch, and so depends on the quiet period.
+    is_carried_over: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Question {
-    /// The current epoch when it was asked.
+    /// The current epoch in which it is valid.
     epoch: u64,
     /// The number of the last ping before it.
     after_ping: u64,
@@ -61,12 +65,25 @@ pub enum Outcome {
 
 impl Doubt {
     pub fn since(epoch: u64) -> Doubt {
-        Doubt { epoch, asked: None }
+        Doubt { epoch, asked: None, quiet: None, is_carried_over: false }
     }
 
     /// Returns whether this node has heard of any election since.
     pub fn has_cause(self, view: &View) -> bool {
         view.epochs().current() > self.epoch
+    }
+
+    /// Keeps the question valid through new epochs that cannot hide an election. Must be called on each tick, before `outcome`.
+    pub fn carry_over(&mut self, view: &View, now: Now) {
+        self.quiet = QuietPeriod::observe(self.quiet, view, now);
+        let Some(asked) = &mut self.asked else { return };
+        if self.quiet.is_some_and(|quiet| quiet.includes(asked.at)) {
+            self.is_carried_over |= asked.epoch != view.epochs().current();
+            asked.epoch = view.epochs().current();
+        } else if std::mem::take(&mut self.is_carried_over) {
+            // The epoch of an election can arrive before the reply that ends the period.
+            self.asked = None;
+        }
     }
 
     /// Asks the replicas and, if one is slow to answer, the voters.
@@ -194,10 +211,15 @@ impl Absence {
         let earlier = self.contested_since.filter(|_| view.state.down() != Some(DownReason::Minority));
         self.contested_since = is_contested.then(|| earlier.unwrap_or(now));
         self.settling_since = earlier.and(self.contested_since).and(self.settling_since);
-        let is_open = self.contested_since.is_some_and(|since| now.since(since) <= MAX_HOLD_MS)
-            || self.settling_since.is_some() && self.can_settle(view, now);
+        let is_open =
+            self.contested_since.is_some_and(|since| now.since(since) <= MAX_HOLD_MS) || self.is_settling(view, now);
         let hold = if self.is_unheard { Some(Hold::NoReplies) } else { is_open.then_some(Hold::OpenElection) };
         view.pending.evaluate |= view.state.hold(hold);
+    }
+
+    /// Returns whether this primary is working towards a higher epoch.
+    pub fn is_settling(&self, view: &View, now: Now) -> bool {
+        self.settling_since.is_some() && self.can_settle(view, now)
     }
 
     /// Returns whether a replica may have won, and the reachable voters can still rule out its claim in time.
@@ -218,6 +240,7 @@ impl Absence {
         }
         self.settling_since = may_outbid.then(|| self.settling_since.unwrap_or(now));
         let doubt = self.doubt.get_or_insert(Doubt::since(self.epoch));
+        doubt.carry_over(view, now);
         // A lease ends the rejoin delay early. No newer claim is outstanding once every voter has answered.
         let is_confirmed = view.state.is_role_confirmed(view.options(), now) && doubt.silent_voters(view).count() == 0;
         match doubt.outcome(view, now) {

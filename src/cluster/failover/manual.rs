@@ -144,6 +144,11 @@ impl ManualFailover {
         self.pause().map(Pause::requester)
     }
 
+    /// Returns whether this primary is finding out if the replica has won.
+    pub fn is_settling(&self) -> bool {
+        self.pause().is_some_and(Pause::is_settling)
+    }
+
     /// Returns the current epoch from before this primary let a replica take over.
     pub fn reported_in(&self) -> Option<u64> {
         self.pause().and_then(Pause::reported_in)

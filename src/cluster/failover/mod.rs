@@ -25,6 +25,7 @@ pub(super) mod in_sync;
 pub(super) mod manual;
 mod orphans;
 mod pause;
+mod quiet;
 mod spread;
 pub mod step_down;
 mod succession;
@@ -118,6 +119,7 @@ impl Failover {
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         self.poll_announcement(view, bus, now);
         self.absence.hold(view, now);
+        view.own.is_settling = self.absence.is_settling(view, now) || self.manual.is_settling();
         view.record_open_election(self.absence.since().into_iter().chain(self.manual.reported_in()).min());
         self.poll_comparison(view, bus, now);
         self.fence.finish_unfencing(view, now);
@@ -229,6 +231,7 @@ impl Failover {
         header: &Header,
         now: Now,
     ) {
+        view.own.vote_requested_at = Some(now);
         if header.current_epoch == view.epochs().current() {
             self.election.record_request(view, sender, now);
         }

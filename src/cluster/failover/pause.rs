@@ -43,6 +43,11 @@ impl Pause {
         self.reported_in
     }
 
+    /// Returns whether the timeout has passed, and the outcome is still open.
+    pub fn is_settling(&self) -> bool {
+        self.doubt.is_some()
+    }
+
     /// Reports the paused offset, unless the requester's offset counts another history. An earlier release would mistake a higher
     /// one for having caught up.
     pub fn report(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
@@ -59,6 +64,7 @@ impl Pause {
         view.own.reports_pause = false;
         let Some(epoch) = self.reported_in.filter(|_| now.mono_ms <= self.limit_ms) else { return true };
         let doubt = self.doubt.get_or_insert(Doubt::since(epoch));
+        doubt.carry_over(view, now);
         match doubt.outcome(view, now) {
             Outcome::NoWinner => true,
             // A winner that runs Redis, Valkey or 0.3 and is cut off serves its clients until the node timeout.

@@ -1,5 +1,6 @@
 //! What leases, crash detection and failover have learned about one peer.
 
+use crate::now::Now;
 use crate::wire::Terms;
 use coreslot_contract::topology::NodeId;
 
@@ -12,6 +13,15 @@ pub struct NodeLease {
     pub granted_from: u64,
     /// When this node's promise not to help replace the peer expires.
     pub promised_until: u64,
+    pub last_pong: Option<Pong>,
+}
+
+/// A peer's reply to any ping.
+#[derive(Clone, Copy, Debug)]
+pub struct Pong {
+    pub at: Now,
+    /// Whether it granted a lease.
+    pub is_grant: bool,
 }
 
 /// Evidence of a peer's crash, collected since its last packet. The *witnesses* are the nodes of the peer's cluster shard and a

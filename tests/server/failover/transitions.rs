@@ -276,3 +276,24 @@ fn a_manual_failover_counts_slow_votes_from_redis() {
     eventually("the failover ends", || role(replica) == "master" || replica.log().contains("failover timed out"));
     assert_eq!(role(replica), "master");
 }
+
+#[test]
+fn a_restarted_primary_settles_an_election_while_other_shards_take_epochs() {
+    for signal in ["KILL", "STOP"] {
+        let args = args(&ALWAYS);
+        let [primary, second, third, replica] = &mut start(&args);
+        replicate(primary, "kept");
+        replica.signal(signal);
+        kill(primary);
+        let bump = || [&*second, third].map(|node| node.connect().run("CLUSTER BUMPEPOCH"));
+        bump();
+        primary.restart(&args);
+        eventually("the primary takes a higher epoch", || {
+            bump();
+            std::thread::sleep(Duration::from_millis(100));
+            primary.log().contains("keeping the slots")
+        });
+        await_service(primary, "bar");
+        assert_eq!(primary.connect().run("GET bar").strings(), ["kept"]);
+    }
+}

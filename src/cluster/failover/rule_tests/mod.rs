@@ -20,7 +20,7 @@ use super::Failover;
 use crate::gossip::Bus;
 use crate::lease::Lease;
 use crate::nodes::position::{Report, Term};
-use crate::nodes::{Link, NodeIx, ShardId};
+use crate::nodes::{Link, NodeIx, Pong, ShardId};
 use crate::now::Now;
 use crate::slots::bits_of;
 use crate::stats::MessageKind;
@@ -159,6 +159,8 @@ fn set_own(view: &mut View, name: &str, value: u64) {
         "lapses" => view.own.lapses = true,
         "lapsed" => view.state.has_lapsed = true,
         "rejoining" => _ = view.state.rejoin(NOW),
+        "settling" => view.own.is_settling = true,
+        "votes_requested" => view.own.vote_requested_at = Some(after(value)),
         "mixed" => _ = view.set_foreign_nodes(1),
         "link_up" => view.replication.link_up = true,
         "no_data" => view.replication.data_missing = true,
@@ -186,6 +188,8 @@ fn set_node(view: &mut View, ix: NodeIx, name: &str, value: u64) {
             node.dialing.refused = Some((3, NOW));
             node.dialing.failures = 3;
         }
+        "granted" => node.lease.last_pong = Some(Pong { at: after(value), is_grant: true }),
+        "denied" => node.lease.last_pong = Some(Pong { at: after(value), is_grant: false }),
         "dialed" => node.dialing.last = Some(after(value)),
         "dialing" => node.dialing.attempt = Some((LinkId(99), NOW)),
         "demoted" => node.demoted_in = value,

@@ -6,6 +6,7 @@ use crate::failover::announcement::Announcement;
 use crate::failover::comparison::Comparison;
 use crate::failover::doubt::{Absence, Doubt, Outcome};
 use crate::failover::election::Win;
+use crate::failover::quiet::QuietPeriod;
 use crate::failover::step_down::StepDown;
 use crate::lease::LeaseState;
 use crate::state::State;
@@ -112,6 +113,53 @@ fn a_winner_is_unannounced_only_if_it_cannot_be_serving() {
         doubt.ask(view, bus, NOW);
         facts.advance(view);
         doubt.outcome(view, NOW)
+    });
+}
+
+#[test]
+fn a_question_outlasts_a_new_epoch_only_in_a_quiet_period() {
+    let rows = [
+        (Outcome::Unannounced, "@after=1000, -12:granted 12:denied 34:crashed"),
+        (Outcome::Unknown, "@after=1001, >1:denied, -12:granted 1:granted, >votes_requested, 12:denied >12:granted"),
+        (Outcome::Unknown, "-12:granted 12:denied 3:crashed, -12:granted 34:crashed, -12:granted 0:granted 1:granted"),
+    ];
+    check(
+        "current=1 124:answered 12:inbound 12:granted 3:silent=1001 >current=2 @after=1",
+        &rows,
+        |view, bus, facts| {
+            let mut doubt = Doubt::since(0);
+            doubt.carry_over(view, NOW);
+            doubt.ask(view, bus, NOW);
+            facts.advance(view);
+            doubt.carry_over(view, facts.now());
+            doubt.outcome(view, NOW)
+        },
+    );
+}
+
+#[test]
+fn a_question_that_was_carried_over_ends_with_the_quiet_period() {
+    let rows = [(Outcome::Unknown, ""), (Outcome::Unannounced, "->1:denied, @epoch=1")];
+    check(
+        "current=1 124:answered 12:inbound 12:granted 3:silent=1001 @epoch=2 >1:denied",
+        &rows,
+        |view, bus, facts| {
+            let mut doubt = Doubt::since(0);
+            doubt.carry_over(view, NOW);
+            doubt.ask(view, bus, NOW);
+            view.raise_current_epoch(facts.get("@epoch"));
+            doubt.carry_over(view, after(1000));
+            facts.advance(view);
+            doubt.carry_over(view, after(2000));
+            doubt.outcome(view, NOW)
+        },
+    );
+}
+
+#[test]
+fn an_old_grant_does_not_make_a_period_quiet() {
+    check("12:granted @after=2000", &[(true, ""), (false, "@after=2001")], |view, _, facts| {
+        QuietPeriod::observe(None, view, facts.now()).is_some()
     });
 }
 

@@ -10,6 +10,9 @@ use super::{claims, explorer, recovery, verdict, writers};
 use crate::kernel::{self, MS, SECOND};
 use crate::nodes::client::Client;
 use crate::nodes::fleet::{Node, PORT, eventually};
+use crate::nodes::round::spawn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub struct Scenario {
     pub name: &'static str,
@@ -43,6 +46,8 @@ pub static SCENARIOS: &[Scenario] = &[
     scenario("move-keys", Shape::TwoShards, move_keys),
     scenario("empty-shard", Shape::TwoShards, || move_slots(&[Tag::Main, Tag::Resident])),
     scenario("rewrite", Shape::OneShard, rewrite),
+    scenario("failover-amid-epochs", Shape::OneShard, || while_epochs_rise(replace_and_rejoin)),
+    scenario("return-amid-epochs", Shape::OneShard, || while_epochs_rise(rejoin_without_replicas)),
 ];
 
 /// Forms the cluster, gives it data that is as safe as the setup can make it, and starts the clients.
@@ -130,6 +135,37 @@ fn replace_primary(stop: Stop, timeout: u64) {
     machines::stop(PRIMARY, stop, 0);
     await_successor(timeout);
     machines::hold(PRIMARY, false);
+}
+
+/// Lets the other shards take new epochs, as resharding between them does.
+fn while_epochs_rise(work: fn()) {
+    let is_done = Arc::new(AtomicBool::new(false));
+    let must_stop = is_done.clone();
+    spawn("resharding".into(), move || {
+        for node in [NEIGHBOR, VOTER].into_iter().cycle().take_while(|_| !must_stop.load(Ordering::Relaxed)) {
+            _ = run(node, "CLUSTER BUMPEPOCH");
+            kernel::sleep(300 * MS);
+        }
+    });
+    work();
+    is_done.store(true, Ordering::Relaxed);
+}
+
+fn replace_and_rejoin() {
+    fault::cut(PRIMARY, Links::All, || await_successor(LONG));
+    expect("the old primary follows", LONG, || claims::role(PRIMARY).is_replica);
+}
+
+fn rejoin_without_replicas() {
+    for node in deployment().home_replicas.clone() {
+        machines::hold(node, true);
+        machines::stop(node, Stop::Power, 0);
+    }
+    fault::cut(PRIMARY, Links::All, || kernel::sleep(LONG));
+    let is_up = || run(PRIMARY, "CLUSTER INFO").is_ok_and(|info| info.text().contains("cluster_state:ok"));
+    expect("the primary serves again", LONG, is_up);
+    linger("the primary serves");
+    deployment().home_replicas.clone().for_each(|node| machines::hold(node, false));
 }
 
 fn join(node: Node) {
