@@ -267,13 +267,14 @@ impl Plane {
             Run::Keyed(_) | Run::Script if self.cross_core.blocks(command.spec, request.args) => {
                 Flow::Retry(StallReason::Store)
             }
+            Run::Keyed(_) if self.is_import_source(at) => self.span(at, request, self.all_cores()),
             Run::Keyed(_)
                 if self.holds.has(Reason::MultiCoreWaiter)
-                    && wakeups::wakes_multi_core(&mut self.stores, hasher, db, command.spec, request.args) =>
+                    && let needed @ 1.. =
+                        wakeups::cores_to_wake(&mut self.stores, hasher, db, command.spec, request.args) =>
             {
-                self.span(at, request, self.all_cores())
+                self.span(at, request, self.cores_among(needed | self.cores_for(command.spec, request.args)))
             }
-            Run::Keyed(_) if self.is_import_source(at) => self.span(at, request, self.all_cores()),
             Run::Keyed(_) => self.keyed::<false>(at, request, command),
             Run::Script => {
                 self.note_store();

@@ -41,6 +41,11 @@ pub fn cores_in(mut bits: u128) -> impl Iterator<Item = CoreId> {
     })
 }
 
+/// Returns `cores` as a bit set.
+pub(crate) fn bits_of(cores: &[CoreId]) -> u128 {
+    cores.iter().fold(0, |bits, core| bits | 1 << core.0)
+}
+
 /// The node-wide directory of subscription counts, by channel or pattern and by core.
 #[derive(Clone)]
 pub struct Subscribers {

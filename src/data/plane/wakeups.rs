@@ -6,7 +6,7 @@
 use coreslot_base::ids::{CoreId, Db};
 use coreslot_command::spec::{Spec, flag};
 use coreslot_storage::key::{Key, KeyHasher};
-use coreslot_storage::store::{Store, Stores};
+use coreslot_storage::store::Stores;
 use coreslot_storage::waiter::Waiter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -144,23 +144,38 @@ pub fn take_ready(stores: &mut Stores, held: &[CoreId]) -> Option<(Db, Box<[u8]>
     }
 }
 
-/// Returns whether a command writes to a key in `stores` that has a waiter needing several shards. If so, the write must lock all
-/// shards.
+/// Returns whether a command writes to a key in `stores` that has a waiter needing several shards.
+#[deprecated = "the plane locks only the shards that those waiters need"]
 pub fn wakes_multi_core(stores: &mut Stores, hasher: KeyHasher, db: Db, spec: &Spec, args: &[&[u8]]) -> bool {
-    let is_awaited = |key: Key<'_>| match spec.name() {
-        _ if !stores.holds(key.slot) => false,
-        "move" | "copy" => stores.of(key.slot).has_multi_core_waiter_anywhere(&key),
-        _ => stores.of(key.slot).has_multi_core_waiter(db, &key) || may_pass_on(stores.of(key.slot), db, &key),
-    };
-    spec.is(flag::WRITE) && spec.keys_in(args).into_iter().map(|bytes| hasher.key(bytes)).any(is_awaited)
+    cores_to_wake(stores, hasher, db, spec, args) != 0
 }
 
-/// Returns whether a waiter of `key`, such as BLMOVE, may write to a key of a multi-core waiter.
-fn may_pass_on(store: &mut Store, db: Db, key: &Key<'_>) -> bool {
-    const MAX_EXAMINED: usize = 64;
-    let moves =
-        |(index, waiter): (usize, &Arc<Waiter>)| waiter.slots.len() > waiter.keys.len() || index == MAX_EXAMINED;
-    store.has_multi_core_waiters() && store.waiters_from(db, key, 0, true).enumerate().any(moves)
+/// Returns a bit set of the shards that a command must lock because of multi-core waiters on its keys in `stores`. It may have bits
+/// beyond the last core.
+///
+/// **Invariant:** with these shards, no waiter that the command wakes has to be parked. A waiter that moves an element can wake
+/// others in turn, so it needs all shards.
+pub(crate) fn cores_to_wake(stores: &mut Stores, hasher: KeyHasher, db: Db, spec: &Spec, args: &[&[u8]]) -> u128 {
+    if !spec.is(flag::WRITE) {
+        return 0;
+    }
+    let needed = |key: Key<'_>| {
+        if !stores.holds(key.slot) {
+            return 0;
+        }
+        let store = stores.of(key.slot);
+        let changes_database = matches!(spec.name(), "move" | "copy");
+        if !store.has_multi_core_waiters() {
+            0
+        } else if changes_database && store.has_multi_core_waiter_anywhere(&key) || store.has_moving_waiter(db, &key) {
+            u128::MAX
+        } else if store.has_multi_core_waiter(db, &key) {
+            store.cores_of_waiters()
+        } else {
+            0
+        }
+    };
+    spec.keys_in(args).into_iter().map(|bytes| hasher.key(bytes)).map(needed).fold(0, |all, cores| all | cores)
 }
 
 #[cfg(test)]
@@ -278,18 +293,24 @@ mod tests {
     }
 
     #[test]
-    fn only_writes_that_can_reach_a_multi_core_waiter_need_all_shards() {
-        let Shards { mut stores, hasher, .. } = Shards::with([waiter(1, &KEYS), waiter(2, &[b"c"])]);
-        for (db, line, expected) in [
-            (0, "LPUSH a x", true),
-            (0, "LLEN a", false),
-            (0, "LPUSH c x", false),
-            (1, "LPUSH a x", false),
-            (1, "MOVE a 0", true),
-        ] {
+    fn a_write_needs_the_shards_of_the_waiters_that_it_can_reach() {
+        let mover = Waiter { keys: vec![Box::from(&b"f"[..])], ..waiter(3, &[b"f", b"b"]) };
+        let Shards { mut stores, hasher, .. } = Shards::with([waiter(1, &KEYS), waiter(2, &[b"c"]), mover]);
+        let needed = |stores: &mut Stores, db, line: &str| {
             let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let spec = spec::lookup(&args).unwrap();
-            assert_eq!(wakes_multi_core(&mut stores, hasher, Db(db), spec, &args), expected, "{line} in database {db}");
+            cores_to_wake(stores, hasher, Db(db), spec::lookup(&args).unwrap(), &args)
+        };
+        for (db, line, expected) in [
+            (0, "LPUSH a x", 0b11),
+            (0, "LLEN a", 0),
+            (0, "LPUSH c x", 0),
+            (1, "LPUSH a x", 0),
+            (1, "MOVE a 0", u128::MAX),
+            (0, "LPUSH f x", u128::MAX),
+        ] {
+            assert_eq!(needed(&mut stores, db, line), expected, "{line} in database {db}");
         }
+        dequeue(&mut stores, &waiter(1, &KEYS));
+        assert_eq!([needed(&mut stores, 0, "LPUSH a x"), stores.at(CoreId(1)).unwrap().cores_of_waiters()], [0; 2]);
     }
 }

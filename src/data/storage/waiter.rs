@@ -73,4 +73,9 @@ impl Waiter {
     pub fn is_multi_core(&self) -> bool {
         self.cores.len() > 1
     }
+
+    /// Returns whether the command has a key that it does not wait for, such as the destination of BLMOVE.
+    pub(crate) fn moves(&self) -> bool {
+        self.slots.len() > self.keys.len()
+    }
 }

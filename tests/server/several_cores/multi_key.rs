@@ -165,3 +165,29 @@ fn no_touch_applies_to_commands_transactions_and_scripts_on_any_core() {
         assert_eq!(frequency(&mut client), before + 2);
     }
 }
+
+/// Returns how many stores `work` has locked.
+fn locks_during(node: &Node, work: impl FnOnce()) -> u64 {
+    let count = || node.info("shard_locks").parse::<u64>().unwrap();
+    let before = count();
+    work();
+    count() - before
+}
+
+#[test]
+fn a_wake_up_locks_only_the_stores_of_its_waiters() {
+    let node = Node::start(&["--data-cores", "8"]);
+    let mut worker = node.connect();
+    // Connections are spread over the cores, so the producers include the queue's owner.
+    for mut producer in [(); 8].map(|()| node.connect()) {
+        for (push, stores) in [(&["LPUSH b job"][..], 2), (&["MULTI", "SADD c b", "LPUSH b job", "EXEC"], 5)] {
+            worker.send(&encode(&["BRPOP", "a", "b", "0"]));
+            eventually("the worker blocks", || node.info("blocked_clients") == "1");
+            let locks = locks_during(&node, || {
+                assert_eq!(pipeline(&mut producer, &[push, &["LLEN b"]].concat()).pop().unwrap(), ":0\r\n");
+                assert_eq!(worker.reply().strings(), ["b", "job"]);
+            });
+            assert!((1..=stores + 2).contains(&locks), "{push:?} has locked {locks} stores");
+        }
+    }
+}

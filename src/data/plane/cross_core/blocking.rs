@@ -15,7 +15,7 @@
 //! A *waiter* is a blocked command. A change to a key that has waiters *signals* the key, which makes it *ready*. Serving a ready
 //! key reruns its waiters. Ready keys are served in FIFO order after the command, transaction or script that signaled them,
 //! before any other access to the store. A woken command that finds no data keeps its position in the queue. To guarantee this
-//! order for multi-core waiters, a write to one of their keys locks all shards (`wakes_multi_core`), and serves the waiters
+//! order for multi-core waiters, a write to one of their keys locks their shards (`cores_to_wake`), and serves the waiters
 //! before it unlocks and replies.
 //!
 //! Replication and expiry can signal the key of a multi-core waiter without holding those locks. The key is then *parked*: it is

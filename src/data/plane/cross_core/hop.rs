@@ -260,9 +260,10 @@ impl Plane {
         if let [entry] = batch.commands.as_slice()
             && batch.may_wake
             && let spec = self.registry.by_id(entry.command).spec
-            && wakeups::wakes_multi_core(&mut self.stores, self.options.hasher, entry.db, spec, batch.args(bump))
+            && let needed @ 1.. =
+                wakeups::cores_to_wake(&mut self.stores, self.options.hasher, entry.db, spec, batch.args(bump))
         {
-            self.lock_shards(self.all_cores(), Purpose::Batch(from, batch), bump);
+            self.lock_shards(self.cores_among(needed), Purpose::Batch(from, batch), bump);
             return;
         }
         if let Some(stamp) = batch.stamp.filter(|_| batch.shares_time) {
@@ -274,7 +275,7 @@ impl Plane {
     /// Executes a batch's remaining commands. `held` lists the shards locked for it, if any. Sends the batch back when
     /// it is done or its replies are large.
     pub(crate) fn run_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, held: &[CoreId], bump: &Bump) {
-        debug_assert!(held.is_empty() || held.len() == self.options.cores, "a batch locks all shards or none");
+        debug_assert!(held.is_empty() || held.contains(&self.core()), "a batch that locks shards locks its own");
         debug_assert!(batch.share.is_none() || batch.has_begun, "a share begins in the log before its writes");
         self.stores.arguments = batch.long_arguments.clone();
         self.run_commands::<false>(from, &mut batch, held, bump);

@@ -17,18 +17,22 @@ mod shared;
 mod tests;
 
 use crate::Plane;
+use crate::client::Client;
 use crate::client::transaction::Queue;
 use crate::message::{Message, ThreadId};
 use crate::request::{Done, Flow, Request, Run, StallReason, borrowed, owned};
 use crate::scripts::job::LockedShards;
 use crate::shard_lock::{Holder, Purpose};
+use crate::subscribers::{bits_of, cores_in};
 use crate::wakeups;
 use bumpalo::Bump;
 use coreslot_base::gate::Pass;
 use coreslot_base::ids::{BorrowId, ClientRef, ClientSlot, CoreId, Db};
+use coreslot_command::spec::Spec;
 use coreslot_contract::log::LogEnd;
 use coreslot_mesh::Cut;
 use coreslot_resp::Error;
+use coreslot_slot::Slot;
 use coreslot_storage::store::Store;
 
 impl Plane {
@@ -107,6 +111,19 @@ impl Plane {
         (0..self.options.cores as u8).map(CoreId).collect()
     }
 
+    /// Returns the cores of this node that are in a bit set, in ascending order.
+    pub(crate) fn cores_among(&self, bits: u128) -> Vec<CoreId> {
+        cores_in(bits).take_while(|core| core.index() < self.options.cores).collect()
+    }
+
+    /// Returns a bit set of the cores whose stores a keyed command needs on a standalone node.
+    pub(crate) fn cores_for(&self, spec: &Spec, args: &[&[u8]]) -> u128 {
+        if spec.reaches_any_key(args) {
+            return u128::MAX >> (u128::BITS as usize - self.options.cores);
+        }
+        spec.keys_in(args).into_iter().fold(0, |bits, key| bits | 1 << self.routes.owners().of(Slot::of_key(key)).0)
+    }
+
     /// Cancels a lock request and releases the shards that it holds. Returns the request's work, which has not run.
     pub(crate) fn cancel_request(&mut self, id: BorrowId) -> (Purpose, Pass) {
         let (mut held, work) = self.cross_core.requests.remove(id).expect("the request is pending");
@@ -159,42 +176,44 @@ impl Plane {
         is_ordered
     }
 
-    /// Returns whether request `id` must be restarted with all shards, because its work would wake a multi-core waiter (a command
-    /// blocked on keys of several cores).
-    fn wakes_other_shards(&mut self, id: BorrowId) -> bool {
+    /// Returns the shards with which request `id` must be restarted, if its work would wake a multi-core waiter (a command blocked on
+    /// keys of several cores) that needs more than it holds. Each restart adds a shard, which bounds their number.
+    fn shards_to_wake(&mut self, id: BorrowId, bump: &Bump) -> Option<Vec<CoreId>> {
         let (cores, (purpose, _)) = self.cross_core.requests.get(id).expect("the request is pending");
         let has_waiters = |core: &CoreId| self.stores.at(*core).is_some_and(|store| store.has_multi_core_waiters());
         if cores.len() == self.options.cores || !cores.iter().any(has_waiters) {
-            return false;
+            return None;
         }
-        let mut wakes = |db: Db, args: Vec<&[u8]>| {
-            self.registry.find(&args).is_some_and(|command| {
-                wakeups::wakes_multi_core(&mut self.stores, self.options.hasher, db, command.spec, &args)
-            })
+        let held = bits_of(cores);
+        let mut needed = held;
+        let mut add = |db: Db, args: &[&[u8]]| {
+            if let Some(command) = self.registry.find(args) {
+                needed |= wakeups::cores_to_wake(&mut self.stores, self.options.hasher, db, command.spec, args);
+            }
         };
-        let mut member_wakes = |client: ClientRef, command: Option<&Vec<Vec<u8>>>| {
-            self.clients.get(client).map(|client| &client.session).is_some_and(|session| match command {
-                Some(args) => wakes(session.db, args.iter().map(Vec::as_slice).collect()),
-                None => session
-                    .multi
-                    .iter()
-                    .flat_map(|multi| multi.commands.iter())
-                    .any(|(_, args)| wakes(session.db, args.collect())),
-            })
+        let mut add_member = |client: ClientRef, command: Option<&Vec<Vec<u8>>>| {
+            let Some(Client { session, .. }) = self.clients.get(client) else { return };
+            match command {
+                Some(args) => add(session.db, &borrowed(args)),
+                None => (session.multi.iter().flat_map(|multi| multi.commands.iter()))
+                    .for_each(|(_, args)| add(session.db, &Vec::from_iter(args))),
+            }
         };
         match purpose {
-            Purpose::Script(client, args) => member_wakes(*client, Some(args)),
-            Purpose::Transaction(client) => member_wakes(*client, None),
-            Purpose::Group(group) => group.iter().any(|member| member_wakes(member.client, member.command.as_ref())),
-            _ => false,
+            Purpose::Script(client, args) => add_member(*client, Some(args)),
+            Purpose::Transaction(client) => add_member(*client, None),
+            Purpose::Group(group) => group.iter().for_each(|it| add_member(it.client, it.command.as_ref())),
+            Purpose::Batch(_, batch) => batch.commands.iter().for_each(|entry| add(entry.db, batch.args(bump))),
+            _ => {}
         }
+        (needed != held).then(|| self.cores_among(needed))
     }
 
     /// Runs the work of a request that holds its shards. The match arms that return early release the shards themselves.
     fn run_locked(&mut self, id: BorrowId, bump: &Bump) -> Flow {
-        if self.wakes_other_shards(id) {
+        if let Some(cores) = self.shards_to_wake(id, bump) {
             let work = self.cancel_request(id);
-            return self.relock_all(work, bump);
+            return self.request_shards(cores, work, bump);
         }
         let cut_time = self.cross_core.requests.cut_time(id);
         let (cores, (purpose, pass)) = self.cross_core.requests.remove(id).expect("the request is pending");

@@ -13,7 +13,7 @@
 //!
 //! A restart changes the ID, so that late messages about the old attempt, such as grants, no longer match a request.
 
-use crate::subscribers::cores_in;
+use crate::subscribers::{bits_of, cores_in};
 use coreslot_base::hash::HashMap;
 use coreslot_base::ids::{BorrowId, CoreId};
 use coreslot_mesh::Cut;
@@ -48,11 +48,6 @@ impl<P> Default for LockRequests<P> {
         let (pending, last, unsent, joinable, complete) = Default::default();
         LockRequests { pending, last, unsent, joinable, complete }
     }
-}
-
-/// Returns `cores` as a bit set.
-fn bits_of(cores: &[CoreId]) -> u128 {
-    cores.iter().fold(0, |bits, core| bits | 1 << core.0)
 }
 
 impl<P> LockRequests<P> {

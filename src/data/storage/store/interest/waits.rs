@@ -26,6 +26,8 @@ pub struct Waits {
     waiters: HashMap<WaiterId, Arc<Waiter>>,
     /// The number of waiters that need the stores of several cores.
     multi_core: usize,
+    /// For each core, how many of those need its store.
+    needs: Vec<u32>,
     /// The number of keys with a waiter that is woken if the key is deleted.
     woken_by_deletion: usize,
     ready: VecDeque<Ready>,
@@ -52,6 +54,8 @@ struct AwaitedKey {
     on_deletion: usize,
     /// The number of waiters that need the stores of several cores.
     multi_core: usize,
+    /// The number of waiters that write to a key which they do not wait for.
+    moving: usize,
     state: State,
     /// Unix time in milliseconds at which the key becomes ready without a write.
     timer: Option<u64>,
@@ -94,6 +98,16 @@ impl Waits {
         }
     }
 
+    /// Counts a waiter that was added (1) or removed (-1).
+    fn count(&mut self, waiter: &Waiter, change: i8) {
+        let [_, .., last] = waiter.cores[..] else { return };
+        self.multi_core = self.multi_core.strict_add_signed(change.into());
+        self.needs.resize(self.needs.len().max(last.index() + 1), 0);
+        for core in &waiter.cores {
+            self.needs[core.index()] = self.needs[core.index()].strict_add_signed(change.into());
+        }
+    }
+
     fn enqueue(&mut self, position: u64, waiter: &Arc<Waiter>, key: &Key<'_>) {
         let db = waiter.db;
         let awaited = match self.keys.entry(key.hash, |awaited| awaited.is(db, key), |awaited| awaited.hash) {
@@ -104,6 +118,7 @@ impl Waits {
             self.woken_by_deletion += usize::from(waiter.on_deletion && awaited.on_deletion == 0);
             awaited.on_deletion += usize::from(waiter.on_deletion);
             awaited.multi_core += usize::from(waiter.is_multi_core());
+            awaited.moving += usize::from(waiter.moves());
         }
     }
 
@@ -116,6 +131,7 @@ impl Waits {
         awaited.on_deletion -= usize::from(waiter.on_deletion);
         self.woken_by_deletion -= usize::from(waiter.on_deletion && awaited.on_deletion == 0);
         awaited.multi_core -= usize::from(waiter.is_multi_core());
+        awaited.moving -= usize::from(waiter.moves());
         if awaited.queue.is_empty() {
             let (AwaitedKey { timer, db, key, .. }, _) = entry.remove();
             if let Some(time) = timer {
@@ -170,6 +186,7 @@ impl AwaitedKey {
             queue: BTreeMap::new(),
             on_deletion: 0,
             multi_core: 0,
+            moving: 0,
             state: State::Idle,
             timer: None,
         }
@@ -270,7 +287,7 @@ impl Store {
     pub fn add_waiter(&mut self, waiter: &Arc<Waiter>, is_local: impl Fn(&Key<'_>) -> bool) {
         self.observers.waits.waiters.insert(waiter.id, waiter.clone());
         self.observers.refresh();
-        self.observers.waits.multi_core += usize::from(waiter.is_multi_core());
+        self.observers.waits.count(waiter, 1);
         for bytes in &waiter.keys {
             let key = self.hasher.key(bytes);
             if is_local(&key) {
@@ -288,7 +305,7 @@ impl Store {
     pub fn remove_waiter(&mut self, id: &WaiterId) -> Option<Arc<Waiter>> {
         let waiter = self.observers.waits.waiters.remove(id)?;
         self.observers.refresh();
-        self.observers.waits.multi_core -= usize::from(waiter.is_multi_core());
+        self.observers.waits.count(&waiter, -1);
         for bytes in &waiter.keys {
             self.observers.waits.dequeue(waiter.place, &waiter, &self.hasher.key(bytes));
         }
@@ -312,6 +329,18 @@ impl Store {
     #[inline]
     pub fn has_multi_core_waiters(&self) -> bool {
         self.observers.waits.multi_core > 0
+    }
+
+    /// Returns a bit set of the cores whose stores this store's multi-core waiters need.
+    #[doc(hidden)]
+    pub fn cores_of_waiters(&self) -> u128 {
+        self.observers.waits.needs.iter().rfold(0, |bits, count| bits << 1 | u128::from(*count > 0))
+    }
+
+    /// Returns whether a command that waits for `key` would then write to another key, as BLMOVE does.
+    #[doc(hidden)]
+    pub fn has_moving_waiter(&mut self, db: Db, key: &Key<'_>) -> bool {
+        self.observers.waits.find(db, key).is_some_and(|awaited| awaited.moving > 0)
     }
 
     /// Returns whether a multi-core command waits for `key`.
