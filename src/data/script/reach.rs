@@ -3,11 +3,15 @@
 //! The analysis is conservative. Overestimating what a script accesses only makes it slower, whereas underestimating could make
 //! it fail after it has already written.
 
+mod footprint;
 mod library;
 pub(crate) mod state;
 
 use coreslot_base::simulation::Threshold;
 use coreslot_command::spec::{self, Spec, acl};
+use footprint::Argument;
+#[doc(hidden)]
+pub use footprint::Footprint;
 use std::collections::{HashMap, HashSet};
 
 /// A name, a number, a string with its quotes, or an operator.
@@ -24,19 +28,18 @@ const UNKNOWN: &[u8] = b"\\";
 /// Returns whether a script uses only its declared keys: every call has a literal command name, and every key argument is
 /// `KEYS[..]` or a variable that is never assigned anything else.
 pub fn keeps_to_keys(body: &[u8]) -> bool {
-    body.len() <= Threshold::JudgedScript.get() && uses_only_keys(&split(body))
+    Footprint::of_script(body).is_some_and(|footprint| footprint.is_declared())
 }
 
 /// Like [`keeps_to_keys`], for all functions of a library.
 pub fn library_keeps_to_keys(code: &[u8]) -> bool {
-    code.len() <= Threshold::JudgedScript.get()
-        && library::as_script(split(code)).is_some_and(|tokens| uses_only_keys(&tokens))
+    Footprint::of_library(code).is_some_and(|footprint| footprint.is_declared())
 }
 
-fn uses_only_keys(tokens: &[Token<'_>]) -> bool {
+fn footprint(tokens: &[Token<'_>]) -> Option<Footprint> {
     let variables = find_variables(tokens);
     let is_builtin = |name: Token<'_>| !variables.contains_key(name);
-    let only_reads_keys = |at: usize| match (&tokens[..at], &tokens[at + 1..]) {
+    let only_reads = |at: usize| match (&tokens[..at], &tokens[at + 1..]) {
         (_, [b"[", ..]) | ([.., b"#"], _) => true,
         ([.., b"in", name @ (b"ipairs" | b"pairs"), b"("], [b")", b"do", ..]) => is_builtin(name),
         ([.., before, b"table", b".", b"getn", b"("], _) => is_builtin(b"table") && *before != b".",
@@ -45,10 +48,12 @@ fn uses_only_keys(tokens: &[Token<'_>]) -> bool {
     };
     // Reject scripts that assign to `KEYS` or `_VERSION`. `_VERSION` is the only predefined global whose value is a valid key
     // name. A script could use that value as an undeclared key, and hide this by assigning a declared key to `_VERSION` later.
-    is_builtin(b"KEYS")
-        && is_builtin(b"_VERSION")
-        && (0..tokens.len()).filter(|at| tokens[*at] == b"KEYS").all(only_reads_keys)
-        && all_calls(tokens, |call| arguments(call, &variables).is_some_and(|args| uses_declared_keys(&args)))
+    let is_constant =
+        |table: Token<'_>| is_builtin(table) && (0..tokens.len()).filter(|at| tokens[*at] == table).all(only_reads);
+    let has_constant_argv = is_constant(b"ARGV");
+    let mut footprint = Footprint::default();
+    let adds = |call: &[Token<'_>]| arguments(call, &variables, has_constant_argv).is_some_and(|it| footprint.add(it));
+    (is_constant(b"KEYS") && is_builtin(b"_VERSION") && all_calls(tokens, adds)).then_some(footprint)
 }
 
 /// Returns whether a script or library calls no command that [`concerns_all_keys`].
@@ -73,7 +78,7 @@ pub fn concerns_all_keys(spec: &Spec) -> bool {
 
 /// Returns whether `accepts` returns true for every use of `redis.call`, `redis.pcall` or a local alias of them. `accepts`
 /// receives the tokens after the function name. Returns false if the script could reach these functions in another way.
-fn all_calls<'a>(tokens: &[Token<'a>], accepts: impl Fn(&[Token<'a>]) -> bool) -> bool {
+fn all_calls<'a>(tokens: &[Token<'a>], mut accepts: impl FnMut(&[Token<'a>]) -> bool) -> bool {
     let (mut aliases, mut rest) = (HashSet::new(), tokens);
     loop {
         rest = match rest {
@@ -110,47 +115,38 @@ fn command_name<'a>(tokens: &[Token<'a>]) -> Option<Vec<&'a [u8]>> {
     }
 }
 
-/// Parses the argument list at the start of `tokens`. Returns each argument as its literal value, `KEY` or `UNKNOWN`.
-fn arguments<'a>(tokens: &[Token<'a>], variables: &Variables<'_>) -> Option<Vec<&'a [u8]>> {
+/// Parses the argument list at the start of `tokens`.
+fn arguments(tokens: &[Token<'_>], variables: &Variables<'_>, has_constant_argv: bool) -> Option<Vec<Argument>> {
     let (inside, _) = enclosed(tokens).filter(|_| tokens[0] == b"(")?;
     let mut depth = 0;
     let is_separator = |token: &Token<'_>| {
         depth += nesting(token);
         depth == 0 && *token == b","
     };
-    let mut args: Vec<&[u8]> = (inside.split(is_separator))
+    let mut args: Vec<Argument> = (inside.split(is_separator))
         .map(|argument| match argument {
-            [name] if variables.get(name) == Some(&true) => KEY,
-            [token] => literal(token).unwrap_or(UNKNOWN),
+            [name] if variables.get(name) == Some(&true) => Argument::Key,
+            [token] => literal(token).map_or(Argument::Unknown, |text| Argument::Literal(text.into())),
+            [b"ARGV", b"[", index, b"]"] if has_constant_argv => {
+                let index = str::from_utf8(index).ok().and_then(|index| index.parse::<u16>().ok()?.checked_sub(1));
+                index.map_or(Argument::Unknown, |index| Argument::Given(index.into()))
+            }
             [b"unpack", b"(", b"KEYS", b")" | b",", ..]
                 if enclosed(&argument[1..]).is_some_and(|(_, rest)| rest.is_empty()) =>
             {
-                KEY
+                Argument::Key
             }
-            _ if skip_key(argument).is_some_and(<[_]>::is_empty) => KEY,
-            _ => UNKNOWN,
+            _ if skip_key(argument).is_some_and(<[_]>::is_empty) => Argument::Key,
+            _ => Argument::Unknown,
         })
         .collect();
     // A call or `...` in the last position can yield any number of arguments, so model it by repeating the last argument.
     if matches!(inside, [.., b")" | b"}" | b"..."])
         || matches!(inside, [.., before, last] if is_string(last) && !matches!(*before, b"," | b".."))
     {
-        args.extend([*args.last()?; 4]);
+        args.extend(std::iter::repeat_n(args.last()?.clone(), 4));
     }
     Some(args)
-}
-
-fn uses_declared_keys(args: &[&[u8]]) -> bool {
-    let Some(spec) = spec::lookup(args).filter(|spec| !spec.reaches_any_key(args)) else { return false };
-    if !spec.has_keys() {
-        return !concerns_all_keys(spec);
-    }
-    let keys = spec.key_indexes(args);
-    // Elsewhere, even the name of a declared key could be a count or a keyword that adds keys.
-    let is_open = |at: usize| args[at] == UNKNOWN || args[at] == KEY && !keys.contains(&at);
-    !keys.is_empty()
-        && keys.iter().all(|at| args[*at] == KEY)
-        && !(spec.has_movable_keys() && (0..args.len()).any(is_open))
 }
 
 /// Finds all assignments: by `=`, by a loop, or to a parameter. Scopes are ignored.

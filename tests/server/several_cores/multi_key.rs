@@ -166,12 +166,16 @@ fn no_touch_applies_to_commands_transactions_and_scripts_on_any_core() {
     }
 }
 
-/// Returns how many stores `work` has locked.
+/// Returns how often stores have been locked. A lock is counted when it ends, which a query of all stores waits for.
+pub(super) fn settled_locks(node: &Node) -> u64 {
+    node.connect().run("MGET 0 1 2 3 4 5 6 7 8 9 a b c d e f g h i j k l m n o p q r s t u v w x y z");
+    node.info("shard_locks").parse().unwrap()
+}
+
 fn locks_during(node: &Node, work: impl FnOnce()) -> u64 {
-    let count = || node.info("shard_locks").parse::<u64>().unwrap();
-    let before = count();
+    let before = settled_locks(node);
     work();
-    count() - before
+    settled_locks(node) - before
 }
 
 #[test]
@@ -187,7 +191,7 @@ fn a_wake_up_locks_only_the_stores_of_its_waiters() {
                 assert_eq!(pipeline(&mut producer, &[push, &["LLEN b"]].concat()).pop().unwrap(), ":0\r\n");
                 assert_eq!(worker.reply().strings(), ["b", "job"]);
             });
-            assert!((1..=stores + 2).contains(&locks), "{push:?} has locked {locks} stores");
+            assert!((2..=stores).contains(&locks), "{push:?} has locked {locks} stores");
         }
     }
 }

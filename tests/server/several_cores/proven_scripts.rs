@@ -1,7 +1,7 @@
-//! Runs generated scripts and functions, and checks that those with a proof use only their declared keys.
+//! Runs generated scripts and functions, and checks that those with a proof use only the keys that it names.
 
 use crate::common::Node;
-use coreslot::data::script::reach::{keeps_to_keys, library_keeps_to_keys};
+use coreslot::data::script::reach::Footprint;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
@@ -9,10 +9,10 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 const STATEMENTS: &str = "local % = $|% = $|local %, % = $, $|%, % = $, $|t[1], % = $, $|t.x = $|if $ then @ else @ end|\
     for _, % in ipairs(KEYS) do @ end|for %, % in pairs(ARGV) do @ end|for % in ipairs(KEYS) do @ end|for % = 1, 2 do @ end|\
     local function f(%) @ end f($)|t.g = function() @ end|pcall(t.g)|do @ ; @ end|repeat @ until true|--[[ @ ]] @|KEYS[1] = $|\
-    local KEYS = ARGV|rawset(KEYS, 1, $)|local unpack = tostring|local c = redis.pcall c('incr', $)|\
+    ARGV[2] = $|table.insert(ARGV, 1, $)|redis.pcall(ARGV[1], $)|local KEYS = ARGV|rawset(KEYS, 1, $)|local unpack = tostring|local c = redis.pcall c('incr', $)|\
     redis.pcall('incr', $)|redis.pcall('incr', %)|redis.pcall('mset', $, $)|redis.pcall('del', $, $)|redis.pcall($, $)|\
     redis.pcall('zunionstore', $, $, $)|redis.pcall('sort', $, $, $)|redis.pcall('sintercard', $, $, $)|redis['pcall']('incr', $)";
-const EXPRESSIONS: &str = "KEYS[1]|KEYS[2]|KEYS[#KEYS]|KEYS[1]|%|%|%|ARGV[1]|'other'|1|2|nil|t.x|($)|$ .. ''|$ and $|$ or $|\
+const EXPRESSIONS: &str = "KEYS[1]|KEYS[2]|KEYS[#KEYS]|KEYS[1]|%|%|%|ARGV[1]|ARGV[2]|ARGV[4]|'other'|1|2|02|nil|t.x|($)|$ .. ''|$ and $|$ or $|\
     unpack(KEYS)|unpack(ARGV)|KEYS[1]:upper()|KEYS[2] + 1|#KEYS|_VERSION|[[other]]";
 
 fn expand(random: &mut impl Rng, pattern: &str) -> String {
@@ -32,7 +32,7 @@ fn expand(random: &mut impl Rng, pattern: &str) -> String {
 #[test]
 fn a_proven_script_uses_only_its_keys() {
     let node = Node::start(&["--data-cores", "1"]);
-    let (mut admin, mut random, mut counts) = (node.connect(), Xoshiro256PlusPlus::seed_from_u64(1), [[0; 2]; 2]);
+    let (mut admin, mut random, mut counts) = (node.connect(), Xoshiro256PlusPlus::seed_from_u64(1), [[0; 3]; 2]);
     // The ACL log records each access to an undeclared key. The names are also valid as a keyword or a count.
     let mut callers = [("store", "1"), ("key", "2")].map(|(first, second)| {
         let mut client = node.connect();
@@ -42,24 +42,31 @@ fn a_proven_script_uses_only_its_keys() {
     });
     for number in 0..8000 {
         let body = expand(&mut random, "local a, b = KEYS[1], KEYS[2] @ ; @ ; redis.pcall('incr', %)");
-        let (is_proven, command, callee) = if number % 2 == 0 {
+        let (footprint, command, callee) = if number % 2 == 0 {
             let code = format!("local t = {{}} local outer {body}");
-            (keeps_to_keys(code.as_bytes()), "EVAL", code)
+            (Footprint::of_script(code.as_bytes()), "EVAL", code)
         } else {
             let function = format!("function(keys, ARGV) {} end", body.replace("KEYS", "keys"));
             let code = format!("#!lua name=l\nlocal t = {{}} local outer redis.register_function('f', {function})");
             let is_loaded = admin.call(&["FUNCTION", "LOAD", "REPLACE", &code]) == "$1\r\nl\r\n";
-            (is_loaded && library_keeps_to_keys(code.as_bytes()), "FCALL", "f".to_owned())
+            (Footprint::of_library(code.as_bytes()).filter(|_| is_loaded), "FCALL", "f".to_owned())
         };
         for (client, first, second) in &mut callers {
             client.call(&[command, &callee, "2", first, second, "incr", "x", "y"]);
         }
-        let has_strayed = admin.run("ACL LOG").contains("lua") && admin.run("ACL LOG RESET") == "+OK\r\n";
-        assert!(!(is_proven && has_strayed), "{command}: {body}");
+        let log = admin.run("ACL LOG 128").text();
+        let object = |entry: &str| entry.lines().nth(1).unwrap().to_owned();
+        let strays = Vec::from_iter(log.split("\r\nobject\r\n").skip(1).map(object));
+        let has_strayed = !strays.is_empty() && admin.run("ACL LOG RESET") == "+OK\r\n";
+        let mut named = Vec::new();
+        let add = |key: &[u8]| named.push(key.escape_ascii().to_string());
+        let is_proven = footprint.is_some_and(|footprint| footprint.resolve(&[b"incr", b"x", b"y"], add));
+        counts[number % 2][2] += usize::from(is_proven && has_strayed);
+        assert!(!is_proven || strays.iter().all(|key| named.contains(key)), "{command} used {strays:?}: {body}");
         counts[number % 2][0] += usize::from(is_proven);
         counts[number % 2][1] += usize::from(has_strayed);
     }
-    assert!(counts.as_flattened().iter().all(|count| *count > 100), "{counts:?}");
+    assert!(counts.as_flattened().iter().all(|count| *count > 40), "{counts:?}");
 }
 
 #[test]
@@ -87,4 +94,32 @@ fn proven_and_confined_scripts_lock_nothing_on_a_standalone_node() {
         assert_eq!(node.info("shard_locks") != before, locks, "{callee}");
     }
     assert_eq!(client.call(&["EVAL", computed, "2", "a", "b"]), ":1\r\n", "keys of several slots are not confined");
+}
+
+#[test]
+fn literal_keys_and_command_names_in_arguments_are_resolved_for_each_call() {
+    let node = Node::start(&["--data-cores", "8"]);
+    let mut client = node.connect();
+    let unlock = "redis.call('del', KEYS[1]) return redis.call(ARGV[1], KEYS[2], ARGV[2])";
+    let literal = "redis.call('incr', '{a}1') return redis.call('incr', '{a}2')";
+    let both = "redis.call('incr', '{b}1') return redis.call('incr', KEYS[1])";
+    for (script, rest, reply, stores) in [
+        (unlock, "2 {a}lock {a}channel PUBLISH 0", ":0", 0..=0),
+        (unlock, "2 {b}lock {b}channel SPUBLISH 0", ":0", 0..=0),
+        (unlock, "2 {b}lock {b}channel EXISTS a", ":0", 2..=3),
+        (unlock, "2 {b}lock {b}channel NOTHING 0", "Unknown Redis command", 8..=8),
+        (literal, "0", ":1", 0..=0),
+        (both, "1 {a}2", ":2", 2..=3),
+    ] {
+        let sha = client.call(&["SCRIPT", "LOAD", script]).strings().remove(0);
+        let before = super::multi_key::settled_locks(&node);
+        assert!(client.run(&format!("EVALSHA {sha} {rest}")).contains(reply), "{rest}");
+        let locks = super::multi_key::settled_locks(&node) - before;
+        assert!(stores.contains(&locks), "{rest} has locked {locks} stores");
+    }
+    client.run("MULTI");
+    client.call(&["EVAL", literal, "0"]);
+    client.call(&["EVAL", both, "1", "c"]);
+    assert_eq!(client.run("EXEC"), "*2\r\n:3\r\n:1\r\n");
+    assert_eq!(client.run("MGET {a}1 {a}2 {b}1").strings(), ["2", "3", "2"]);
 }

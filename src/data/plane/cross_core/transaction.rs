@@ -214,6 +214,7 @@ impl Plane {
                 needs_own = true;
                 needs_all |= self.scripts.needs_all_shards((command, args), &self.settings)
                     || !self.scripts.is_confined((command, args), &self.settings);
+                keys.extend(self.scripts.undeclared_keys((command, args), &self.settings, bump));
             }
         }
         self.routes.one_slot(&keys, self.clients[at].session.exec_slot_access(), &self.topology)?;

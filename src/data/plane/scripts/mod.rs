@@ -127,17 +127,35 @@ impl Scripts {
             _ if self.runtime.is_stateful(call) => true,
             true if self.is_confined_by_directive(call, settings) => false,
             true if settings.cluster_enabled => self.confinement.is_multi_core(call, &self.runtime.known),
-            _ => self.proofs.of(call, &self.runtime) == Proof::None,
+            _ => self.proofs.of(call, &self.runtime, |_| !settings.cluster_enabled) == Proof::None,
         }
     }
 
-    /// Returns whether a script is known to need only the shards that own its declared keys.
+    /// Returns whether a script is known to need only the shards that own its declared keys and its `undeclared_keys`.
     pub(crate) fn is_confined(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
         self.is_confined_by_directive(call, settings)
             || match settings.cluster_enabled {
                 true => self.confinement.is_confined(call, &self.runtime.known),
-                false => self.proofs.of(call, &self.runtime) == Proof::Keys,
+                false => self.proofs.of(call, &self.runtime, |_| true) == Proof::Keys,
             }
+    }
+
+    /// Returns the keys that a script's source names besides its declared ones. They matter only on a standalone node, and unless
+    /// the script needs all shards.
+    pub(crate) fn undeclared_keys<'b>(
+        &self,
+        call: CommandLine<'_>,
+        settings: &Settings,
+        bump: &'b Bump,
+    ) -> Vec<&'b [u8]> {
+        let mut keys = Vec::new();
+        if !settings.cluster_enabled && !self.is_confined_by_directive(call, settings) {
+            self.proofs.of(call, &self.runtime, |key| {
+                keys.push(&*bump.alloc_slice_copy(key));
+                true
+            });
+        }
+        keys
     }
 
     fn is_confined_by_directive(&self, (command, args): CommandLine<'_>, settings: &Settings) -> bool {
@@ -147,10 +165,18 @@ impl Scripts {
     }
 
     /// Returns what is known about the accesses of an unconfined script that starts. Its code may have changed since it was routed.
-    fn initial_reach(&self, call: CommandLine<'_>, name: &[u8], keys: &[&[u8]], settings: &Settings) -> Reach {
+    fn initial_reach(
+        &self,
+        call: CommandLine<'_>,
+        name: &[u8],
+        keys: &[&[u8]],
+        settings: &Settings,
+        holds: impl Fn(&[u8]) -> bool,
+    ) -> Reach {
         let is_routed_by_proof = !settings.cluster_enabled || keys.is_empty();
+        let accepts = |key: &[u8]| !settings.cluster_enabled && holds(key);
         match settings.cluster_enabled {
-            _ if is_routed_by_proof && self.proofs.of(call, &self.runtime) == Proof::Keys => Reach::Known,
+            _ if is_routed_by_proof && self.proofs.of(call, &self.runtime, accepts) == Proof::Keys => Reach::Known,
             true => self.confinement.initial_reach(name, keys),
             false => Reach::Further,
         }

@@ -26,6 +26,7 @@ use crate::scripts::{only_slot, verbatim};
 use crate::shard_lock::Holder;
 use crate::shard_lock::Purpose;
 use crate::stats::Stats;
+use crate::subscribers::bits_of;
 use crate::write_log::Unit;
 use bumpalo::Bump;
 use coreslot_base::chain::chunk_size;
@@ -64,6 +65,12 @@ impl Plane {
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
             Route::Rejected(error) => self.refuse(at, request, error),
             _ if cores > 1 && needs_all() => self.span(at, request, self.all_cores()),
+            _ if cores > 1
+                && let keys = self.scripts.undeclared_keys((command, request.args), &self.settings, request.bump)
+                && !keys.is_empty() =>
+            {
+                self.script_with_keys(at, request, slot_access, &keys)
+            }
             Route::Local(_) if self.clients[at].has_hops() => self.hop_script(at, request, slot_access, here),
             Route::Local(SlotService::Full) => self.execute_script(at, request, LockedShards::default()),
             Route::Local(service) => {
@@ -78,6 +85,32 @@ impl Plane {
                 cores.binary_search(&here).err().into_iter().for_each(|index| cores.insert(index, here));
                 self.span(at, request, cores)
             }
+        }
+    }
+
+    /// Routes a script on a standalone node as if it had also declared the `undeclared` keys.
+    fn script_with_keys<'a>(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'a>,
+        slot_access: SlotAccess,
+        undeclared: &[&'a [u8]],
+    ) -> Flow {
+        let mut slots = slots_of(request, request.admitted());
+        slots.extend(undeclared.iter().map(|key| Slot::of_key(key)));
+        if slots.iter().any(|slot| self.options.common.awaited.may_have(Some(*slot))) {
+            return self.span(at, request, self.all_cores());
+        }
+        match self.routes.owners().of_all(&slots)[..] {
+            // Deferred commands of other clients must run first, and `blocks` has checked only the declared keys.
+            [core] if core == self.core() && !self.clients[at].has_hops() && !self.cross_core.lock.is_contended() => {
+                self.execute_script(at, request, LockedShards::default())
+            }
+            [core] => {
+                let key = request.key.or_else(|| Some(self.options.hasher.key(undeclared[0])));
+                self.hop_script(at, &Request { key, outcome: Outcome::Not.into(), ..*request }, slot_access, core)
+            }
+            ref cores => self.span(at, request, self.cores_among(bits_of(cores) | 1 << self.core().0)),
         }
     }
 
@@ -271,13 +304,15 @@ impl Plane {
         let (slot, is_cluster) = (only_slot(keys), self.settings.cluster_enabled);
         let is_confined =
             self.confines(&call.caller) && !flags.any(Flags::ALLOW_CROSS_SLOT) && (is_cluster || slot.is_some());
+        let held = self.shards_of(&call);
+        let holds = |key: &[u8]| held & 1 << self.routes.owners().of(Slot::of_key(key)).0 != 0;
         let reach = match self.options.cores > 1 && !self.replication.applying && !is_confined {
-            true => self.scripts.initial_reach((call.command, call.args), name.bytes(), keys, &self.settings),
+            true => self.scripts.initial_reach((call.command, call.args), name.bytes(), keys, &self.settings, holds),
             false => Reach::Known,
         };
         let (declares_keys, began_ms) = (!keys.is_empty(), time_for(self, &call, in_transaction));
         let mut job = Job {
-            held: self.shards_of(&call),
+            held,
             stores: Default::default(),
             caller: call.caller,
             cores: call.shards.cores,
