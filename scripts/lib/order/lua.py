@@ -16,9 +16,13 @@ if old then redis.call('DEL', KEYS[1]) else redis.call('SET', KEYS[1], ARGV[1]) 
 {_SPIN} return old"""
 
 
-def replace(declared: int) -> str:
-    """Returns a script that replaces two keys, and returns their old values. Undeclared keys follow the other arguments."""
-    first, second = [*["KEYS[1]", "KEYS[2]"][:declared], "ARGV[3]", "ARGV[4]"][:2]
+def replace(declared: int, is_computed: bool) -> str:
+    """Returns a script that replaces two keys, and returns their old values.
+
+    Undeclared keys follow the other arguments. A node cannot tell from the source which keys are computed.
+    """
+    undeclared = [f"ARGV[{index}]" + " .. ''" * is_computed for index in (3, 4)]
+    first, second = [*["KEYS[1]", "KEYS[2]"][:declared], *undeclared][:2]
     return f"""--replace
 local a = redis.call('GET', {first}) redis.call('SET', {first}, ARGV[1]) {_SPIN}
 local b = redis.call('GET', {second}) redis.call('SET', {second}, ARGV[1])

@@ -201,7 +201,8 @@ def write_script(client: Client, declared: int = 2, slow: bool = False, loops: i
     op = client.begin()
     keys = client.keys("r", 2, declared == 2)
     arguments = (op.name, loops or _loops(client, slow), *keys[declared:])
-    op.commands = [("EVAL", lua.replace(declared), declared, *keys[:declared], *arguments)]
+    script = lua.replace(declared, client.random.random() < 0.5)
+    op.commands = [("EVAL", script, declared, *keys[:declared], *arguments)]
     op.writes = [Effect("set", key, op.name) for key in keys]
     op.interpret = partial(_observe, client, op, keys)
     return [op]

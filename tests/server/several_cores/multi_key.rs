@@ -195,3 +195,19 @@ fn a_wake_up_locks_only_the_stores_of_its_waiters() {
         }
     }
 }
+
+#[test]
+fn a_pipeline_shares_its_locks_and_gets_the_replies_of_redis() {
+    let [node, redis] = [Node::start(&["--data-cores", "8"]), Node::redis(&[])];
+    let moves = ["RPOPLPUSH a b"; 200];
+    let others =
+        "LLEN a;RENAME a;RPOPLPUSH b a;INCR b;BRPOPLPUSH b a 0;RENAME b c;RENAME c b;SELECT 1;RENAME a b;SELECT 0";
+    let lines = [&["RPOPLPUSH a b"][..], &Vec::from_iter(others.split(';'))].concat().repeat(20);
+    let fill = format!("RPUSH a {}", Vec::from_iter((0..300).map(|it| it.to_string())).join(" "));
+    let run = |node: &Node, lines: &[&str]| pipeline(&mut node.connect(), lines);
+    assert_eq!(run(&node, &[&fill]), run(&redis, &[&fill]));
+    let locks = locks_during(&node, || assert_eq!(run(&node, &moves), run(&redis, &moves)));
+    assert!(locks < 2 * moves.len() as u64, "each command has locked its two stores");
+    assert_eq!(run(&node, &lines), run(&redis, &lines));
+    assert!(node.connect().run("INFO commandstats").contains("cmdstat_rpoplpush:calls=240,"));
+}

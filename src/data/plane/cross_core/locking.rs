@@ -168,6 +168,7 @@ impl Plane {
     /// Sends this turn's lock requests. Returns whether they need an ordered flush.
     pub(crate) fn send_lock_requests(&mut self) -> bool {
         let mut is_ordered = false;
+        self.cross_core.requests.update_unsent(|(purpose, _)| shared::note_pipelines(purpose, &self.clients));
         for id in self.cross_core.requests.take_unsent(|host, other| shared::merge(&mut host.0, &mut other.0)) {
             let (cores, _) = self.cross_core.requests.get(id).expect("the request is pending");
             cores.iter().for_each(|core| self.outbox.send(*core, Message::Lock(id)));
@@ -270,10 +271,13 @@ impl Plane {
         flow
     }
 
-    /// Executes a command whose shards are locked. Returns [`Flow::Wait`] if a suspended script keeps the locks.
     fn execute_with_stores(&mut self, at: ClientSlot, args: &[Vec<u8>], shards: LockedShards, bump: &Bump) -> Flow {
         let args: &[&[u8]] = bump.alloc_slice_fill_iter(args.iter().map(|arg| &*bump.alloc_slice_copy(arg)));
-        let request = self.resolve(args, bump);
+        self.execute_locked(at, self.resolve(args, bump), shards)
+    }
+
+    /// Executes a command whose shards are locked. Returns [`Flow::Wait`] if a suspended script keeps the locks.
+    fn execute_locked(&mut self, at: ClientSlot, request: Request<'_>, shards: LockedShards) -> Flow {
         let flow = match &request.admitted().run {
             _ if self.is_oom(request.admitted().spec.flags(), &shards.cores) => Err(Error::OutOfMemory),
             // Check the slot: in a cluster, only commands from a CLIENT IMPORT-SOURCE client get here, and they skipped routing.

@@ -11,6 +11,8 @@ pub(crate) struct GroupMember {
     pub client: ClientRef,
     /// The command to run, or `None` to run the client's transaction. A group member never runs a script.
     pub command: Option<Vec<Vec<u8>>>,
+    /// The bytes of further input that the client had sent before the locks were requested.
+    pub pipelined: usize,
 }
 
 /// The work to run once the locks are held.

@@ -71,6 +71,13 @@ impl<P> LockRequests<P> {
         !self.unsent.is_empty()
     }
 
+    /// Visits the purposes of the queued requests.
+    pub(crate) fn update_unsent(&mut self, mut update: impl FnMut(&mut P)) {
+        for (id, _) in &self.unsent {
+            self.pending.get_mut(id).into_iter().for_each(|request| update(&mut request.purpose));
+        }
+    }
+
     /// Returns the queued requests to send, after using `merge` to combine them with earlier ones where possible.
     /// Requests for different single shards are not merged, so that they run in parallel.
     pub fn take_unsent(&mut self, merge: impl Fn(&mut P, &mut P) -> bool) -> Vec<BorrowId> {

@@ -10,7 +10,7 @@ pub enum Style {
     Declared,
     /// Every key is in `KEYS`, and the script starts with `#!lua`.
     Flagged,
-    /// Only the first key is declared.
+    /// Only the first key is declared. The others are in `ARGV`, and half of the scripts hide that from the analysis of their source.
     Undeclared,
 }
 
@@ -19,13 +19,14 @@ pub enum Style {
 pub fn eval(commands: &[Args], is_key: impl Fn(&str) -> bool, style: Style, call: &str, chance: &mut Chance) -> Args {
     let (mut keys, mut values) = (Args::new(), Args::new());
     let mut text = format!("{}local r={{}} ", if style == Style::Flagged { "#!lua\n" } else { "" });
+    let disguise = if style == Style::Undeclared && chance.once_in(2) { "..''" } else { "" };
     for (index, command) in commands.iter().enumerate() {
         let mut arguments = vec![format!("'{}'", command[0])];
         for argument in &command[1..] {
             let is_declared = is_key(argument) && (style != Style::Undeclared || keys.is_empty());
             let (table, list) = if is_declared { ("KEYS", &mut keys) } else { ("ARGV", &mut values) };
             list.push(argument.clone());
-            arguments.push(format!("{table}[{}]", list.len()));
+            arguments.push(format!("{table}[{}]{}", list.len(), if is_declared { "" } else { disguise }));
         }
         text += &format!("{}r[{}]=redis.{call}({}) ", work(chance), index + 1, arguments.join(","));
     }
