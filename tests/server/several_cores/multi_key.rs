@@ -184,12 +184,12 @@ fn a_wake_up_locks_only_the_stores_of_its_waiters() {
     let mut worker = node.connect();
     // Connections are spread over the cores, so the producers include the queue's owner.
     for mut producer in [(); 8].map(|()| node.connect()) {
-        for (push, stores) in [(&["LPUSH b job"][..], 2), (&["MULTI", "SADD c b", "LPUSH b job", "EXEC"], 5)] {
-            worker.send(&encode(&["BRPOP", "a", "b", "0"]));
+        for (push, stores) in [(&["LPUSH d job"][..], 2), (&["MULTI", "SADD e d", "LPUSH d job", "EXEC"], 5)] {
+            worker.send(&encode(&["BRPOP", "a", "d", "0"]));
             eventually("the worker blocks", || node.info("blocked_clients") == "1");
             let locks = locks_during(&node, || {
-                assert_eq!(pipeline(&mut producer, &[push, &["LLEN b"]].concat()).pop().unwrap(), ":0\r\n");
-                assert_eq!(worker.reply().strings(), ["b", "job"]);
+                assert_eq!(pipeline(&mut producer, &[push, &["LLEN d"]].concat()).pop().unwrap(), ":0\r\n");
+                assert_eq!(worker.reply().strings(), ["d", "job"]);
             });
             assert!((2..=stores).contains(&locks), "{push:?} has locked {locks} stores");
         }
@@ -199,15 +199,15 @@ fn a_wake_up_locks_only_the_stores_of_its_waiters() {
 #[test]
 fn a_pipeline_shares_its_locks_and_gets_the_replies_of_redis() {
     let [node, redis] = [Node::start(&["--data-cores", "8"]), Node::redis(&[])];
-    let moves = ["RPOPLPUSH a b"; 200];
+    let moves = ["RPOPLPUSH a d"; 200];
     let others =
-        "LLEN a;RENAME a;RPOPLPUSH b a;INCR b;BRPOPLPUSH b a 0;RENAME b c;RENAME c b;SELECT 1;RENAME a b;SELECT 0";
-    let lines = [&["RPOPLPUSH a b"][..], &Vec::from_iter(others.split(';'))].concat().repeat(20);
+        "LLEN a;RENAME a;RPOPLPUSH d a;INCR d;BRPOPLPUSH d a 0;RENAME d e;RENAME e d;SELECT 1;RENAME a d;SELECT 0";
+    let lines = [&["RPOPLPUSH a d"][..], &Vec::from_iter(others.split(';'))].concat().repeat(20);
     let fill = format!("RPUSH a {}", Vec::from_iter((0..300).map(|it| it.to_string())).join(" "));
     let run = |node: &Node, lines: &[&str]| pipeline(&mut node.connect(), lines);
     assert_eq!(run(&node, &[&fill]), run(&redis, &[&fill]));
     let locks = locks_during(&node, || assert_eq!(run(&node, &moves), run(&redis, &moves)));
-    assert!(locks < 2 * moves.len() as u64, "each command has locked its two stores");
+    assert!((2..2 * moves.len() as u64).contains(&locks), "each command has locked its two stores");
     assert_eq!(run(&node, &lines), run(&redis, &lines));
     assert!(node.connect().run("INFO commandstats").contains("cmdstat_rpoplpush:calls=240,"));
 }

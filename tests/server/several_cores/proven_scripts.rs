@@ -9,7 +9,8 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 const STATEMENTS: &str = "local % = $|% = $|local %, % = $, $|%, % = $, $|t[1], % = $, $|t.x = $|if $ then @ else @ end|\
     for _, % in ipairs(KEYS) do @ end|for %, % in pairs(ARGV) do @ end|for % in ipairs(KEYS) do @ end|for % = 1, 2 do @ end|\
     local function f(%) @ end f($)|t.g = function() @ end|pcall(t.g)|do @ ; @ end|repeat @ until true|--[[ @ ]] @|KEYS[1] = $|\
-    ARGV[2] = $|table.insert(ARGV, 1, $)|redis.pcall(ARGV[1], $)|local KEYS = ARGV|rawset(KEYS, 1, $)|local unpack = tostring|local c = redis.pcall c('incr', $)|\
+    ARGV[2] = $|table.remove(ARGV, 1)|redis.pcall(ARGV[1], $)|redis.pcall('incr', ARGV[2])|\
+    redis.pcall('del', %, 'other')|redis.pcall('incr', 'other')|local KEYS = ARGV|rawset(KEYS, 1, $)|local unpack = tostring|local c = redis.pcall c('incr', $)|\
     redis.pcall('incr', $)|redis.pcall('incr', %)|redis.pcall('mset', $, $)|redis.pcall('del', $, $)|redis.pcall($, $)|\
     redis.pcall('zunionstore', $, $, $)|redis.pcall('sort', $, $, $)|redis.pcall('sintercard', $, $, $)|redis['pcall']('incr', $)";
 const EXPRESSIONS: &str = "KEYS[1]|KEYS[2]|KEYS[#KEYS]|KEYS[1]|%|%|%|ARGV[1]|ARGV[2]|ARGV[4]|'other'|1|2|02|nil|t.x|($)|$ .. ''|$ and $|$ or $|\
@@ -66,7 +67,7 @@ fn a_proven_script_uses_only_its_keys() {
         counts[number % 2][0] += usize::from(is_proven);
         counts[number % 2][1] += usize::from(has_strayed);
     }
-    assert!(counts.as_flattened().iter().all(|count| *count > 40), "{counts:?}");
+    assert!(counts.as_flattened().iter().all(|count| *count > 100), "{counts:?}");
 }
 
 #[test]
@@ -102,12 +103,12 @@ fn literal_keys_and_command_names_in_arguments_are_resolved_for_each_call() {
     let mut client = node.connect();
     let unlock = "redis.call('del', KEYS[1]) return redis.call(ARGV[1], KEYS[2], ARGV[2])";
     let literal = "redis.call('incr', '{a}1') return redis.call('incr', '{a}2')";
-    let both = "redis.call('incr', '{b}1') return redis.call('incr', KEYS[1])";
+    let both = "redis.call('incr', '{d}1') return redis.call('incr', KEYS[1])";
     for (script, rest, reply, stores) in [
         (unlock, "2 {a}lock {a}channel PUBLISH 0", ":0", 0..=0),
-        (unlock, "2 {b}lock {b}channel SPUBLISH 0", ":0", 0..=0),
-        (unlock, "2 {b}lock {b}channel EXISTS a", ":0", 2..=3),
-        (unlock, "2 {b}lock {b}channel NOTHING 0", "Unknown Redis command", 8..=8),
+        (unlock, "2 {d}lock {d}channel SPUBLISH 0", ":0", 0..=0),
+        (unlock, "2 {d}lock {d}channel EXISTS a", ":0", 2..=3),
+        (unlock, "2 {d}lock {d}channel NOTHING 0", "Unknown Redis command", 8..=8),
         (literal, "0", ":1", 0..=0),
         (both, "1 {a}2", ":2", 2..=3),
     ] {
@@ -121,5 +122,5 @@ fn literal_keys_and_command_names_in_arguments_are_resolved_for_each_call() {
     client.call(&["EVAL", literal, "0"]);
     client.call(&["EVAL", both, "1", "c"]);
     assert_eq!(client.run("EXEC"), "*2\r\n:3\r\n:1\r\n");
-    assert_eq!(client.run("MGET {a}1 {a}2 {b}1").strings(), ["2", "3", "2"]);
+    assert_eq!(client.run("MGET {a}1 {a}2 {d}1").strings(), ["2", "3", "2"]);
 }
