@@ -7,6 +7,7 @@
 //! - A candidate that retries in a later epoch may receive the vote again.
 //! - If a candidate withdraws, the votes for it are released, so its voters need not wait to vote for another replica.
 //! - A candidate that is not in sync gets the vote only after the node timeout.
+//! - An automatic election gets no vote against a primary that serves again.
 
 use super::eligibility::may_be_freshest;
 use super::in_sync::must_defer_vote;
@@ -96,7 +97,10 @@ impl Voter {
             return Err(Denial::CandidateIsPrimary);
         }
         let primary = candidate.replicaof().ok_or(Denial::UnknownPrimary)?;
-        if !view.nodes[primary].has_failed() && !header.message_flags.force_ack {
+        // `force_ack` alone does not prove a manual failover: Valkey's best-ranked replica also sets it in an automatic election.
+        let may_be_automatic = !header.message_flags.force_ack || header.flags.any(NodeFlags::PRIMARY_FAILED);
+        let is_up = !header.message_flags.force_ack || may_be_automatic && is_answering(view, primary, now);
+        if !view.nodes[primary].has_failed() && is_up {
             return Err(Denial::PrimaryIsUp);
         }
         self.check_ballots(view, &view.nodes[primary], candidate, now)?;
@@ -109,8 +113,6 @@ impl Voter {
                 return Err(Denial::NotFreshest);
             }
         }
-        // `force_ack` alone does not prove a manual failover: Valkey's best-ranked replica also sets it in an automatic election.
-        let may_be_automatic = !header.message_flags.force_ack || header.flags.any(NodeFlags::PRIMARY_FAILED);
         if may_be_automatic && must_defer_vote(view, sender, primary, now) {
             self.deferred = Some(header.clone());
             return Err(Denial::NotInSync);
@@ -191,6 +193,14 @@ impl Voter {
         }
         if is_granted { extras.stamp } else { 0 }
     }
+}
+
+/// Returns whether `primary` is reachable, whatever a Valkey replica says: that keeps an early FAIL for two node timeouts.
+fn is_answering(view: &View, primary: NodeIx, now: Now) -> bool {
+    let node = &view.nodes[primary];
+    view.options().fast_failure_detection
+        && node.link.is_some()
+        && node.silence_ms(now) <= view.options().node_timeout_ms / 4
 }
 
 /// Rejects a candidate that claims a slot under a stale epoch.

@@ -67,7 +67,8 @@ impl Bus {
         let interval = Some(view.options().ping_interval_ms).filter(|ms| *ms != 0).unwrap_or(half_timeout);
         let pong_is_old = view.nodes[node].pong_received.is_none_or(|pong| now.since(pong) > interval);
         // Keep pinging a failed node, because only its own pong clears FAIL, not gossip about it.
-        let may_be_back = view.nodes[node].has_failed() && !must_keep_fail_flag(view, node, now);
+        let may_be_back = view.nodes[node].has_failed()
+            && (view.options().fast_failure_detection || !must_keep_fail_flag(view, node, now));
         if view.is_idle(node) && (pong_is_old || may_be_back || view.must_confirm_restart(node)) {
             self.ping(view, node, now);
         }

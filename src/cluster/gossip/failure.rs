@@ -203,14 +203,17 @@ pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> 
 }
 
 /// Returns whether `node` must stay marked FAIL even if it answers. Under Redis's rules, a primary keeps the flag for a while so
-/// that its failover can finish.
+/// that its failover can finish. It loses the flag once it serves, because that failover would then discard writes. Redis would
+/// not have flagged a crashed primary so early.
 pub fn must_keep_fail_flag(view: &View, node: NodeIx, now: Now) -> bool {
     let undo_after = view.options().node_timeout_ms.saturating_mul(UNDO_TIMEOUTS);
+    let is_serving = !view.nodes[node].reports_down && !view.nodes[node].report.is_some_and(|it| it.is_loading);
+    let may_be_replaced = || !is_serving && view.nodes.replicas_of(node).any(|(_, node)| node.is_electable());
     uses_redis_rules(view)
         && view.is_voter(node)
         && !view.nodes[node].sync.is_awaited
         && view.nodes[node].failed_at.is_some_and(|at| now.since(at) <= undo_after)
-        && (!view.options().fast_failure_detection || view.nodes.replicas_of(node).any(|(_, node)| node.is_electable()))
+        && (!view.options().fast_failure_detection || may_be_replaced())
 }
 
 fn clear_failure(view: &mut View, node: NodeIx) {

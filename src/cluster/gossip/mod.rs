@@ -11,7 +11,7 @@ mod bans;
 mod crash;
 mod cron;
 mod extensions;
-mod failure;
+pub(crate) mod failure;
 mod handshake;
 mod inquiry;
 mod lag;

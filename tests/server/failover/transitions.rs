@@ -297,3 +297,23 @@ fn a_restarted_primary_settles_an_election_while_other_shards_take_epochs() {
         assert_eq!(primary.connect().run("GET bar").strings(), ["kept"]);
     }
 }
+
+#[test]
+fn a_stalled_redis_replica_does_not_replace_a_primary_that_serves_again() {
+    let timeout = ["--cluster-node-timeout", "600000"];
+    let args = args(&[&ALWAYS[..], &timeout].concat());
+    let [first, second, third] = [(); 3].map(|()| Node::start(&args));
+    let redis = Node::redis(&[&["--cluster-enabled", "yes"][..], &timeout].concat());
+    let [primary, second, third, replica] = &mut join([first, second, third, redis]);
+    let is_flagged = |voter: &Node| voter.connect().run("CLUSTER NODES").contains("master,fail ");
+    replicate(primary, "old");
+    replica.signal("STOP");
+    kill(primary);
+    eventually("the crash is detected", || is_flagged(second) && is_flagged(third));
+    primary.restart(&args);
+    await_service(primary, "bar");
+    ok(primary, "SET bar kept");
+    eventually("the voters end the failover", || !is_flagged(second) && !is_flagged(third));
+    replica.signal("CONT");
+    assert_converges([primary, replica], "bar", "kept");
+}

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::failover::vote::{Denial, Voter};
+use crate::gossip::failure::must_keep_fail_flag;
 
 /// Returns a voter that has voted for node 3 to replace node 0 in epoch 1.
 fn voter_with_ballot() -> Voter {
@@ -29,7 +30,9 @@ fn each_denial_has_its_cause() {
         (Err(Denial::RoleUnconfirmed), "rejoining"),
         (Err(Denial::AlreadyVoted(0)), "-current"),
         (Err(Denial::CandidateIsPrimary), "3:primary"),
-        (Err(Denial::PrimaryIsUp), "-0:failed"),
+        (Ok(()), "-0:failed @forced @automatic 0:unlinked, -0:failed @forced @automatic 0:silent=3751"),
+        (Ok(()), "-0:failed @forced @automatic slow_detection"),
+        (Err(Denial::PrimaryIsUp), "-0:failed, -0:failed @forced @automatic 0:silent=3750"),
         (Err(Denial::Leased(5)), "0:promised=5, 0:promised=5 0:crashed slow_detection"),
         (Err(Denial::NotFreshest), "0:crashed 0:strict, 0:crashed 3:strict"),
         (Err(Denial::NotInSync), "0:replied=1, 0:replied=1 @forced @automatic, 3:missed_restart"),
@@ -38,6 +41,13 @@ fn each_denial_has_its_cause() {
     check("me=1 current=1 0:failed 0:replied @from=3", &rows, |view, _, facts| {
         vote(&mut Voter::default(), view, facts)
     });
+}
+
+#[test]
+fn among_foreign_nodes_a_primary_stays_failed_until_it_serves() {
+    let rows =
+        [(true, "-0:down 0:loading, -0:down slow_detection"), (false, "-0:down, -mixed, 34:no_failover, @after=30001")];
+    check("me=1 mixed 0:failed 0:down", &rows, |view, _, facts| must_keep_fail_flag(view, NodeIx(0), facts.now()));
 }
 
 #[test]
@@ -86,7 +96,7 @@ fn a_deferred_request_is_taken_only_while_it_is_valid() {
     let rows = [
         (true, "3:foreign, 4:offset=1 4:failed, @forced @automatic -0:failed 0:unlinked"),
         (false, "@wait=15000, >current=2, -3:candidate, 4:offset=1, >0:recovered 0:unlinked"),
-        (false, "@forced @automatic -0:failed"),
+        (false, "@forced @automatic -0:failed 0:silent=3751"),
     ];
     check("me=1 current=1 0:failed 0:silent @from=3 3:candidate @wait=15001", &rows, |view, _, facts| {
         let mut voter = Voter::default();
