@@ -173,7 +173,10 @@ impl Lease {
     pub fn renew(&mut self, view: &mut View, now: Now) -> Option<Vec<LinkId>> {
         let is_late = view.own.lapses && now.mono_ms > self.safe_at + 3 * self.time_ms / RENEWALS / 2;
         let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now) || view.own.is_settling;
-        if !view.is_voter(view.me()) || view.foreign_nodes() > 0 || !view.own.lapses && !asks_voters {
+        if !view.is_voter(view.me())
+            || view.foreign_nodes() > 0 && !view.own.is_settling
+            || !view.own.lapses && !asks_voters
+        {
             return None;
         }
         let is_asked =
@@ -190,7 +193,7 @@ impl Lease {
     pub fn record_grant(&mut self, view: &mut View, node: NodeIx, stamp: u64, now: Now) {
         let is_grant = (self.valid_from..=now.mono_ms).contains(&stamp);
         view.nodes[node].lease.last_pong = Some(Pong { at: now, is_grant });
-        if !is_grant {
+        if !is_grant || view.foreign_nodes() > 0 {
             return;
         }
         view.nodes[node].lease.granted_from = stamp;

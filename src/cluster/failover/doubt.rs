@@ -12,7 +12,7 @@
 //! **Invariant:** while enough voters are reachable to settle the question, a returning primary accepts and confirms no write until
 //! it is settled. The fault sweep stops the winner at each step of an election.
 
-use super::quiet::QuietPeriod;
+use super::quiet::{QuietPeriod, RECENT_MS};
 use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
@@ -23,7 +23,7 @@ use coreslot_contract::topology::DownReason;
 /// A replica that has not answered for this long is assumed to be stalled.
 pub const STALLED_MS: u64 = 1000;
 /// How long the replies to a final question are valid.
-pub const FRESH_MS: u64 = 2000;
+pub const FRESH_MS: u64 = RECENT_MS;
 /// How long a returning primary waits for the outcome of an election that it cannot settle.
 const MAX_HOLD_MS: u64 = 2500;
 /// How long it tries to settle one. This covers the rejoin delay, and questions that further elections have invalidated.

@@ -2,13 +2,18 @@
 //!
 //! Any new epoch invalidates a question of `doubt.rs`, so constant resharding would keep a returning primary down.
 //!
-//! **Invariant:** no node of this shard is elected during a *quiet period*. The voters that answer intersect every quorum. Either
-//! all of them grant leases, which they do not after a vote against this primary, or all possible candidates have crashed. The fault
-//! sweep stops the winner at each step of an election while other shards take epochs.
+//! **Invariant:** a *quiet period* does not continue past a reply from a voter that has helped to elect a node of this shard, or
+//! knows its claim. The voters that answer intersect every quorum. Either all of them grant leases, which such a voter does not, or
+//! all possible candidates have crashed. The fault sweep stops the winner at each step of an election while other shards take epochs.
 
-use super::doubt::{FRESH_MS, STALLED_MS};
+use crate::nodes::Pong;
 use crate::now::Now;
 use crate::view::View;
+
+/// How long a voter's reply counts.
+pub const RECENT_MS: u64 = 2000;
+/// A period ends if this node has not run for this long.
+const MAX_GAP_MS: u64 = 1000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct QuietPeriod {
@@ -20,7 +25,7 @@ impl QuietPeriod {
     /// Returns the period that lasts until now, if any. `earlier` is the result of the previous tick.
     pub fn observe(earlier: Option<QuietPeriod>, view: &View, now: Now) -> Option<QuietPeriod> {
         let is_unbroken = |period: &QuietPeriod| {
-            now.since(period.checked) <= STALLED_MS
+            now.since(period.checked) <= MAX_GAP_MS
                 && view.own.vote_requested_at.is_none_or(|at| at.mono_ms < period.since.mono_ms)
         };
         let since = earlier.filter(is_unbroken).map_or(now, |period| period.since);
@@ -33,10 +38,14 @@ impl QuietPeriod {
 }
 
 fn is_quiet(view: &View, now: Now) -> bool {
-    let recent = || {
-        let others = view.slots.owners().filter(|voter| *voter != view.me());
-        others.filter_map(|voter| view.nodes[voter].lease.last_pong).filter(|pong| now.since(pong.at) <= FRESH_MS)
+    let is_recent = |pong: &Pong| now.since(pong.at) <= RECENT_MS;
+    let answering = || {
+        let others = view.slots.owners().filter(|voter| *voter != view.me()).map(|voter| &view.nodes[voter]);
+        others.filter_map(|node| Some((node, node.lease.last_pong.filter(is_recent)?)))
     };
-    view.slots.owners().count() - recent().count() < view.quorum()
-        && (recent().all(|pong| pong.is_grant) || view.shard_members().all(|member| view.looks_crashed(member)))
+    let intersects_quorums = |count: usize| view.slots.owners().count() - count < view.quorum();
+    // Redis and Valkey grant no leases.
+    let grants = || answering().filter(|(node, _)| !node.is_foreign()).map(|(_, pong)| pong.is_grant);
+    intersects_quorums(grants().count()) && grants().all(|is_grant| is_grant)
+        || intersects_quorums(answering().count()) && view.shard_members().all(|member| view.looks_crashed(member))
 }

@@ -96,7 +96,7 @@ fn a_renewal_asks_the_voters_only_if_it_needs_them() {
         (Some(vec![3, 4]), ""),
         (Some(vec![3]), "4:failed, 4:follows=1"),
         (Some(vec![1, 2, 3]), "4:follows=1 @wanted"),
-        (Some(vec![1, 2, 3, 4]), "@after=800, @wanted -lease, rejoining, settling -lease"),
+        (Some(vec![1, 2, 3, 4]), "@after=800, @wanted -lease, rejoining, settling -lease, settling mixed"),
         (None, "-lease @after=9000, @wanted 0:empty, @wanted mixed"),
     ];
     check("lease=3000 3:eligible", &rows, |view, _, facts| {

@@ -120,6 +120,8 @@ fn a_winner_is_unannounced_only_if_it_cannot_be_serving() {
 fn a_question_outlasts_a_new_epoch_only_in_a_quiet_period() {
     let rows = [
         (Outcome::Unannounced, "@after=1000, -12:granted 12:denied 34:crashed"),
+        (Outcome::Unannounced, "4:primary 4:owns=5 4:denied 4:foreign 4:inbound"),
+        (Outcome::Unknown, "4:primary 4:owns=5 4:denied 4:inbound, 1:foreign"),
         (Outcome::Unknown, "@after=1001, >1:denied, -12:granted 1:granted, >votes_requested, 12:denied >12:granted"),
         (Outcome::Unknown, "-12:granted 12:denied 3:crashed, -12:granted 34:crashed, -12:granted 0:granted 1:granted"),
     ];
