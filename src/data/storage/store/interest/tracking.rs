@@ -239,7 +239,10 @@ impl crate::store::Store {
 
     /// Sets the prefixes tracked in broadcast mode.
     pub fn set_heard_prefixes(&mut self, prefixes: &Prefixes) {
-        self.observers.tracking.prefixes = prefixes.clone();
+        // All cores share the reference count of the empty list.
+        if !prefixes.is_empty() || !self.observers.tracking.prefixes.is_empty() {
+            self.observers.tracking.prefixes = prefixes.clone();
+        }
         self.observers.refresh();
     }
 
