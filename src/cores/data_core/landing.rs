@@ -22,7 +22,11 @@ impl DataCore {
     /// Rearms a client's receive.
     pub(super) fn receive_more(&mut self, socket: Socket) {
         let may_land = self.may_land(socket);
-        let take_buffer = || may_land.then(|| self.plane.lend_long_argument(client_of(socket))).flatten();
+        let share = landing_share(self.ring.landing_bytes());
+        let take_buffer = || {
+            let (bytes, wanted) = may_land.then(|| self.plane.lend_long_argument(client_of(socket)))??;
+            Some((bytes, wanted.min(share)))
+        };
         self.sockets.receive_or_land(&mut self.ring, socket, take_buffer);
     }
 
@@ -35,5 +39,26 @@ impl DataCore {
 
     fn may_land(&self, socket: Socket) -> bool {
         !self.secure.has(socket) && self.ring.landing_bytes() < limits::LANDING_BYTES
+    }
+}
+
+/// Returns the most bytes of the next direct receive. It leaves most of the budget to other clients, which would otherwise have to copy.
+fn landing_share(pending: usize) -> usize {
+    (limits::LANDING_BYTES.saturating_sub(pending) / 4).max(limits::LANDED_FROM)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_clients_share_the_budget() {
+        assert_eq!(landing_share(0), limits::LANDED_AT_ONCE);
+        let mut pending = std::collections::VecDeque::from([0; 50]);
+        for _ in 0..1000 {
+            pending.pop_front();
+            pending.push_back(landing_share(pending.iter().sum()).min(limits::LANDED_AT_ONCE));
+        }
+        assert!(pending.iter().sum::<usize>() < limits::LANDING_BYTES);
     }
 }
