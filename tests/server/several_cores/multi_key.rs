@@ -211,3 +211,17 @@ fn a_pipeline_shares_its_locks_and_gets_the_replies_of_redis() {
     assert_eq!(run(&node, &lines), run(&redis, &lines));
     assert!(node.connect().run("INFO commandstats").contains("cmdstat_rpoplpush:calls=240,"));
 }
+
+#[test]
+fn a_script_in_a_transaction_serves_a_waiter_before_the_next_command() {
+    let node = Node::start(&["--data-cores", "8"]);
+    let mut worker = node.connect();
+    for mut producer in [(); 16].map(|()| node.connect()) {
+        for push in ["EVAL redis.call('rpush',KEYS[1],'job') 1 a", "EVAL redis.call('rpush','a','job') 0"] {
+            worker.send(&encode(&["BLPOP", "a", "d", "0"]));
+            eventually("the worker blocks", || node.info("blocked_clients") == "1");
+            assert_eq!(pipeline(&mut producer, &["MULTI", push, "EXEC", "LPOP a"])[3], "$-1\r\n", "{push}");
+            assert_eq!(worker.reply().strings(), ["a", "job"]);
+        }
+    }
+}

@@ -219,6 +219,8 @@ impl Plane {
         }
         self.routes.one_slot(&keys, self.clients[at].session.exec_slot_access(), &self.topology)?;
         let slot = keys.first().filter(|_| self.settings.cluster_enabled).map(|key| Slot::of_key(key));
+        // A script's writes are not known in advance, and may wake a command that is blocked on several cores.
+        needs_all |= needs_own && keys.iter().any(|key| self.options.common.awaited.may_have(Some(Slot::of_key(key))));
         if needs_all || self.options.cores == 1 && !keys.is_empty() {
             return Ok((self.all_cores(), slot));
         }
