@@ -7,11 +7,12 @@
 //! - A candidate that retries in a later epoch may receive the vote again.
 //! - If a candidate withdraws, the votes for it are released, so its voters need not wait to vote for another replica.
 //! - A candidate that is not in sync gets the vote only after the node timeout.
-//! - An automatic election gets no vote against a primary that serves again.
+//! - An automatic election gets no vote against a primary that has returned before the node timeout, and serves.
 
 use super::eligibility::may_be_freshest;
 use super::in_sync::must_defer_vote;
 use super::succession::outranks;
+use crate::gossip::failure::has_returned_early;
 use crate::lease::Lease;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
@@ -25,9 +26,9 @@ use std::collections::BTreeSet;
 #[derive(Debug, Default)]
 pub struct Voter {
     ballots: Vec<Ballot>,
-    /// The last vote request that was deferred because its candidate was not in sync. It is kept to be answered later, because
-    /// a Redis candidate would ask again only after four node timeouts.
-    deferred: Option<Header>,
+    /// The last vote request that was deferred because its candidate was not in sync or its primary had returned, and its time.
+    /// It is kept to be answered later, because a Redis candidate would ask again only after four node timeouts.
+    deferred: Option<(Header, Now)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,8 +100,11 @@ impl Voter {
         let primary = candidate.replicaof().ok_or(Denial::UnknownPrimary)?;
         // `force_ack` alone does not prove a manual failover: Valkey's best-ranked replica also sets it in an automatic election.
         let may_be_automatic = !header.message_flags.force_ack || header.flags.any(NodeFlags::PRIMARY_FAILED);
-        let is_up = !header.message_flags.force_ack || may_be_automatic && is_answering(view, primary, now);
+        let is_up = !header.message_flags.force_ack || may_be_automatic && has_returned_early(view, primary, now);
         if !view.nodes[primary].has_failed() && is_up {
+            if may_be_automatic && candidate.is_foreign() && view.options().fast_failure_detection {
+                self.deferred = Some((header.clone(), now));
+            }
             return Err(Denial::PrimaryIsUp);
         }
         self.check_ballots(view, &view.nodes[primary], candidate, now)?;
@@ -114,7 +118,7 @@ impl Voter {
             }
         }
         if may_be_automatic && must_defer_vote(view, sender, primary, now) {
-            self.deferred = Some(header.clone());
+            self.deferred = Some((header.clone(), now));
             return Err(Denial::NotInSync);
         }
         let candidate = &view.nodes[sender];
@@ -132,12 +136,19 @@ impl Voter {
     /// Returns the deferred vote request once it can be answered. Discards the request if it is obsolete, or if another replica
     /// of the same primary has more data than the candidate.
     pub fn take_deferred(&mut self, view: &mut View, now: Now) -> Option<(NodeIx, Header)> {
-        let header = self.deferred.take().filter(|header| header.current_epoch == view.epochs().current())?;
+        let (header, at) =
+            self.deferred.take().filter(|(header, _)| header.current_epoch == view.epochs().current())?;
         let candidate = view.find_peer(header.sender)?;
         let is_down = |node: &Node| node.has_failed() || header.message_flags.force_ack && node.link.is_none();
-        let primary = view.nodes[candidate].replicaof().filter(|primary| is_down(&view.nodes[*primary]))?;
+        let primary = view.nodes[candidate].replicaof()?;
+        if !is_down(&view.nodes[primary]) {
+            // The primary may crash again while the candidate still counts votes.
+            let is_open = view.nodes[candidate].is_foreign() && now.since(at) <= view.vote_timeout_ms();
+            self.deferred = is_open.then_some((header, at));
+            return None;
+        }
         if must_defer_vote(view, candidate, primary, now) {
-            self.deferred = Some(header);
+            self.deferred = Some((header, at));
             return None;
         }
         let node = &view.nodes[candidate];
@@ -193,14 +204,6 @@ impl Voter {
         }
         if is_granted { extras.stamp } else { 0 }
     }
-}
-
-/// Returns whether `primary` is reachable, whatever a Valkey replica says: that keeps an early FAIL for two node timeouts.
-fn is_answering(view: &View, primary: NodeIx, now: Now) -> bool {
-    let node = &view.nodes[primary];
-    view.options().fast_failure_detection
-        && node.link.is_some()
-        && node.silence_ms(now) <= view.options().node_timeout_ms / 4
 }
 
 /// Rejects a candidate that claims a slot under a stale epoch.

@@ -129,6 +129,7 @@ pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> 
     // A PFAIL or FAIL flag is of unknown age if it came from nodes.conf, or from the gossip that introduced the node. A node with
     // such a flag therefore counts as timed out until it sends a packet.
     let had_timed_out = entry.has_timed_out();
+    entry.sync.timed_out_at = is_late.then_some(now).or(entry.sync.timed_out_at);
     entry.is_within_timeout = !is_late && (entry.data_received.is_some() || !had_timed_out);
     view.pending.evaluate |= entry.has_timed_out() != had_timed_out;
     is_late || lease.has_outlasted_lease(view, node, silence, now)
@@ -203,17 +204,28 @@ pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> 
 }
 
 /// Returns whether `node` must stay marked FAIL even if it answers. Under Redis's rules, a primary keeps the flag for a while so
-/// that its failover can finish. It loses the flag once it serves, because that failover would then discard writes. Redis would
-/// not have flagged a crashed primary so early.
+/// that its failover can finish.
 pub fn must_keep_fail_flag(view: &View, node: NodeIx, now: Now) -> bool {
     let undo_after = view.options().node_timeout_ms.saturating_mul(UNDO_TIMEOUTS);
-    let is_serving = !view.nodes[node].reports_down && !view.nodes[node].report.is_some_and(|it| it.is_loading);
-    let may_be_replaced = || !is_serving && view.nodes.replicas_of(node).any(|(_, node)| node.is_electable());
     uses_redis_rules(view)
         && view.is_voter(node)
         && !view.nodes[node].sync.is_awaited
         && view.nodes[node].failed_at.is_some_and(|at| now.since(at) <= undo_after)
-        && (!view.options().fast_failure_detection || may_be_replaced())
+        && (!view.options().fast_failure_detection || view.nodes.replicas_of(node).any(|(_, node)| node.is_electable()))
+        && !has_returned_early(view, node, now)
+}
+
+/// Returns whether `primary` serves, and has not been silent for long enough that Redis would flag it. Only crash detection can
+/// have started its failover, which would now discard writes that Redis keeps.
+pub fn has_returned_early(view: &View, primary: NodeIx, now: Now) -> bool {
+    let node = &view.nodes[primary];
+    let timeout_ms = view.options().node_timeout_ms;
+    view.options().fast_failure_detection
+        && node.link.is_some()
+        && node.silence_ms(now) <= timeout_ms / 4
+        && !node.reports_down
+        && !node.report.is_some_and(|report| report.is_loading)
+        && node.sync.timed_out_at.is_none_or(|at| now.since(at) > timeout_ms.saturating_mul(UNDO_TIMEOUTS))
 }
 
 fn clear_failure(view: &mut View, node: NodeIx) {

@@ -31,7 +31,8 @@ fn each_denial_has_its_cause() {
         (Err(Denial::AlreadyVoted(0)), "-current"),
         (Err(Denial::CandidateIsPrimary), "3:primary"),
         (Ok(()), "-0:failed @forced @automatic 0:unlinked, -0:failed @forced @automatic 0:silent=3751"),
-        (Ok(()), "-0:failed @forced @automatic slow_detection"),
+        (Ok(()), "-0:failed @forced @automatic slow_detection, -0:failed @forced @automatic 0:loading"),
+        (Ok(()), "-0:failed @forced @automatic 0:timed_out=30000"),
         (Err(Denial::PrimaryIsUp), "-0:failed, -0:failed @forced @automatic 0:silent=3750"),
         (Err(Denial::Leased(5)), "0:promised=5, 0:promised=5 0:crashed slow_detection"),
         (Err(Denial::NotFreshest), "0:crashed 0:strict, 0:crashed 3:strict"),
@@ -45,8 +46,10 @@ fn each_denial_has_its_cause() {
 
 #[test]
 fn among_foreign_nodes_a_primary_stays_failed_until_it_serves() {
-    let rows =
-        [(true, "-0:down 0:loading, -0:down slow_detection"), (false, "-0:down, -mixed, 34:no_failover, @after=30001")];
+    let rows = [
+        (true, "-0:down 0:loading, -0:down slow_detection, -0:down 0:timed_out=30000, -0:down 0:unlinked"),
+        (false, "-0:down, -0:down 0:timed_out=30001, -mixed, 34:no_failover, @after=30001"),
+    ];
     check("me=1 mixed 0:failed 0:down", &rows, |view, _, facts| must_keep_fail_flag(view, NodeIx(0), facts.now()));
 }
 
@@ -103,6 +106,19 @@ fn a_deferred_request_is_taken_only_while_it_is_valid() {
         assert_eq!(vote(&mut voter, view, facts), Err(Denial::NotInSync));
         facts.advance(view);
         voter.take_deferred(view, after(facts.get("@wait"))).is_some()
+    });
+}
+
+#[test]
+fn a_foreign_candidate_gets_its_vote_if_the_primary_crashes_again() {
+    let rows =
+        [(true, "@after=30000, @forced @automatic"), (false, "@after=30001, -3:foreign 3:candidate, slow_detection")];
+    check("me=1 current=1 0:replied @from=3 3:foreign >0:failed", &rows, |view, _, facts| {
+        let mut voter = Voter::default();
+        assert_eq!(vote(&mut voter, view, facts), Err(Denial::PrimaryIsUp));
+        assert!(voter.take_deferred(view, facts.now()).is_none());
+        facts.advance(view);
+        voter.take_deferred(view, facts.now()).is_some()
     });
 }
 
