@@ -129,7 +129,7 @@ pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> 
     // A PFAIL or FAIL flag is of unknown age if it came from nodes.conf, or from the gossip that introduced the node. A node with
     // such a flag therefore counts as timed out until it sends a packet.
     let had_timed_out = entry.has_timed_out();
-    entry.sync.timed_out_at = is_late.then_some(now).or(entry.sync.timed_out_at);
+    entry.sync.has_timed_out |= is_late;
     entry.is_within_timeout = !is_late && (entry.data_received.is_some() || !had_timed_out);
     view.pending.evaluate |= entry.has_timed_out() != had_timed_out;
     is_late || lease.has_outlasted_lease(view, node, silence, now)
@@ -172,8 +172,10 @@ pub fn record_report(view: &mut View, reporter: NodeIx, node: NodeIx, is_up: boo
 
 pub fn mark_failed(view: &mut View, node: NodeIx, now: Now) {
     let is_awaited = view.has_only_stale_replicas(node);
+    let is_late = view.nodes[node].silence_ms(now) > view.options().node_timeout_ms;
     let entry = &mut view.nodes[node];
     entry.sync.is_awaited |= is_awaited;
+    entry.sync.has_timed_out = is_late || entry.sync.has_timed_out && entry.has_failed();
     entry.mark_failed(now);
     view.pending.failure_changed();
 }
@@ -215,17 +217,16 @@ pub fn must_keep_fail_flag(view: &View, node: NodeIx, now: Now) -> bool {
         && !has_returned_early(view, node, now)
 }
 
-/// Returns whether `primary` serves, and has not been silent for long enough that Redis would flag it. Only crash detection can
+/// Returns whether `primary` serves, and its last outage was too short for Redis to flag it. Only crash detection can
 /// have started its failover, which would now discard writes that Redis keeps.
 pub fn has_returned_early(view: &View, primary: NodeIx, now: Now) -> bool {
     let node = &view.nodes[primary];
-    let timeout_ms = view.options().node_timeout_ms;
     view.options().fast_failure_detection
         && node.link.is_some()
-        && node.silence_ms(now) <= timeout_ms / 4
+        && node.silence_ms(now) <= view.options().node_timeout_ms / 4
         && !node.reports_down
         && !node.report.is_some_and(|report| report.is_loading)
-        && node.sync.timed_out_at.is_none_or(|at| now.since(at) > timeout_ms.saturating_mul(UNDO_TIMEOUTS))
+        && !node.sync.has_timed_out
 }
 
 fn clear_failure(view: &mut View, node: NodeIx) {

@@ -44,8 +44,8 @@ pub struct SyncEvidence {
     /// Whether the peer is a primary that went down, and whose replacement must wait because a candidate may lack some of its
     /// writes. If so, the failover ends when the peer returns.
     pub(crate) is_awaited: bool,
-    /// When the peer was last found silent for the node timeout.
-    pub(crate) timed_out_at: Option<Now>,
+    /// Whether the peer has been silent for the node timeout, when it was last marked FAIL or since.
+    pub(crate) has_timed_out: bool,
     /// Whether the peer is a replica that has been silent since its primary restarted.
     pub(crate) missed_restart: bool,
     /// The replication offset that this node last reported to the peer, if the peer is a voter.

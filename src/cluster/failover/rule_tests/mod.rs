@@ -192,7 +192,7 @@ fn set_node(view: &mut View, ix: NodeIx, name: &str, value: u64) {
         "denied" => node.lease.last_pong = Some(Pong { at: after(value), is_grant: false }),
         "dialed" => node.dialing.last = Some(after(value)),
         "dialing" => node.dialing.attempt = Some((LinkId(99), NOW)),
-        "timed_out" => node.sync.timed_out_at = Some(ago(value)),
+        "timed_out" => node.sync.has_timed_out = true,
         "down" => node.reports_down = true,
         "demoted" => node.demoted_in = value,
         "disjoint" => node.disjoint_in = Some(value),

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::failover::vote::{Denial, Voter};
-use crate::gossip::failure::must_keep_fail_flag;
+use crate::gossip::failure::{has_returned_early, mark_failed, must_keep_fail_flag};
 
 /// Returns a voter that has voted for node 3 to replace node 0 in epoch 1.
 fn voter_with_ballot() -> Voter {
@@ -32,7 +32,7 @@ fn each_denial_has_its_cause() {
         (Err(Denial::CandidateIsPrimary), "3:primary"),
         (Ok(()), "-0:failed @forced @automatic 0:unlinked, -0:failed @forced @automatic 0:silent=3751"),
         (Ok(()), "-0:failed @forced @automatic slow_detection, -0:failed @forced @automatic 0:loading"),
-        (Ok(()), "-0:failed @forced @automatic 0:timed_out=30000"),
+        (Ok(()), "-0:failed @forced @automatic 0:timed_out"),
         (Err(Denial::PrimaryIsUp), "-0:failed, -0:failed @forced @automatic 0:silent=3750"),
         (Err(Denial::Leased(5)), "0:promised=5, 0:promised=5 0:crashed slow_detection"),
         (Err(Denial::NotFreshest), "0:crashed 0:strict, 0:crashed 3:strict"),
@@ -47,10 +47,20 @@ fn each_denial_has_its_cause() {
 #[test]
 fn among_foreign_nodes_a_primary_stays_failed_until_it_serves() {
     let rows = [
-        (true, "-0:down 0:loading, -0:down slow_detection, -0:down 0:timed_out=30000, -0:down 0:unlinked"),
-        (false, "-0:down, -0:down 0:timed_out=30001, -mixed, 34:no_failover, @after=30001"),
+        (true, "-0:down 0:loading, -0:down slow_detection, -0:down 0:timed_out, -0:down 0:unlinked"),
+        (false, "-0:down, -mixed, 34:no_failover, @after=30001"),
     ];
     check("me=1 mixed 0:failed 0:down", &rows, |view, _, facts| must_keep_fail_flag(view, NodeIx(0), facts.now()));
+}
+
+#[test]
+fn only_the_last_outage_decides_whether_a_primary_has_returned_early() {
+    let rows = [(true, "0:silent=15000"), (false, "0:silent=15001, 0:failed")];
+    check("me=1 0:timed_out", &rows, |view, _, _| {
+        mark_failed(view, NodeIx(0), NOW);
+        view.nodes[NodeIx(0)].ping_sent = None;
+        has_returned_early(view, NodeIx(0), NOW)
+    });
 }
 
 #[test]
@@ -112,13 +122,13 @@ fn a_deferred_request_is_taken_only_while_it_is_valid() {
 #[test]
 fn a_foreign_candidate_gets_its_vote_if_the_primary_crashes_again() {
     let rows =
-        [(true, "@after=30000, @forced @automatic"), (false, "@after=30001, -3:foreign 3:candidate, slow_detection")];
+        [(true, "@wait=30000, @forced @automatic"), (false, "@wait=30001, -3:foreign 3:candidate, slow_detection")];
     check("me=1 current=1 0:replied @from=3 3:foreign >0:failed", &rows, |view, _, facts| {
         let mut voter = Voter::default();
         assert_eq!(vote(&mut voter, view, facts), Err(Denial::PrimaryIsUp));
-        assert!(voter.take_deferred(view, facts.now()).is_none());
+        assert!(voter.take_deferred(view, after(facts.get("@wait"))).is_none());
         facts.advance(view);
-        voter.take_deferred(view, facts.now()).is_some()
+        voter.take_deferred(view, after(facts.get("@wait"))).is_some()
     });
 }
 
