@@ -14,7 +14,7 @@ mod system;
 use system as allocator;
 
 #[doc(hidden)]
-pub use allocator::{free, in_shared_arena, malloc, realloc};
+pub use allocator::{free, in_shared_arena, malloc, purge_some, realloc};
 pub use allocator::{give_back_in_background, init, purge, stats, thread_balance};
 pub use relocator::{Defrag, Relocator};
 

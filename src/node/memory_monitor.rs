@@ -51,7 +51,7 @@ fn run(gauge: &HeapGauge) {
             let (before, stats) = (gauge.stats(), heap::stats());
             gauge.publish(stats);
             if is_near_limit && rss > limit && stats.dirty > 2 * threshold {
-                heap::purge();
+                heap::purge_some((rss - limit).min(stats.dirty - threshold));
             }
             let is_changing = is_near_limit && stats.fragmented.abs_diff(before.fragmented) > threshold;
             (last_rss, next_measurement) =

@@ -122,6 +122,26 @@ pub fn purge() {
     unsafe { sys::mallctl(c"arena.4096.purge".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
 }
 
+/// Returns about `bytes` of free pages to the OS, from the arenas that had the most at the last call of [`stats`]. The other
+/// arenas keep their pages for reuse, because each purged range costs a TLB shootdown on all cores, and later page faults.
+#[doc(hidden)]
+pub fn purge_some(bytes: u64) {
+    let read = |name: String| -> u64 { name.as_bytes().name().read().unwrap_or(0) };
+    let page = read("arenas.page\0".into());
+    let arenas = 0..tikv_jemalloc_ctl::arenas::narenas::read().unwrap_or(0);
+    let mut dirty = Vec::from_iter(arenas.map(|arena| (page * read(format!("stats.arenas.{arena}.pdirty\0")), arena)));
+    dirty.sort_unstable();
+    let mut left = bytes;
+    while left > 0
+        && let Some((size @ 1.., arena)) = dirty.pop()
+    {
+        let name = format!("arena.{arena}.purge\0");
+        // SAFETY: the name ends with a zero byte, and this control takes and returns nothing.
+        unsafe { sys::mallctl(name.as_ptr().cast(), null_mut(), null_mut(), null_mut(), 0) };
+        left = left.saturating_sub(size);
+    }
+}
+
 /// Returns the bytes that this thread has allocated, minus those that it has freed.
 #[doc(hidden)]
 pub fn thread_balance() -> isize {

@@ -13,6 +13,8 @@ pub fn in_shared_arena(work: impl FnOnce()) {
 
 pub fn purge() {}
 
+pub fn purge_some(_: u64) {}
+
 pub fn thread_balance() -> isize {
     0
 }
