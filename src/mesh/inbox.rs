@@ -8,7 +8,8 @@ use crate::sync::{AtomicPtr, Ordering};
 use std::marker::PhantomData;
 use std::ptr::null_mut;
 
-/// An element of an inbox.
+/// An element of an inbox. Its link shares a cache line with the start of its content.
+#[repr(C)]
 pub struct Parcel<T> {
     /// The parcel that was added before this one. It is valid only within an [`Inbox`] or a [`Taken`].
     next: *mut Parcel<T>,
@@ -59,6 +60,14 @@ impl<T> Inbox<T> {
         }
     }
 
+    /// Adds all of `parcels` at once if the inbox is empty, and otherwise drops them.
+    pub fn offer(&self, parcels: Taken<T>) {
+        // Release: pairs with the swap in `take_all`.
+        if self.newest.compare_exchange(null_mut(), parcels.0, Ordering::Release, Ordering::Relaxed).is_ok() {
+            std::mem::forget(parcels);
+        }
+    }
+
     /// Returns whether the inbox is empty.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -82,13 +91,31 @@ impl<T> Drop for Inbox<T> {
 pub struct Taken<T>(*mut Parcel<T>);
 
 impl<T> Taken<T> {
+    /// Returns an empty list.
+    #[inline]
+    pub fn empty() -> Taken<T> {
+        Taken(null_mut())
+    }
+
+    /// Returns whether the list is empty.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_null()
+    }
+
+    /// Adds a parcel at the front.
+    #[inline]
+    pub fn prepend(&mut self, mut parcel: Box<Parcel<T>>) {
+        parcel.next = self.0;
+        self.0 = Box::into_raw(parcel);
+    }
+
     /// Reverses the order.
     #[inline]
     pub fn oldest_first(self) -> Taken<T> {
-        Taken(self.fold(null_mut(), |next, mut parcel| {
-            parcel.next = next;
-            Box::into_raw(parcel)
-        }))
+        let mut reversed = Taken::empty();
+        self.for_each(|parcel| reversed.prepend(parcel));
+        reversed
     }
 }
 

@@ -67,7 +67,7 @@ pub mod watermark;
 
 pub use stamps::Cut;
 
-use crate::parker::{Parker, Published, Unparker};
+use crate::parker::{Flags, Published};
 use inbox::{Inbox, Parcel};
 use stamps::Stamps;
 use std::any::Any;
@@ -81,6 +81,9 @@ const MAX_NODES: usize = 1 << NODE_BITS;
 /// The maximum number of empty envelopes that a node keeps for its next messages.
 const MAX_SPARE: usize = 256;
 
+/// The initial capacity of a node's lists. A smaller allocation could share a cache line with those of another node.
+const MIN_LIST: usize = 16;
+
 /// The stamp of a message whose ordered flush has no stamp yet.
 const NO_STAMP: u64 = u64::MAX;
 
@@ -93,6 +96,8 @@ pub struct Mesh {
     clock: fn() -> u64,
 }
 
+/// The fields are in this order so that a small message shares one cache line with the others.
+#[repr(C)]
 struct Envelope<T> {
     stamp: u64,
     /// The stamp shared by the messages of an ordered flush. The receiver copies it to `stamp` once it is published.
@@ -108,15 +113,27 @@ type Letter<T> = Box<Parcel<Envelope<T>>>;
 
 /// The part of a node that its peers access.
 struct Mailbox<T> {
-    inbox: Padded<Inbox<Envelope<T>>>,
+    /// The inbox and the sleep flags share a cache line, because a sender and a receiver each use both.
+    door: Padded<(Inbox<Envelope<T>>, Flags)>,
     /// How many messages the node has taken from each peer. A peer reads this only when its queue appears full.
     taken: [AtomicU64; MAX_NODES],
+}
+
+impl<T> Mailbox<T> {
+    #[inline(always)]
+    fn inbox(&self) -> &Inbox<Envelope<T>> {
+        &self.door.0.0
+    }
+
+    #[inline(always)]
+    fn flags(&self) -> &Flags {
+        &self.door.0.1
+    }
 }
 
 /// A node's connection to one peer.
 pub struct Link<T> {
     mailbox: Arc<Mailbox<T>>,
-    unparker: Unparker,
     sent: u64,
     /// The value last read from `Mailbox::taken`.
     taken: u64,
@@ -124,8 +141,8 @@ pub struct Link<T> {
 }
 
 impl<T> Link<T> {
-    fn new(mailbox: &Arc<Mailbox<T>>, unparker: &Unparker) -> Link<T> {
-        Link { mailbox: mailbox.clone(), unparker: unparker.clone(), sent: 0, taken: 0, has_staged: false }
+    fn new(mailbox: &Arc<Mailbox<T>>) -> Link<T> {
+        Link { mailbox: mailbox.clone(), sent: 0, taken: 0, has_staged: false }
     }
 
     /// Returns whether the queue from node `me` is shorter than `capacity`.
@@ -159,14 +176,13 @@ impl Mesh {
     /// Adds a node. Returns its endpoint, and the link that each existing node must [`attach`](Endpoint::attach).
     pub fn add_node<T: Send + 'static>(&mut self) -> (Endpoint<T>, Vec<Link<T>>) {
         assert!(self.nodes.len() < MAX_NODES);
-        let (parker, unparker) = parker::pair();
-        let mailbox = Arc::new(Mailbox { inbox: Padded::default(), taken: std::array::from_fn(|_| AtomicU64::new(0)) });
-        let links = Vec::from_iter(self.nodes.iter().map(|_| Link::new(&mailbox, &unparker)));
-        self.nodes.push(Box::new(Link::new(&mailbox, &unparker)));
+        let mailbox = Arc::new(Mailbox { door: Padded::default(), taken: std::array::from_fn(|_| AtomicU64::new(0)) });
+        let links = Vec::from_iter(self.nodes.iter().map(|_| Link::new(&mailbox)));
+        self.nodes.push(Box::new(Link::new(&mailbox)));
         let peers = self.nodes.iter().map(|node| node.downcast_ref::<Link<T>>().expect("all nodes have one type"));
         let endpoint = Endpoint {
             me: links.len(),
-            peers: peers.map(|peer| Link::new(&peer.mailbox, &peer.unparker)).collect(),
+            peers: peers.map(|peer| Link::new(&peer.mailbox)).collect(),
             mailbox,
             stamps: self.stamps.clone(),
             capacity: self.capacity as u64,
@@ -175,15 +191,14 @@ impl Mesh {
             is_passive: false,
             stamp: None,
             tag: 0,
-            staged: Vec::new(),
+            staged: Vec::with_capacity(MIN_LIST),
             full: Vec::new(),
             latest: 0,
-            unpublished: Vec::new(),
-            ready: Vec::new(),
+            unpublished: Vec::with_capacity(MIN_LIST),
+            ready: Vec::with_capacity(MIN_LIST),
             horizon: 0,
             taken: (0, 0),
-            spare: Vec::new(),
-            parker,
+            spare: Vec::with_capacity(MIN_LIST),
         };
         (endpoint, links)
     }
@@ -219,7 +234,6 @@ pub struct Endpoint<T> {
     /// The stamp and the tag of the message that was taken last.
     taken: (u64, u64),
     spare: Vec<Letter<T>>,
-    parker: Parker,
 }
 
 impl<T> Envelope<T> {
@@ -268,7 +282,7 @@ impl<T: Send> Endpoint<T> {
             return Err(message);
         }
         let stamp = self.next_stamp();
-        self.stage(peer, stamp, message);
+        self.stage(peer, stamp, |slot| *slot = Some(message));
         Ok(())
     }
 
@@ -288,6 +302,18 @@ impl<T: Send> Endpoint<T> {
     /// Like [`push_all`](Endpoint::push_all).
     #[inline]
     pub fn push_list<P: Copy + Into<usize>>(&mut self, messages: &mut Vec<(P, T)>) -> bool {
+        self.push_list_with(messages, |slot, message| *slot = Some(message))
+    }
+
+    /// Like [`push_list`](Endpoint::push_list). `put` moves a message into its empty envelope, and so can write a small variant of
+    /// a large type alone.
+    #[inline]
+    #[doc(hidden)]
+    pub fn push_list_with<P: Copy + Into<usize>>(
+        &mut self,
+        messages: &mut Vec<(P, T)>,
+        put: impl Fn(&mut Option<T>, T),
+    ) -> bool {
         if messages.is_empty() {
             return true;
         }
@@ -299,13 +325,13 @@ impl<T: Send> Endpoint<T> {
         }
         let (stamp, known) = (self.next_stamp(), self.full.len());
         for (peer, message) in messages.drain(..) {
-            self.stage(peer.into(), stamp, message);
+            self.stage(peer.into(), stamp, |slot| put(slot, message));
         }
         self.full[known..].iter().all(|peer| self.peers[*peer].sent - self.peers[*peer].taken <= self.capacity)
     }
 
     #[inline(always)]
-    fn stage(&mut self, peer: usize, stamp: u64, message: T) {
+    fn stage(&mut self, peer: usize, stamp: u64, put: impl FnOnce(&mut Option<T>)) {
         let link = &mut self.peers[peer];
         if !std::mem::replace(&mut link.has_staged, true) {
             self.staged.push(peer);
@@ -318,10 +344,10 @@ impl<T: Send> Endpoint<T> {
         let envelope = &mut letter.content;
         (envelope.stamp, envelope.from, envelope.number, envelope.tag) = (stamp, self.me, link.sent, self.tag);
         envelope.ordered = self.ordered_stamp.clone();
-        // The envelope is empty, and this saves the code that would drop its message.
-        debug_assert!(envelope.message.is_none());
-        std::mem::forget(envelope.message.replace(message));
-        link.mailbox.inbox.0.push(letter);
+        // The assertion also saves the code that would drop an earlier message.
+        assert!(envelope.message.is_none(), "a spare envelope is empty");
+        put(&mut envelope.message);
+        link.mailbox.inbox().push(letter);
     }
 
     /// Sets a number that accompanies all later messages. Receivers read it with [`tag`](Endpoint::tag).
@@ -372,8 +398,9 @@ impl<T: Send> Endpoint<T> {
 
     /// Returns whether the caller must wake `peer` after a flush, because it is asleep and not [polling](Self::set_polling).
     pub fn needs_lazy_wakeup(&self, peer: usize) -> bool {
-        let (unparker, published) = (&self.peers[peer].unparker, Published::now());
-        !unparker.is_polling(&published) && unparker.wake_needed(&published)
+        let flags = self.peers[peer].mailbox.flags();
+        let published = Published::now();
+        !flags.is_polling(&published) && flags.wake_needed(&published)
     }
 
     /// Like [`flush`](Endpoint::flush), but does not wake `deferred_peer`. The caller decides when to wake that peer.
@@ -397,7 +424,7 @@ impl<T: Send> Endpoint<T> {
         for &peer in &self.staged {
             let link = &mut self.peers[peer];
             link.has_staged = false;
-            if deferred_peer != Some(peer) && link.unparker.wake_needed(&published) {
+            if deferred_peer != Some(peer) && link.mailbox.flags().wake_needed(&published) {
                 wake(peer);
             }
         }
@@ -413,18 +440,18 @@ impl<T: Send> Endpoint<T> {
 
     #[inline]
     fn may_have_new(&self) -> bool {
-        !self.mailbox.inbox.0.is_empty() || !self.unpublished.is_empty()
+        !self.mailbox.inbox().is_empty() || !self.unpublished.is_empty()
     }
 
     fn has_new(&mut self) -> bool {
-        self.unpublished.extend(self.mailbox.inbox.0.take_all());
+        self.unpublished.extend(self.mailbox.inbox().take_all());
         self.unpublished.iter_mut().any(|letter| letter.content.is_published(&self.stamps, self.peers.len()))
     }
 
     /// Moves the newly published messages to `ready`. Returns the lowest of their stamps.
     fn poll(&mut self) -> u64 {
         let (stamps, nodes, known) = (&*self.stamps, self.peers.len(), self.ready.len());
-        for mut letter in self.mailbox.inbox.0.take_all() {
+        for mut letter in self.mailbox.inbox().take_all() {
             if letter.content.is_published(stamps, nodes) { &mut self.ready } else { &mut self.unpublished }
                 .push(letter);
         }
@@ -506,10 +533,10 @@ impl<T: Send> Endpoint<T> {
     #[must_use]
     pub fn prepare_park(&mut self) -> bool {
         debug_assert!(self.staged.is_empty());
-        self.parker.prepare_park();
+        self.mailbox.flags().prepare_park();
         let idle = !self.has_messages();
         if !idle {
-            self.parker.end_park();
+            self.mailbox.flags().end_park();
         }
         idle
     }
@@ -517,12 +544,12 @@ impl<T: Send> Endpoint<T> {
     /// Announces whether this node is *polling*: a short timer will wake it, so peers need not wake it for non-urgent messages.
     /// After turning polling off, the caller must check for messages.
     pub fn set_polling(&mut self, is_polling: bool) {
-        self.parker.set_polling(is_polling);
+        self.mailbox.flags().set_polling(is_polling);
     }
 
     /// Announces that this node is awake. Call it after every sleep, regardless of what ended it.
     pub fn end_park(&mut self) {
-        self.parker.end_park();
+        self.mailbox.flags().end_park();
     }
 }
 

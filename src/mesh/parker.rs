@@ -26,64 +26,101 @@
 
 use crate::sync::{Arc, AtomicBool, Ordering, Padded, fence};
 
-/// Creates a node's parker, and the unparker that other nodes use to wake it.
-pub fn pair() -> (Parker, Unparker) {
-    let asleep = Arc::new(Padded(AtomicBool::new(false)));
-    let polling = Arc::new(AtomicBool::new(false));
-    (Parker { asleep: asleep.clone(), polling: polling.clone() }, Unparker { asleep, polling })
+/// The flags of one sleeper. Only that thread may call the methods that [`Parker`] has.
+#[derive(Default)]
+pub(crate) struct Flags {
+    asleep: AtomicBool,
+    polling: AtomicBool,
 }
 
-/// The handle with which a node announces that it sleeps. Belongs to one thread.
-pub struct Parker {
-    asleep: Arc<Padded<AtomicBool>>,
-    polling: Arc<AtomicBool>,
-}
-
-impl Parker {
-    /// Starts or stops polling.
-    pub fn set_polling(&mut self, is_polling: bool) {
+impl Flags {
+    pub fn set_polling(&self, is_polling: bool) {
         self.polling.store(is_polling, Ordering::Relaxed);
         // Pairs with the fence in `Published::now`.
         fence(Ordering::SeqCst);
     }
 
+    #[inline]
+    pub fn prepare_park(&self) {
+        // Relaxed: the fence below orders this swap, and the flag publishes no data.
+        self.asleep.swap(true, Ordering::Relaxed);
+        // Pairs with the fence in `Published::now`.
+        fence(Ordering::SeqCst);
+    }
+
+    #[inline]
+    pub fn end_park(&self) {
+        // Relaxed: a stale read only causes a spurious wake-up. Load first, so that a busy node's cache line stays shared.
+        if self.is_asleep() {
+            self.asleep.swap(false, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    fn is_asleep(&self) -> bool {
+        self.asleep.load(Ordering::Relaxed)
+    }
+
+    pub fn is_polling(&self, _published: &Published) -> bool {
+        self.polling.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub fn wake_needed(&self, _published: &Published) -> bool {
+        // Relaxed: `Published` proves that fence P2 was issued. Load first, so that an awake node's cache line stays shared.
+        self.is_asleep() && self.asleep.swap(false, Ordering::Relaxed)
+    }
+}
+
+/// Creates a node's parker, and the unparker that other nodes use to wake it.
+pub fn pair() -> (Parker, Unparker) {
+    let flags = Arc::new(Padded::default());
+    (Parker(flags.clone()), Unparker(flags))
+}
+
+/// The handle with which a node announces that it sleeps. Belongs to one thread.
+pub struct Parker(Arc<Padded<Flags>>);
+
+impl Parker {
+    /// Starts or stops polling.
+    pub fn set_polling(&mut self, is_polling: bool) {
+        self.0.0.set_polling(is_polling);
+    }
+
     /// Announces that this node is about to sleep (S1, S2). It must recheck its inbox before sleeping.
     #[inline]
     pub fn prepare_park(&mut self) {
-        // Relaxed: the fence below orders this swap, and the flag publishes no data.
-        self.asleep.0.swap(true, Ordering::Relaxed);
-        // Pairs with the fence in `Published::now`.
-        fence(Ordering::SeqCst);
+        self.0.0.prepare_park();
     }
 
     /// Announces that this node is awake. It must poll its inbox for messages published while it slept.
     #[inline]
     pub fn end_park(&mut self) {
-        // Relaxed: a stale read only causes a spurious wake-up. Load first, so that a busy node's cache line stays shared.
-        if self.asleep.0.load(Ordering::Relaxed) {
-            self.asleep.0.swap(false, Ordering::Relaxed);
-        }
+        self.0.0.end_park();
     }
 }
 
 /// The handle with which producers check whether a node must be woken.
 #[derive(Clone)]
-pub struct Unparker {
-    asleep: Arc<Padded<AtomicBool>>,
-    polling: Arc<AtomicBool>,
-}
+pub struct Unparker(Arc<Padded<Flags>>);
 
 impl Unparker {
     /// Returns whether the node is polling, in which case it will soon find the published messages without being woken.
-    pub fn is_polling(&self, _published: &Published) -> bool {
-        self.polling.load(Ordering::Relaxed)
+    pub fn is_polling(&self, published: &Published) -> bool {
+        self.0.0.is_polling(published)
     }
 
     /// Returns whether the caller must wake the node (P3). Only one of several competing producers gets true.
     #[inline]
-    pub fn wake_needed(&self, _published: &Published) -> bool {
-        // Relaxed: `Published` proves that fence P2 was issued. Load first, so that an awake node's cache line stays shared.
-        self.asleep.0.load(Ordering::Relaxed) && self.asleep.0.swap(false, Ordering::Relaxed)
+    pub fn wake_needed(&self, published: &Published) -> bool {
+        self.0.0.wake_needed(published)
+    }
+
+    /// Returns whether the node was recently asleep. This is only a hint.
+    #[inline]
+    #[doc(hidden)]
+    pub fn seems_asleep(&self) -> bool {
+        self.0.0.is_asleep()
     }
 }
 
