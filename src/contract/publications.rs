@@ -55,7 +55,13 @@ impl Publications {
 
     /// Returns the messages.
     pub fn iter(&self) -> impl Iterator<Item = Published<'_>> {
-        let mut rest = &self.0[..];
+        self.iter_in(0..self.0.len())
+    }
+
+    /// Returns the messages in a range of the encoded form, which must start at a message.
+    #[doc(hidden)]
+    pub fn iter_in(&self, bytes: std::ops::Range<usize>) -> impl Iterator<Item = Published<'_>> {
+        let mut rest = &self.0[bytes];
         std::iter::from_fn(move || take_first(&mut rest))
     }
 }

@@ -17,7 +17,9 @@ pub struct CommandStats {
     rows: Box<[Option<Box<Row>>]>,
 }
 
+/// Has its own cache line: it is allocated at run time, when the allocator may reuse a block next to those of another core.
 #[derive(Clone, Debug, Default)]
+#[repr(align(64))]
 struct Row {
     calls: u64,
     nanoseconds: u64,

@@ -132,7 +132,7 @@ impl Plane {
 
     /// Dispatches a command with all session and admission checks. This is the slow path.
     #[inline(never)]
-    fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
+    pub(crate) fn dispatch_checked(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         let may_ask = self.may_ask_writer(at, request);
         let client = &mut self.clients[at];
         if client.session.closing {
@@ -286,6 +286,13 @@ impl Plane {
                 flow
             }
             Run::Session(handler) => self.session(at, request, *handler),
+            Run::Node(_)
+                if self.options.cores > 1
+                    && command.is_watch()
+                    && let Some(flow) = self.forward_watch(at, request) =>
+            {
+                flow
+            }
             Run::Node(_) if !self.clients[at].queue.is_empty() => Flow::Retry(StallReason::Drain),
             Run::Node(handler) => self.session(at, request, *handler),
         };

@@ -5,6 +5,7 @@
 //! also list its reason in [`board::CAUSES`].
 
 pub mod board;
+mod lockers;
 pub(crate) mod totals;
 
 use coreslot_command::spec::flag;

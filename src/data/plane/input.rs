@@ -9,6 +9,7 @@
 use super::Plane;
 use crate::client::long_argument::LongArgument;
 use crate::client::session::Session;
+use crate::commands::scan::ScanRun;
 use crate::holds::Reason;
 use crate::output::Action;
 use crate::request::{Command, Flow, Request, StallReason};
@@ -107,6 +108,7 @@ pub struct Input {
     pub last_serial: u64,
     /// Unix time in milliseconds of the last warning about an HTTP request.
     last_http_warning_ms: u64,
+    pub(crate) scans: ScanRun,
 }
 
 impl Input {
@@ -435,7 +437,11 @@ impl Plane {
                 self.record_time(at, &requests[timed..index]);
                 timed = index;
             }
-            let (stalled, executed) = match self.dispatch(at, request) {
+            let flow = match alone && self.options.cores > 1 && request.is_scan() {
+                true => self.dispatch_scan(at, request, &requests[index + 1..]),
+                false => self.dispatch(at, request),
+            };
+            let (stalled, executed) = match flow {
                 Flow::Done => (None, true),
                 flow @ (Flow::Wait | Flow::Blocked) => (Some(flow.stall()), true),
                 Flow::Retry(reason) => (Some(reason), false),

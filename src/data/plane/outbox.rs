@@ -6,6 +6,7 @@ use crate::message::hop::{HopBatch, MAX_RETAINED_BYTES};
 use crate::message::{Message, Notice, ThreadId};
 use coreslot_base::gate::Gate;
 use coreslot_base::ids::CoreId;
+use coreslot_base::limits::MAX_CORES;
 
 /// The capacity that all spare batches of a core share, for each kind of buffer.
 const SPARE_BYTES: usize = 2 << 20;
@@ -34,14 +35,19 @@ pub struct Outbox {
 /// Returns a batch with room for a few short commands.
 #[cold]
 fn new_batch() -> Box<HopBatch> {
-    let [bytes, replies] = [256; 2].map(Vec::with_capacity);
-    Box::new(HopBatch { bytes, replies, spans: Vec::with_capacity(8), ..HopBatch::default() })
+    let mut batch = Box::<HopBatch>::default();
+    batch.bytes.reserve(256);
+    batch.replies.reserve(256);
+    batch.spans.reserve(8);
+    batch
 }
 
 impl Outbox {
     /// Creates the empty outbox of one of `cores` data cores.
     pub fn new(core: CoreId, cores: usize) -> Outbox {
-        let mut outbox = Outbox { core, ..Outbox::default() };
+        // With these capacities, the lists share no cache line with those of another core.
+        let batches = Vec::with_capacity(MAX_CORES);
+        let mut outbox = Outbox { core, batches, opened: Vec::with_capacity(MAX_CORES), ..Outbox::default() };
         outbox.set_cores(cores);
         outbox
     }
@@ -127,7 +133,10 @@ impl Outbox {
     /// Sends the open batch for `core`.
     #[inline]
     pub fn flush_batch(&mut self, core: CoreId) {
-        if let Some(batch) = self.batches[core.index()].take() {
+        if let Some(mut batch) = self.batches[core.index()].take() {
+            if core != self.core {
+                batch.pack_commands();
+            }
             self.forwarded += batch.commands.len() as u64;
             (self.in_flight, self.is_last_short) = (self.in_flight + 1, batch.is_short());
             self.messages.extend(std::iter::once(batch).map(|batch| (core.into(), Message::Hop(batch))));

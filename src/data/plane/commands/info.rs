@@ -355,6 +355,9 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     for (name, [count, total, longest]) in report.counters.holds.rows().filter(|(_, [count, ..])| *count > 0) {
         field(out, &format!("holdstat_{name}"), format!("count={count},usec={total},max_usec={longest}"));
     }
+    for (rank, (name, stores)) in report.counters.holds.lockers.top().enumerate() {
+        field(out, &format!("locker{rank}"), format!("name={name},stores={stores}"));
+    }
     let slots = slots_of_cores(node);
     for (core, (share, slots)) in report.cores.iter().zip(slots).enumerate() {
         let CoreShare { clients, commands, keys, bytes, turns, hops, cpu_ns, .. } = share;

@@ -15,7 +15,7 @@ mod import;
 pub mod info;
 pub mod introspection;
 pub mod memory;
-mod scan;
+pub(crate) mod scan;
 pub mod script;
 pub mod server;
 pub mod slots;

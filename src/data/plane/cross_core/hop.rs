@@ -87,6 +87,7 @@ impl Plane {
         let batch = self.outbox.batch_for(core, self.access.version(), &self.cross_core.gate);
         batch.flags |= command.spec.flags();
         batch.grants.extend(grant);
+        batch.has_watch |= matches!(command.run, Run::Node(_));
         batch.reply_limits.extend(self.clients[at].own_reply_limit(&self.settings).map(|limit| (entry.client, limit)));
         batch.push_from(entry, request.args, &self.stores.arguments);
         if is_alone {
@@ -159,6 +160,7 @@ impl Plane {
     pub fn hop_received(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         let is_new = batch.stamp.is_none();
         batch.stamp.get_or_insert(self.cross_core.stamp);
+        let packed = batch.take_packed_commands();
         let is_plain = !batch.is_special
             && batch.acl_version >= self.access.version()
             && self.holds.is_empty()
@@ -176,7 +178,17 @@ impl Plane {
             return self.serve_ready(bump);
         }
         self.begin_share(&mut batch);
-        self.run_commands::<true>(from, &mut batch, &[], bump);
+        let mut copy = (packed > 0).then(|| self.cross_core.unpacked.take().unwrap_or_default());
+        if let Some(copy) = &mut copy {
+            batch.unpack_commands(packed, copy);
+            copy.share = batch.share.take();
+        }
+        self.run_commands::<true>(from, copy.as_mut().unwrap_or(&mut batch), &[], bump);
+        if let Some(mut copy) = copy {
+            batch.share = copy.share.take();
+            batch.pack_replies(&mut copy);
+            self.cross_core.unpacked = Some(copy);
+        }
         self.stats.count_deferred_if_many(&mut self.now);
         self.send_back(from, batch);
     }
@@ -317,11 +329,10 @@ impl Plane {
             let limit = || batch.reply_limits.get(&entry.client).copied();
             let modes = if PLAIN { Modes::default() } else { Modes::of_hop(entry, limit()) };
             if !PLAIN && entry.is_part() {
-                let origin = Origin { core: CoreId(from.0 as u8), client: entry.client };
                 let run = PartRun {
                     plane: self,
                     entry,
-                    origin,
+                    origin: Origin { core: CoreId(from.0 as u8), client: entry.client },
                     position: batch.position_of(entry),
                     has_share: batch.share.is_some(),
                     modes,
@@ -335,6 +346,8 @@ impl Plane {
                     batch.chains.push((batch.ends.len(), *reply));
                 }
                 parts += 1;
+            } else if !PLAIN && batch.has_watch && command.is_watch() {
+                batch.versions.extend(Some(batch.ends.len()).zip(self.watch_for_hop(entry, args, &mut batch.replies)));
             } else if let Some(Executed { cost: Some(cost), .. }) =
                 self.execute_hop(from, entry, (command, args), modes, &mut batch.replies, bump)
             {
@@ -380,10 +393,11 @@ impl Plane {
     /// meanwhile, so that no later work overtakes them.
     #[inline(always)]
     pub(crate) fn send_back(&mut self, from: ThreadId, mut batch: Box<HopBatch>) {
-        let is_done = batch.is_done();
+        let is_done = batch.has_packed_replies() || batch.is_done();
         self.set_position(None, None);
-        if let Some(round) = batch.round {
-            batch.listeners = self.push.publisher.take_listeners(round);
+        // The sender has cleared the listeners. Writing only if there are any saves a cache line.
+        if let Some(listeners) = batch.round.and_then(|round| self.push.publisher.take_listeners(round)) {
+            batch.listeners = listeners;
         }
         if let Some(share) = batch.share.take_if(|_| is_done) {
             self.replication.log.end_share(share);
@@ -453,6 +467,7 @@ impl Plane {
     #[inline(always)]
     #[doc(hidden)]
     pub fn hop_returned(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
+        batch.unpack_replies();
         debug_assert!(batch.pass.is_some(), "a batch counts as in flight until it is done");
         debug_assert!(self.are_replies_pending(&batch), "each command is answered once");
         self.cross_core.round.returned(&mut batch, &mut self.outbox);
@@ -471,6 +486,9 @@ impl Plane {
     /// Delivers the replies of a returned batch, and resends any unexecuted commands.
     #[inline(never)]
     fn deliver_replies(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
+        if batch.has_watch {
+            self.settle_watches(&batch, bump);
+        }
         let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.chains.is_empty();
         if !batch.slow.is_empty() || is_large || !batch.calls.is_empty() {
             self.log_hops(&batch, bump);

@@ -10,6 +10,7 @@
 //! granting side. `catch_up.rs` brings the locked shards to one consistent point in time, and `shared.rs` serves many clients under
 //! one request.
 
+mod blame;
 mod catch_up;
 mod grant;
 mod shared;
@@ -219,6 +220,7 @@ impl Plane {
         let cut_time = self.cross_core.requests.cut_time(id);
         let (cores, (purpose, pass)) = self.cross_core.requests.remove(id).expect("the request is pending");
         self.advance_stores(&cores, cut_time);
+        self.blame(&purpose, cores.len(), bump);
         debug_assert!(cores.iter().all(|core| self.stores.at(*core).is_some()), "all locked stores are here");
         self.cross_core.wakeups.begin_command(&mut self.stores);
         let shards = || LockedShards { cores: cores.clone(), pass: Some(pass) };

@@ -16,14 +16,18 @@ mod slot_changes;
 pub mod split;
 mod suspension;
 pub mod transaction;
+mod watch_hop;
 
 #[cfg(test)]
 mod blocking_tests;
+#[cfg(test)]
+mod pipeline_tests;
 #[cfg(test)]
 mod quiesce_tests;
 
 use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::migrate::Migrations;
+use crate::message::hop::HopBatch;
 use crate::message::{Message, Stalled, ThreadId};
 use crate::{shard_lock, wakeups};
 use coreslot_base::gate::{Gate, Pass};
@@ -49,6 +53,8 @@ pub struct CrossCore {
     pub(crate) script_reply_bytes: usize,
     /// The mesh stamp of the message being processed.
     pub(crate) stamp: u64,
+    /// The batch into which this core unpacks the slips of other cores.
+    pub(crate) unpacked: Option<Box<HopBatch>>,
     /// Queries in flight.
     pub(crate) queries: query::Queries,
     /// Node state changes that wait for a script or transaction to finish.

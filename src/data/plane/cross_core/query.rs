@@ -250,6 +250,7 @@ impl Plane {
         if flow != Flow::Wait {
             self.resume_client(at, bump);
         }
+        self.input.scans.end();
     }
 
     /// Resumes the client's script, transaction or input after an asynchronous command.

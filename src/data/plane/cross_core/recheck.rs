@@ -15,6 +15,7 @@ pub(super) fn admit_batch(plane: &mut Plane, mut batch: Box<HopBatch>, bump: &Bu
     (allowed.round, allowed.share, allowed.stamp) = (batch.round, batch.share.clone(), batch.stamp);
     (allowed.has_begun, allowed.may_wake, allowed.is_special) = (batch.has_begun, batch.may_wake, true);
     (allowed.shares_time, allowed.steps) = (batch.shares_time, std::mem::take(&mut batch.steps));
+    allowed.has_watch = batch.has_watch;
     allowed.reply_limits = std::mem::take(&mut batch.reply_limits);
     let (mut parts, mut rest) = (std::mem::take(&mut batch.parts).into_iter(), batch.args(bump));
     for entry in &batch.commands {
@@ -39,6 +40,9 @@ pub(super) fn admit_batch(plane: &mut Plane, mut batch: Box<HopBatch>, bump: &Bu
             }
             Err(_) if plane.clients.get(entry.client).is_none() => {}
             Err(error) => {
+                if plane.registry.by_id(entry.command).is_watch() {
+                    plane.settle_watch(entry, &args[1..], &[]);
+                }
                 let reply = plane.stats.rejection(entry.command, &error);
                 plane.output.replies.deliver(&mut plane.clients[at], entry.number, &reply);
                 plane.resume_if_drained(entry.client, bump);

@@ -122,7 +122,7 @@ impl Round {
             let mut shares = is_logged.then(|| Share::of_new_round(batches));
             for batch in new_batches(outbox) {
                 debug_assert!(batch.round.is_none(), "a batch belongs to one round");
-                batch.round = Some(RoundId { sender: sender.0, turn: round });
+                batch.round = Some(RoundId::of_turn(sender, round));
                 batch.share = shares.as_mut().and_then(Iterator::next);
             }
         }

@@ -438,7 +438,7 @@ impl Plane {
         }
         let watches = std::mem::take(&mut self.clients[at].session.watches);
         if !watches.is_empty() {
-            self.unwatch(watches.into_iter().map(|watch| (watch.db, watch.key)));
+            self.unwatch(watches.into_iter().filter(|watch| !watch.is_pending()).map(|watch| (watch.db, watch.key)));
         }
     }
 

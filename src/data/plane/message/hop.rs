@@ -1,5 +1,7 @@
 //! Batches of commands forwarded to the core that owns their keys, and their replies.
 
+mod slip;
+
 use crate::message::part::{Part, Step, Steps};
 use crate::message::push::{Listeners, RoundId, RoundPosition};
 use bumpalo::Bump;
@@ -19,6 +21,7 @@ use coreslot_resp::parse::Span;
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
 use coreslot_storage::waiter::Grant;
+use slip::{Packed, Slip};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -62,8 +65,30 @@ impl HopCommand {
 }
 
 /// Commands that one core forwards to another. The batch returns with their replies.
+///
+/// The owner of a batch with a slip reads only the first cache line and the slip.
 #[derive(Default)]
+#[repr(C, align(128))]
 pub struct HopBatch {
+    /// The stamp (the mesh's sequence number) with which the batch was first delivered.
+    pub(crate) stamp: Option<u64>,
+    /// The round to which the batch belongs, if any.
+    pub(crate) round: Option<RoundId>,
+    /// Identifies this batch's part (its *share*) of the round in the log, if the round writes on several cores.
+    pub(crate) share: Option<Share>,
+    /// The version of the ACL user table against which the commands were authorized.
+    pub(crate) acl_version: u64,
+    /// The union of the commands' flags.
+    pub(crate) flags: u32,
+    /// Unless this is set, the commands are quick and run at once, and only `replies` and `ends` hold their results.
+    pub(crate) is_special: bool,
+    /// Whether the start of `share` has been recorded in the log.
+    pub(crate) has_begun: bool,
+    /// Whether other cores have parts of the same commands, so that the batch must run at the time of its stamp.
+    pub(crate) shares_time: bool,
+    /// What `slip` holds.
+    packed: Packed,
+    slip: Slip,
     /// The commands, in order.
     pub commands: Vec<HopCommand>,
     /// Argument data.
@@ -92,35 +117,25 @@ pub struct HopBatch {
     pub attachments: Vec<(usize, Arc<Vec<u8>>)>,
     /// Whether this batch has already returned to its sender once, and now holds only the commands that have not run.
     pub(crate) is_remainder: bool,
-    /// The version of the ACL user table against which the commands were authorized.
-    pub(crate) acl_version: u64,
     /// A token that counts this batch as work in flight on the sending core.
     pub(crate) pass: Option<coreslot_base::gate::Pass>,
-    /// The union of the commands' flags.
-    pub(crate) flags: u32,
     /// Whether the batch's only command may wake a blocked command that needs several cores. If so, the issuing client's later
     /// commands wait for its reply.
     pub(crate) may_wake: bool,
-    /// The round to which the batch belongs, if any.
-    pub(crate) round: Option<RoundId>,
     /// The threads to which the batch's commands have sent pub/sub messages during the round.
     pub(crate) listeners: Listeners,
-    /// Identifies this batch's part (its *share*) of the round in the log, if the round writes on several cores.
-    pub(crate) share: Option<Share>,
-    /// The stamp (the mesh's sequence number) with which the batch was first delivered.
-    pub(crate) stamp: Option<u64>,
-    /// Unless this is set, the commands are quick and run at once, and only `replies` and `ends` hold their results.
-    pub(crate) is_special: bool,
-    /// Whether the start of `share` has been recorded in the log.
-    pub(crate) has_begun: bool,
     /// One for each command that [is a part](HopCommand::is_part).
     pub(crate) parts: Vec<Part>,
     pub(crate) steps: Steps,
     /// The calls of its script that belong in a command log.
     pub(crate) calls: VecDeque<LoggedCall>,
-    /// Whether other cores have parts of the same commands, so that the batch must run at the time of its stamp.
-    pub(crate) shares_time: bool,
+    /// Whether one of its commands is WATCH.
+    pub(crate) has_watch: bool,
+    /// For each WATCH that has run, its index and the versions of its keys.
+    pub(crate) versions: Vec<(usize, Vec<u64>)>,
 }
+
+const _: () = assert!(std::mem::offset_of!(HopBatch, slip) == 64);
 
 impl HopBatch {
     /// Adds a command.
@@ -160,7 +175,7 @@ impl HopBatch {
 
     /// Returns whether the batch is expected to finish in less time than its sender would need to sleep and wake up.
     pub fn is_short(&self) -> bool {
-        self.commands.len() <= limits::SHORT_BATCH
+        self.packed != Packed::NOTHING || self.commands.len() <= limits::SHORT_BATCH
     }
 
     /// Returns the database and routing key of each command, without the key's bytes.
@@ -218,6 +233,7 @@ impl HopBatch {
             self.reply_limits.clear();
         }
         (self.run_as, self.share) = (None, None);
+        self.has_watch = false;
         (self.is_remainder, self.is_special, self.may_wake) = (false, false, false);
     }
 
@@ -282,11 +298,13 @@ impl HopBatch {
         self.chains.clear();
         self.slow.clear();
         self.calls.clear();
+        self.versions.clear();
     }
 
     /// Returns the capacity of the buffers that grow with the commands.
     pub(crate) fn capacity(&self) -> usize {
-        self.bytes.capacity()
+        size_of::<Slip>()
+            + self.bytes.capacity()
             + self.replies.capacity()
             + self.commands.capacity() * size_of::<HopCommand>()
             + self.spans.capacity() * size_of::<Span>()

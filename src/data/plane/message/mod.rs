@@ -133,6 +133,17 @@ pub enum Message {
 }
 
 impl Message {
+    /// Moves `message` into an empty `slot`. For a hop, this writes only the first cache line.
+    #[inline(always)]
+    #[doc(hidden)]
+    pub fn put(slot: &mut Option<Message>, message: Message) {
+        match message {
+            Message::Hop(batch) => *slot = Some(Message::Hop(batch)),
+            Message::HopDone(batch) => *slot = Some(Message::HopDone(batch)),
+            other => *slot = Some(other),
+        }
+    }
+
     /// Returns whether this message does no more than request a shard lock, pass a store or report log positions. These messages
     /// carry no commands, so they never make a `CatchUp` necessary.
     pub fn is_passive(&self) -> bool {

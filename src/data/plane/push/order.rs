@@ -162,7 +162,7 @@ impl MessageOrder<Publications> {
 mod tests {
     use super::*;
 
-    const ROUND: RoundId = RoundId { sender: 0, turn: 1 };
+    const ROUND: RoundId = RoundId::of_turn(coreslot_base::ids::CoreId(0), 1);
 
     fn source(shard: u8, order: Option<u32>) -> Source {
         let position = order.map(|order| RoundPosition { stamp: 7, round: ROUND, order });

@@ -65,9 +65,9 @@ impl Publisher {
     }
 
     #[inline]
-    pub(crate) fn take_listeners(&mut self, round: RoundId) -> Listeners {
-        let index = self.listeners.iter().position(|(id, _)| *id == round);
-        index.map(|index| self.listeners.swap_remove(index).1).unwrap_or_default()
+    pub(crate) fn take_listeners(&mut self, round: RoundId) -> Option<Listeners> {
+        let index = self.listeners.iter().position(|(id, _)| *id == round)?;
+        Some(self.listeners.swap_remove(index).1)
     }
 
     /// Prepares to add a message, which must be ordered after everything that this core has sent.
@@ -100,7 +100,7 @@ impl Publisher {
     }
 
     fn close(&mut self, out: &mut Vec<(ThreadId, Message)>) {
-        let batch = (self.cores != 0).then(|| Arc::new(std::mem::take(&mut self.for_cores)));
+        let batch = (self.cores != 0).then(|| Arc::new(std::mem::take(&mut self.for_cores).indexed(self.cores)));
         let to_cores = cores_in(std::mem::take(&mut self.cores))
             .filter_map(|core| Some((core.into(), Notice::Published(batch.clone()?))));
         let for_nodes =

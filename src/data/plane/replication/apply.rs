@@ -121,7 +121,7 @@ impl Plane {
         }));
         self.apply_here(batch);
         self.push.publisher.set_position(None);
-        if self.push.publisher.take_listeners(round).cores != 0 {
+        if self.push.publisher.take_listeners(round).is_some_and(|listeners| listeners.cores != 0) {
             self.outbox.notify(ThreadId::BUS, Notice::RoundEnded(round));
         }
     }

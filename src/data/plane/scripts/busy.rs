@@ -203,8 +203,11 @@ impl Plane {
     /// Replies with `error` to all commands of a batch.
     pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error) {
         batch.parts.iter_mut().for_each(|part| part.refuse(error.clone()));
-        for entry in &batch.commands {
-            if !entry.is_part() {
+        for index in 0..batch.commands.len() {
+            let entry = batch.commands[index];
+            if self.registry.by_id(entry.command).is_watch() {
+                batch.skip_watch();
+            } else if !entry.is_part() {
                 batch.replies.extend(self.stats.error_reply(error));
             }
             batch.ends.push(batch.replies.len());

@@ -18,7 +18,10 @@ pub fn scan(session: &mut Session<'_>) -> Result<(), Lost> {
     assert!(missing.is_empty() || random.kind() == '$', "RANDOMKEY finds no key");
     let mut cursor = "0".to_owned();
     while session.next_request() {
-        let reply = session.pipeline(&[args(&format!("SCAN {cursor} MATCH *ledger* COUNT 20"))])?.remove(0);
+        // The page that counts may be fetched together with an unrelated one.
+        let mut scans = vec![args("SCAN 0 MATCH none COUNT 1"); session.chance.pick(&[0, 1, 2])];
+        scans.push(args(&format!("SCAN {cursor} MATCH *ledger* COUNT 20")));
+        let reply = session.pipeline(&scans)?.pop().expect("the last reply");
         let [next, keys] = reply.items() else { break };
         keys.texts().for_each(|key| _ = missing.remove(&key));
         cursor = next.text().into();

@@ -27,8 +27,12 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         let tag = session.tag();
         let [key, second, third] = [0, 1, 2].map(|it| format!("{{{}}}watched{it}", TAGS[session.tag_with(tag)]));
         let reads = [args(&format!("GET {key}")), args(&format!("PEXPIRETIME {key}"))];
-        let watch = args(&format!("WATCH {second} {key}"));
-        let before = session.pipeline(&[&[watch], &reads[..]].concat())?;
+        let watches = session.chance.pick(&["WATCH & @", "WATCH &|WATCH @", "WATCH @|UNWATCH|WATCH @|WATCH @"]);
+        let watches = Vec::from_iter(watches.replace('@', &key).replace('&', &second).split('|').map(args));
+        let mut before = session.pipeline(&[&watches[..], &reads[..]].concat())?;
+        if before.drain(..watches.len() - 1).any(|reply| reply.is_error()) {
+            return Ok(());
+        }
         kernel::sleep(session.round.think_time(&mut session.chance));
         let change = session.chance.pick(&CHANGES).replace('@', &key).replace('&', &second);
         let change = args(&change.replace('#', &kernel::now().to_string()));

@@ -2,7 +2,7 @@
 
 use crate::Plane;
 use crate::message::hop::HopCommand;
-use crate::message::part::{Extras, Part, Step};
+use crate::message::part::{Extras, Part, Step, Watch};
 use crate::request::{Command, Flow, Outcome, Request, Run, StallReason};
 use bumpalo::Bump;
 use bumpalo::collections::Vec as BumpVec;
@@ -135,6 +135,7 @@ impl<'a> Plan<'a> {
         let is_local = self.cores() == 0 || self.cores() == 1 << plane.core().0 && !client.has_hops();
         !is_local
             && client.session.watches.iter().all(|watch| self.cores() == 1 << owners.of(Slot::of_key(&watch.key)).0)
+            && !client.session.watches.iter().any(Watch::is_pending)
             && !client.session.ends.is_proxied
             && !plane.push.monitors.is_on()
             && self.is_allowed(plane, at)
