@@ -150,6 +150,7 @@ thresholds! {
     ScriptReply: SCRIPT_REPLY >= 1_048_576,
     Timeline: TIMELINE >= 1,
     RelocationLead: RELOCATION_LEAD >= 1,
+    /// The numbers of cores that crowd the commit log, and that one thread wakes after a commit, scale with this limit.
     BusyCore: BUSY_CORE >= 1,
     /// The wait for a core that is asked to evict scales with this limit.
     LongTurnNs: LONG_TURN_NS >= 1,

@@ -5,6 +5,10 @@
 //! the round: it sorts the commands from all cores back into input order. The AOF and each replica have a writer with its own
 //! thread, which writes all pending data. If a writer is idle and little is pending, the core does the write itself, which saves two
 //! context switches. Replies wait until their position is *committed*: written to the AOF and sent to the replicas.
+//!
+//! When many cores write at once, they leave all this to the [`keeper`].
+
+mod keeper;
 
 use super::wake::Waker;
 use coreslot_base::ids::CoreId;
@@ -13,6 +17,8 @@ use coreslot_base::lock::lock;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_mesh::sleepers::Sleepers;
 use coreslot_replication::commit::{CommitLog, Effort, Progress, SharedLog, Submitter, Work};
+pub(crate) use keeper::Crowding;
+use keeper::Keeper;
 use std::sync::{Arc, MutexGuard, OnceLock};
 
 /// How often in a row one thread absorbs submissions. It leaves the rest to the next core or the bus core.
@@ -20,6 +26,10 @@ const MAX_STEPS: usize = 8;
 
 /// The maximum bytes of the log that the bus core sends on its own thread: enough for a PING or a REPLCONF GETACK.
 const CONTROL_BYTES: usize = 64;
+
+/// How many sleeping cores are woken by the thread that commits, and by each core that [relays](Sleepers) the wake-up.
+const DIRECT_WAKEUPS: usize = 2;
+const RELAYED_WAKEUPS: usize = 8;
 
 /// The commit log and its committed position, shared by all threads of a node.
 pub struct GroupCommit {
@@ -29,6 +39,8 @@ pub struct GroupCommit {
     sleepers: Sleepers,
     wakers: [OnceLock<Waker>; MAX_CORES],
     bus: Waker,
+    /// Started when it is first needed. `None` if that has failed.
+    keeper: OnceLock<Option<Keeper>>,
 }
 
 impl GroupCommit {
@@ -36,7 +48,14 @@ impl GroupCommit {
     pub fn new(bus: Waker) -> Arc<GroupCommit> {
         let log = SharedLog::default();
         let (submitter, wakers) = (lock(&log).submitter().clone(), std::array::from_fn(|_| OnceLock::new()));
-        Arc::new(GroupCommit { log, submitter, sleepers: Sleepers::new(MAX_CORES), wakers, bus })
+        Arc::new(GroupCommit {
+            log,
+            submitter,
+            sleepers: Sleepers::new(MAX_CORES),
+            wakers,
+            bus,
+            keeper: OnceLock::new(),
+        })
     }
 
     pub(crate) fn add_core(&self, core: CoreId, waker: Waker) {
@@ -78,12 +97,30 @@ impl GroupCommit {
 
     /// Like [`update`](Self::update), unless the log is locked.
     pub(crate) fn try_update<T>(&self, change: impl FnOnce(&mut CommitLog) -> T) -> Option<T> {
-        Some(self.commit_locked(self.log.try_lock().ok()?, Effort::Delegate, change))
+        let log = self.log.try_lock().ok()?;
+        let Some(keeper) = self.busy_keeper() else { return Some(self.commit_locked(log, Effort::Delegate, change)) };
+        // The keeper does small writes itself, so leave the work in the log, and make it take another step.
+        let result = self.step(log, None, change);
+        self.submitter.defer(|_| ());
+        keeper.wake();
+        Some(result)
+    }
+
+    fn busy_keeper(&self) -> Option<&Keeper> {
+        self.keeper.get()?.as_ref().filter(|keeper| keeper.is_busy())
+    }
+
+    /// Makes the keeper commit what has been submitted. Returns false if there is no keeper.
+    pub(crate) fn leave_to_keeper(self: &Arc<GroupCommit>) -> bool {
+        self.keeper.get_or_init(|| Keeper::start(self.clone())).as_ref().map(Keeper::wake).is_some()
     }
 
     /// Applies `change` before any later update, without waiting for the lock. Writers report their progress this way.
     pub fn report(&self, change: impl FnOnce(&mut CommitLog) + Copy + Send + 'static) {
-        if self.try_update(change).is_none() {
+        if let Some(keeper) = self.busy_keeper() {
+            self.submitter.defer(change);
+            keeper.wake();
+        } else if self.try_update(change).is_none() {
             self.submitter.defer(change);
             self.try_commit(Effort::Delegate);
         }
@@ -101,7 +138,7 @@ impl GroupCommit {
         change: impl FnOnce(&mut CommitLog) -> T,
     ) -> T {
         let mut work = Work::default();
-        let result = self.step(log, &mut work, change);
+        let result = self.step(log, Some(&mut work), change);
         self.perform(&mut work, effort);
         result
     }
@@ -121,16 +158,20 @@ impl GroupCommit {
                 break true;
             }
             let Ok(log) = self.log.try_lock() else { break steps > 0 };
-            self.step(log, work, |_| ());
+            self.step(log, Some(work), |_| ());
             steps += 1;
         };
         RarePath::CommitCombined.reached_if(!has_absorbed);
-        let limit = if effort == Effort::Send { CONTROL_BYTES } else { Threshold::InlineCommit.get() };
-        for (sink, size) in &work.sinks {
-            RarePath::CommitDelegated.reached_if(*size > limit);
-            sink.drive(if *size > limit { Effort::Delegate } else { effort });
-        }
+        drive_sinks(work, effort);
         has_absorbed
+    }
+
+    /// Absorbs once, and does the resulting work. The caller must check for further submissions.
+    fn commit_once(&self) {
+        let mut work = Work::default();
+        self.step(lock(&self.log), Some(&mut work), |_| ());
+        work.jobs.drain(..).for_each(|job| self.submitter.run(job));
+        drive_sinks(&work, Effort::Write);
     }
 
     /// Changes the log, unlocks it, and wakes the threads that were waiting for the resulting progress.
@@ -138,7 +179,7 @@ impl GroupCommit {
     fn step<T>(
         &self,
         mut log: MutexGuard<'_, CommitLog>,
-        work: &mut Work,
+        work: Option<&mut Work>,
         change: impl FnOnce(&mut CommitLog) -> T,
     ) -> T {
         let (result, Progress { committed, wakes_bus }) = serial_step(&mut log, work, change);
@@ -148,7 +189,8 @@ impl GroupCommit {
         }
         drop(log);
         if let Some(position) = committed {
-            self.sleepers.raise(position, |core| self.wakers[core].get().into_iter().for_each(Waker::ring));
+            let limit = Threshold::BusyCore.scale(DIRECT_WAKEUPS);
+            self.sleepers.raise_and_wake(position, limit, |core| self.wake_core(core));
         }
         if wakes_bus {
             self.bus.ring();
@@ -157,16 +199,38 @@ impl GroupCommit {
     }
 
     /// Arranges to wake `core` once `position` is committed, replacing its earlier request. Returns false if it already is.
+    /// Either way, the core must call [`end_wait`](Self::end_wait) before it does other work.
     pub(crate) fn wake_at(&self, position: u64, core: CoreId) -> bool {
         self.sleepers.wait_for(core.index(), position)
+    }
+
+    pub(crate) fn wake_core(&self, core: usize) {
+        self.wakers[core].get().into_iter().for_each(Waker::ring);
+    }
+
+    /// Ends the wait of `core`, and calls `wake` for the other cores that it must wake.
+    pub(crate) fn end_wait(&self, core: CoreId, wake: impl FnMut(usize)) {
+        self.sleepers.end_wait(core.index(), Threshold::BusyCore.scale(RELAYED_WAKEUPS), wake);
+    }
+}
+
+fn drive_sinks(work: &Work, effort: Effort) {
+    let limit = if effort == Effort::Send { CONTROL_BYTES } else { Threshold::InlineCommit.get() };
+    for (sink, size) in &work.sinks {
+        RarePath::CommitDelegated.reached_if(*size > limit);
+        sink.drive(if *size > limit { Effort::Delegate } else { effort });
     }
 }
 
 /// Everything that runs under the log's lock. The benchmarks look for this function's name.
 #[inline(never)]
-fn serial_step<T>(log: &mut CommitLog, work: &mut Work, change: impl FnOnce(&mut CommitLog) -> T) -> (T, Progress) {
+fn serial_step<T>(
+    log: &mut CommitLog,
+    work: Option<&mut Work>,
+    change: impl FnOnce(&mut CommitLog) -> T,
+) -> (T, Progress) {
     log.absorb();
     let result = change(log);
-    log.add_work(work);
+    work.into_iter().for_each(|work| log.add_work(work));
     (result, log.take_progress())
 }

@@ -8,7 +8,7 @@ use super::clock;
 use super::sockets::{Sockets, client_of, socket_of};
 use super::wake::{WakeSocket, Waker};
 use crate::acceptor::Acceptor;
-use crate::commit::GroupCommit;
+use crate::commit::{Crowding, GroupCommit};
 use crate::log_barrier;
 use bumpalo::Bump;
 use coreslot_base::limits;
@@ -67,6 +67,7 @@ pub struct DataCore {
     revealed: u64,
     /// The number of consecutive commits for which this core has found the log locked.
     unabsorbed_turns: u32,
+    crowding: Crowding,
     /// The number of socket reads and hop batches that this turn has handled.
     inputs: usize,
     next_tick_ns: u64,
@@ -143,6 +144,7 @@ impl DataCore {
             group_commit: parts.group_commit,
             revealed: 0,
             unabsorbed_turns: 0,
+            crowding: Crowding::default(),
             inputs: 0,
             next_tick_ns: 0,
             idle_since: u64::MAX,
@@ -551,7 +553,7 @@ impl DataCore {
             }
         }
         self.port.set_passive(self.backlog.iter().all(|(_, message)| message.is_passive()));
-        let fits = self.port.push_list(&mut self.backlog);
+        let fits = self.port.push_list_with(&mut self.backlog, Message::put);
         self.plane.stats.counters.mesh_overflows += u64::from(!fits);
         RarePath::MeshOverflow.reached_if(!fits);
         self.has_round &= !self.backlog.is_empty() || self.reply_gate.has_messages();

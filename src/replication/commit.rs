@@ -19,6 +19,7 @@
 
 mod acks;
 pub mod disk;
+mod entry;
 mod followers;
 mod spools;
 mod submitter;
@@ -38,11 +39,11 @@ use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_contract::audit::{self, Event};
 use coreslot_contract::log::{Audience, Round, select};
 use disk::DiskFeed;
+use entry::{Entry, Joined, Submission};
 use followers::Followers;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
-use submitter::Submission;
 pub use submitter::{Receipt, Submitter};
 
 /// How often [`CommitLog::drain`] abandons the rounds that have opened while it abandoned the previous ones.
@@ -120,6 +121,7 @@ pub struct CommitLog {
     unclaimed: SmallVec<[Arc<Job>; 1]>,
     retired: SmallVec<[Arc<Job>; 1]>,
     sequenced: u64,
+    joined: Joined,
     /// Set while the log is stopped at a cut: the snapshot's number, and whether the cut was reported to the bus core.
     cut: Option<(u64, bool)>,
     stream: Stream,
@@ -167,14 +169,32 @@ impl CommitLog {
     /// Returns whether there were any.
     #[inline(always)]
     fn take_submissions(&mut self) -> bool {
-        self.submitter.0.take().map(|submission| self.accept(submission)).fold(false, |_, ()| true)
+        let entries = self.submitter.0.take_items();
+        if entries.is_empty() {
+            return false;
+        }
+        let spent = entries.handle(|entry| self.accept(entry));
+        self.place_joined();
+        self.submitter.0.leave_spent(spent);
+        true
     }
 
-    fn accept(&mut self, submission: Submission) {
-        match submission {
-            Submission::Batch(ticket, batch)
-                if batch.is_plain && self.sequencer.is_idle() && self.jobs.is_empty() && self.filter.is_none() =>
-            {
+    fn may_bypass_sequencer(&self) -> bool {
+        self.sequencer.is_idle() && self.jobs.is_empty() && self.filter.is_none()
+    }
+
+    /// Returns whether the entry still has memory that a data core should free.
+    fn accept(&mut self, entry: &mut Entry) -> bool {
+        if let Some(packed) = &entry.packed
+            && self.may_bypass_sequencer()
+        {
+            self.join(packed, &entry.commands);
+            self.sequencer.arrive(packed.ticket, 0);
+            return true;
+        }
+        self.place_joined();
+        match entry.take_submission() {
+            Submission::Batch(ticket, batch) if batch.is_plain && self.may_bypass_sequencer() => {
                 batch.for_each_piece(|piece| self.place(piece));
                 self.sequencer.arrive(ticket, 0);
             }
@@ -185,6 +205,7 @@ impl CommitLog {
             Submission::Confirm(request) => self.confirm(request),
             Submission::Change(change) => change(self),
         }
+        false
     }
 
     /// Returns the position of the last batch.

@@ -238,6 +238,11 @@ impl Epoll {
         self.free_buffers.push(buffer.0);
     }
 
+    /// Wake-ups are sent at once, and other operations need a turn.
+    pub fn submit(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     pub fn turn(&mut self, send_buffer: &SendBuffer, wait: Wait) -> io::Result<()> {
         self.write_ready();
         (0..send_buffer.sends.len()).for_each(|index| self.send_planned(send_buffer, index));

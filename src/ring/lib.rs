@@ -264,6 +264,15 @@ impl Ring {
         dispatch!(&mut self.0, turn(send_buffer, wait))
     }
 
+    /// Submits the queued operations without waiting.
+    ///
+    /// # Errors
+    /// When the ring is unusable.
+    #[doc(hidden)]
+    pub fn submit(&mut self) -> io::Result<()> {
+        dispatch!(&mut self.0, submit())
+    }
+
     /// Appends all completions to `out`, in order. A planned send without a [`Completion::SendShort`] was sent in full.
     ///
     /// # Errors

@@ -235,6 +235,10 @@ impl Uring {
         self.failure.take().map_or_else(|| self.enter(wait), Err)
     }
 
+    pub fn submit(&mut self) -> io::Result<()> {
+        self.failure.take().map_or_else(|| self.enter(Wait::Poll), Err)
+    }
+
     pub fn completions(&mut self, out: &mut Vec<Completion>) -> io::Result<()> {
         self.drain_queue(out);
         // This terminates: the loop adds at most one cancellation per socket, and publishes no receive buffers.

@@ -3,6 +3,7 @@
 use crate::common::client::encode;
 use crate::common::{Node, eventually};
 
+mod crowd;
 mod load;
 
 const WRITERS: usize = 4;

@@ -9,6 +9,7 @@ use super::DataCore;
 use crate::clock;
 use coreslot_base::ids::ClientRef;
 use coreslot_base::limits;
+use coreslot_contract::log::LogEntry;
 use coreslot_contract::replica_info::FOR_SLOTS;
 use coreslot_plane::message::{Message, Notice};
 use coreslot_replication::commit::{ConfirmRequest, Effort};
@@ -35,8 +36,18 @@ impl DataCore {
         let is_alone =
             self.inputs == 1 && self.completions.is_empty() && self.revealed <= self.group_commit.committed();
         let mut is_due = false;
+        // The core that completes a round also interleaves it, which would make the keeper the bottleneck.
+        let mut has_round = false;
+        let mut position = 0;
+        let mut bytes = 0;
         for entry in self.plane.replication.log.take() {
-            let receipt = submitter.submit(entry, now_ns);
+            has_round |= !matches!(entry, LogEntry::Batch(_));
+            bytes += entry.batch().map_or(0, |batch| batch.bytes.len());
+            let receipt = match self.crowding.is_crowded() && !has_round {
+                true => submitter.submit_packed(entry, now_ns),
+                false => submitter.submit(entry, now_ns),
+            };
+            position = position.max(receipt.position);
             (self.revealed, is_due) = (self.revealed.max(receipt.position), is_due || receipt.is_due);
         }
         self.plane.outbox.queue().retain(|(_, message)| {
@@ -48,7 +59,11 @@ impl DataCore {
             is_due = true;
             false
         });
-        if is_due {
+        let is_left = position > 0
+            && !has_round
+            && self.crowding.record(position, bytes, self.group_commit.committed(), self.plane.options.cores)
+            && self.group_commit.leave_to_keeper();
+        if is_due && !is_left {
             let is_absorbed = self.group_commit.try_commit(if is_alone { Effort::Sync } else { Effort::Write });
             self.unabsorbed_turns = if is_absorbed { 0 } else { self.unabsorbed_turns + 1 };
             if self.unabsorbed_turns > MAX_UNABSORBED_TURNS {

@@ -12,9 +12,13 @@ impl DataCore {
     /// Sends the turn's replies, and waits for events unless there is `more` work.
     pub(super) fn send_and_wait(&mut self, more: bool) -> std::io::Result<()> {
         let stays_awake = self.policy.stays_awake(self.plane.cron.awake_until, self.idle_since);
-        let wait = self.plan_wait(more || stays_awake);
+        let mut awaited = None;
+        let wait = self.plan_wait(more || stays_awake, &mut awaited);
         self.flush(wait)?;
         self.port.end_park();
+        if awaited.is_some() {
+            self.end_commit_wait()?;
+        }
         if stays_awake && !more && self.completions.is_empty() && !self.port.has_messages() {
             let start = clock::monotonic_ns();
             std::thread::yield_now();
@@ -23,9 +27,22 @@ impl DataCore {
         Ok(())
     }
 
+    /// Passes the wake-up for a commit on to other cores. They are woken at once, because this core's next turn may be long.
+    fn end_commit_wait(&mut self) -> std::io::Result<()> {
+        let mut has_woken = false;
+        self.group_commit.end_wait(self.plane.core(), |core| {
+            match self.rings.get(core) {
+                Some(target) => self.ring.wake(*target),
+                None => self.group_commit.wake_core(core),
+            }
+            has_woken = true;
+        });
+        if has_woken { self.ring.submit() } else { Ok(()) }
+    }
+
     /// Decides how to wait at the end of this turn. Before a sleep, marks this core as parked in the mesh, so that a core that
-    /// sends it a message also wakes it.
-    fn plan_wait(&mut self, has_work: bool) -> Wait {
+    /// sends it a message also wakes it. Sets `awaited` to the log position at which it may have asked to be woken.
+    fn plan_wait(&mut self, has_work: bool, awaited: &mut Option<u64>) -> Wait {
         if let Some(delay) = self.policy.retry_delay(!self.backlog.is_empty(), self.idle_since) {
             if !delay.is_zero() && !has_work && self.port.prepare_park() {
                 return Wait::AtMost(delay);
@@ -48,9 +65,9 @@ impl DataCore {
                 timer.min(Duration::from_micros(deadline.saturating_mul(1000).saturating_sub(clock::unix_us()).max(1)));
         }
         let (spin_ns, wait) = self.policy.decide(&self.outstanding(), &self.plane.settings, now, timer);
-        let awaited = self.awaited_position();
+        *awaited = self.awaited_position();
         if spin_ns > 0 && !self.port.has_messages() && self.policy.tries_spin() {
-            let has_succeeded = self.spin(now + spin_ns, awaited);
+            let has_succeeded = self.spin(now + spin_ns, *awaited);
             self.policy.record_spin(has_succeeded);
         }
         let will_be_woken = |position| self.group_commit.wake_at(position, self.plane.core());

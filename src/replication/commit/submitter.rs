@@ -1,21 +1,12 @@
 //! Passes work to the commit log without its lock. It takes effect with the next [`CommitLog::absorb`].
 
+use super::entry::{Entry, Submission, packable};
 use super::{CommitLog, ConfirmRequest, Job};
+use crate::sequencer::Ticket;
 use crate::sequencer::batch::{Prepared, content_of};
-use crate::sequencer::{Piece, Ticket};
 use coreslot_contract::log::{Content, LogEntry, Round, Share};
 use coreslot_mesh::intake::Intake;
-use std::collections::VecDeque;
 use std::sync::Arc;
-
-pub(super) enum Submission {
-    Batch(Ticket, Arc<Prepared>),
-    Open(Ticket, Round, u64),
-    Complete(Round),
-    Finished(Arc<Job>, VecDeque<Piece>),
-    Confirm(ConfirmRequest),
-    Change(Box<dyn FnOnce(&mut CommitLog) + Send>),
-}
 
 /// The result of [`Submitter::submit`].
 #[derive(Clone, Copy)]
@@ -28,7 +19,7 @@ pub struct Receipt {
 
 /// The entrance of a commit log, for any thread.
 #[derive(Clone, Default)]
-pub struct Submitter(pub(super) Arc<Intake<Submission>>);
+pub struct Submitter(pub(super) Arc<Intake<Entry>>);
 
 impl Submitter {
     /// Submits an entry of a core's log at monotonic time `now_ns`.
@@ -49,9 +40,29 @@ impl Submitter {
         }
     }
 
+    /// Like [`submit`](Self::submit), for an entry that another thread will absorb. A small batch then costs that thread only
+    /// the cache lines of its commands.
+    #[doc(hidden)]
+    pub fn submit_packed(&self, entry: LogEntry, now_ns: u64) -> Receipt {
+        let LogEntry::Batch(batch) = entry else { return self.submit(entry, now_ns) };
+        let Some(db) = packable(&batch) else { return self.submit(LogEntry::Batch(batch), now_ns) };
+        let mut position = 0;
+        let ticket = || {
+            position = self.0.take_ticket();
+            Ticket { position, made_ns: now_ns }
+        };
+        self.0.free_spent();
+        self.0.push_with(|entry| entry.pack(batch, db, ticket));
+        Receipt { position, is_due: true }
+    }
+
+    fn push(&self, submission: Submission) {
+        self.0.push_with(|entry| entry.submission = Some(submission));
+    }
+
     fn with_ticket(&self, made_ns: u64, submission: impl FnOnce(Ticket) -> Submission) -> u64 {
         let position = self.0.take_ticket();
-        self.0.push(submission(Ticket { position, made_ns }));
+        self.push(submission(Ticket { position, made_ns }));
         position
     }
 
@@ -75,23 +86,23 @@ impl Submitter {
     }
 
     fn end(&self, round: Round) -> bool {
-        round.finish().then(|| self.0.push(Submission::Complete(round))).is_some()
+        round.finish().then(|| self.push(Submission::Complete(round))).is_some()
     }
 
     /// Runs a job, and submits its result.
     pub fn run(&self, job: Arc<Job>) {
         let pieces = job.run();
-        self.0.push(Submission::Finished(job, pieces));
+        self.push(Submission::Finished(job, pieces));
     }
 
     /// Submits a call of [`CommitLog::confirm`].
     pub fn confirm(&self, request: ConfirmRequest) {
-        self.0.push(Submission::Confirm(request));
+        self.push(Submission::Confirm(request));
     }
 
     /// Submits any other change.
     pub fn defer(&self, change: impl FnOnce(&mut CommitLog) + Send + 'static) {
-        self.0.push(Submission::Change(Box::new(change)));
+        self.push(Submission::Change(Box::new(change)));
     }
 
     /// Returns the highest position so far.

@@ -99,6 +99,35 @@ fn commit_waits_for_aof_and_socket() {
 }
 
 #[test]
+fn packed_batches_give_the_same_log() {
+    let long = "x".repeat(1000);
+    let entries = || {
+        let mut other_db = batch(&["c"], None);
+        if let LogEntry::Batch(LogBatch { parts, .. }) = &mut other_db
+            && let [LogPart::Commands { db, .. }] = &mut parts[..]
+        {
+            *db = Db(3);
+        }
+        let names = [&["a"][..], &["b", "b"], &[&long], &["d"], &["e"], &["f"]];
+        let [a, b, long, d, e, f] = names.map(|names| batch(names, None));
+        let round = batch(&["r"], Some(0));
+        [a, b, other_db, long, d, round, e, f]
+    };
+    let logs = [Submitter::submit, Submitter::submit_packed].map(|submit| {
+        let (mut log, aof) = log_with_sinks();
+        entries().into_iter().for_each(|entry| _ = submit(log.submitter(), entry, 0));
+        log.absorb();
+        let stream = log.output();
+        log.disk().mark_written(u64::MAX);
+        assert_eq!(log.take_progress().committed, Some(8));
+        assert_eq!(stream_text(&lock(&aof.0)), stream);
+        stream
+    });
+    assert_eq!(logs[1], format!("a b b SELECT 3 c {long} d r e f"));
+    assert_eq!(logs[0], logs[1]);
+}
+
+#[test]
 fn lagging_replica_does_not_delay_commit() {
     let (mut log, _) = log_with_sinks();
     log.disk().disable();

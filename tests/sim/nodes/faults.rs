@@ -461,6 +461,7 @@ impl<'a> Injector<'a> {
             "aof",
             "snapshot",
             "loader",
+            "log-keeper",
             "link-writer",
             "link-reader",
             "sync-spool",

@@ -3,6 +3,8 @@
 //! One thread at a time *drives* the writer, that is, executes its tasks. The driver is normally the AOF thread. If the queue
 //! holds only one small *append* (a chunk of commands to write) and recent I/O was fast, the data core that submitted the
 //! append writes it instead.
+//!
+//! The commit log adds appends without a lock, because it holds its own. **Invariant:** they enter the queue before any later task.
 
 use super::Task;
 use super::thread::Thread;
@@ -10,6 +12,7 @@ use bytes::Bytes;
 use coreslot_base::lock::{lock, wait_until};
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_cores::commit::GroupCommit;
+use coreslot_mesh::intake::Intake;
 use coreslot_plane::recorder::{Cause, Recorder};
 use coreslot_replication::commit::disk::DiskSink;
 use coreslot_replication::commit::{Effort, SharedLog, Sink};
@@ -28,9 +31,17 @@ pub(super) struct Shared {
     /// The writer's state, locked by whichever thread currently drives the writer.
     state: Mutex<Thread>,
     queue: Mutex<Queue>,
+    /// The appends that follow `queue`.
+    appends: Intake<Append>,
     changed: Condvar,
     commit: Arc<GroupCommit>,
     recorder: OnceLock<Recorder>,
+}
+
+struct Append {
+    chunks: Vec<Bytes>,
+    number: u64,
+    syncs: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -63,6 +74,7 @@ impl Shared {
         Shared {
             state: Mutex::new(state),
             queue: Mutex::default(),
+            appends: Intake::default(),
             changed: Condvar::new(),
             commit,
             recorder: OnceLock::new(),
@@ -83,8 +95,26 @@ impl Shared {
         }
     }
 
-    pub fn enqueue(&self, task: Task) {
+    /// Locks the queue, and moves the new appends into it.
+    fn queue(&self) -> MutexGuard<'_, Queue> {
         let mut queue = lock(&self.queue);
+        for Append { mut chunks, number, syncs } in self.appends.take() {
+            queue.bytes += chunks.iter().map(Bytes::len).sum::<usize>();
+            match queue.tasks.back_mut() {
+                Some(Task::Append(earlier, last)) => {
+                    earlier.append(&mut chunks);
+                    *last = number;
+                }
+                _ => queue.tasks.push_back(Task::Append(chunks, number)),
+            }
+            queue.tasks.extend(syncs.then_some(Task::Sync(super::UNANSWERED)));
+            self.update_backpressure(&mut queue);
+        }
+        queue
+    }
+
+    pub fn enqueue(&self, task: Task) {
+        let mut queue = self.queue();
         queue.tasks.push_back(task);
         self.wake_thread(queue);
     }
@@ -94,11 +124,11 @@ impl Shared {
     }
 
     pub fn queued_bytes(&self) -> usize {
-        lock(&self.queue).bytes
+        self.queue().bytes
     }
 
     pub fn is_behind(&self) -> bool {
-        lock(&self.queue).is_behind
+        self.queue().is_behind
     }
 
     fn wake_thread(&self, mut queue: MutexGuard<'_, Queue>) {
@@ -122,7 +152,7 @@ impl Shared {
         let (mut has_timer, mut tasks) = (false, VecDeque::new());
         loop {
             let is_mine = |queue: &Queue| queue.driver == Driver::Thread;
-            let mut queue = wait_until(&self.changed, lock(&self.queue), has_timer.then_some(TICK), is_mine);
+            let mut queue = wait_until(&self.changed, self.queue(), has_timer.then_some(TICK), is_mine);
             if queue.driver == Driver::DataCore {
                 queue.is_timer_due = true;
                 continue;
@@ -150,7 +180,7 @@ impl Shared {
     fn end_round(&self, mut state: MutexGuard<'_, Thread>, began: Instant, needs_thread: bool) {
         let (written, buffered, now) = (state.report(), state.sizes().waiting as usize, Instant::now());
         drop(state);
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue();
         (queue.buffered, queue.is_contended) = (buffered, !queue.tasks.is_empty());
         if now - began > SLOW {
             queue.slow_until = Some(now + SLOW_BACKOFF);
@@ -172,23 +202,13 @@ impl Shared {
 
 impl DiskSink for Shared {
     fn push(&self, chunks: &mut Vec<Bytes>, number: u64, syncs: bool) {
-        let mut queue = lock(&self.queue);
-        queue.bytes += chunks.iter().map(Bytes::len).sum::<usize>();
-        match queue.tasks.back_mut() {
-            Some(Task::Append(earlier, last)) => {
-                earlier.append(chunks);
-                *last = number;
-            }
-            _ => queue.tasks.push_back(Task::Append(std::mem::take(chunks), number)),
-        }
-        queue.tasks.extend(syncs.then_some(Task::Sync(super::UNANSWERED)));
-        self.update_backpressure(&mut queue);
+        self.appends.push(Append { chunks: std::mem::take(chunks), number, syncs });
     }
 }
 
 impl Sink for Shared {
     fn drive(&self, effort: Effort) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue();
         if queue.driver != Driver::None || queue.tasks.is_empty() {
             return;
         }
