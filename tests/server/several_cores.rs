@@ -5,6 +5,7 @@ mod atomic_scripts;
 mod complete_scans;
 mod confined_scripts;
 mod effect_order;
+mod lock_advice;
 mod multi_key;
 mod one_interpreter;
 mod one_server;

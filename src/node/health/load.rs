@@ -6,6 +6,11 @@ use super::{Finding, cli, list};
 use std::collections::HashMap;
 
 /// The names of the rules that need two reports.
+#[doc(hidden)]
+pub const ALL_RULES: &[&str] = &["core-load", "core-ports", "store-locks"];
+
+/// Those of release 0.3.
+#[deprecated = "lacks newer rules"]
 pub const RULES: [&str; 2] = ["core-load", "core-ports"];
 
 /// The shortest interval that is assessed, in microseconds.
@@ -18,6 +23,9 @@ const BUSY: f64 = 0.5;
 const BUSY_COMMANDS: f64 = 10_000.0;
 /// The hops per command at which core ports are suggested. Random keys give 0.5 on two cores, and 0.67 on three.
 const MANY_HOPS: f64 = 0.6;
+/// Locks limit a node if its stores are locked for this fraction of the time, by `MANY_LOCKS` per second.
+const LOCKED: f64 = 0.25;
+const MANY_LOCKS: f64 = 1000.0;
 
 /// Returns whether a second report of `node` is worth waiting for: it serves commands, and has used some CPU time.
 pub fn may_be_busy(node: &Node) -> bool {
@@ -33,7 +41,7 @@ pub fn assess(before: &[Node], after: &[Node]) -> Vec<Finding> {
     let before: HashMap<_, _> = before.iter().filter_map(|node| Some((&node.address, node.report()?))).collect();
     let assess_node = |node: &Node| {
         let interval = Interval::new(&before.get(&node.address)?.info, &node.report()?.info)?;
-        Some(overloaded(node, &interval).into_iter().chain(hops(node, &interval)))
+        Some(overloaded(node, &interval).into_iter().chain(hops(node, &interval)).chain(locks(node, &interval)))
     };
     after.iter().filter_map(assess_node).flatten().collect()
 }
@@ -111,6 +119,37 @@ fn hops(node: &Node, interval: &Interval) -> Option<Finding> {
     })
 }
 
+fn locks(node: &Node, interval: &Interval) -> Option<Finding> {
+    let locked = interval.rate("shard_lock_usec") / 1e6 / interval.usage.len() as f64;
+    if locked < LOCKED || interval.rate("shard_locks") < MANY_LOCKS {
+        return None;
+    }
+    let earlier = |name: &str| interval.before.series("locker").find(|old| old.text("name") == name);
+    let growth =
+        |new: &Fields| new.number("stores") - earlier(new.text("name")).map_or(0.0, |old| old.number("stores"));
+    let culprit = interval.after.series("locker").max_by(|one, other| growth(one).total_cmp(&growth(other)))?;
+    let (cause, fix) = match (culprit.text("name"), culprit.text("name").split_once('/')) {
+        (_, Some((kind, name))) => (
+            format!("the {kind} {name}"),
+            "pass all its keys in KEYS, and give them one hash tag; in a cluster, set cluster-confine-scripts yes",
+        ),
+        ("exec", _) => ("transactions".into(), "give the keys of a transaction one hash tag, as in {user1}:cart"),
+        ("wakeup", _) => (
+            "writes that wake blocked clients".into(),
+            "give the keys of each blocking command one hash tag, as in {jobs}:high and {jobs}:low",
+        ),
+        ("replication", _) => {
+            ("replicated commands".into(), "give the keys of each command on its primary one hash tag")
+        }
+        (command, _) => {
+            (command.to_uppercase(), "give its keys one hash tag, as in {user1}:cart, or call it less often")
+        }
+    };
+    let percent = 100.0 * locked.min(1.0);
+    let problem = format!("the stores of {node} are locked {percent:.0}% of the time, mostly by {cause}");
+    Some(Finding::new(Advice, "store-locks", &[node], problem, fix.to_owned()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::report::{Contact, Report};
@@ -165,6 +204,21 @@ mod tests {
         {
             assert_eq!(advice(&[60; 4], &format!("{load} {extra}")), "", "{extra}");
         }
+    }
+
+    #[test]
+    fn the_work_that_has_locked_most_since_the_last_report_is_named() {
+        let before = [node(10, &[30; 4], "locker0:name=rename,stores=90000")];
+        let advice = |locks: &str, name: &str| {
+            let extra = format!("{locks} locker0:name=rename,stores=90100 locker1:name={name},stores=5000");
+            assess(&before, &[node(11, &[30; 4], &extra)]).iter().map(Finding::to_string).collect::<String>()
+        };
+        let busy = "shard_locks:5000 shard_lock_usec:2000000";
+        let expected = "advice [store-locks]: the stores of h:1 are locked 50% of the time, mostly by the script ab12";
+        assert_eq!(advice(busy, "script/ab12"), expected);
+        assert!(advice(busy, "bitop").ends_with("by BITOP"));
+        assert_eq!(advice("shard_locks:5000 shard_lock_usec:900000", "bitop"), "");
+        assert_eq!(advice("shard_locks:4 shard_lock_usec:2000000", "bitop"), "");
     }
 
     #[test]

@@ -45,6 +45,7 @@ pub const ALL_RULES: &[&str] = &[
     "versions",
     "core-load",
     "core-ports",
+    "store-locks",
 ];
 
 /// The rules of release 0.3.

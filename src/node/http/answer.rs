@@ -1,6 +1,6 @@
 //! Routes HTTP requests and builds the responses.
 
-use super::findings;
+use super::findings::{self, EarlierReports};
 use super::host::Host;
 use super::metrics;
 use super::refusal::Refusal;
@@ -55,6 +55,7 @@ pub(super) fn response(page: Result<Page, Refusal>, head_only: bool) -> Vec<u8> 
 pub(super) fn page(
     request: &Request,
     connector: &Connector,
+    earlier: &EarlierReports,
     peer: SocketAddr,
     local_addr: SocketAddr,
 ) -> Result<Page, Refusal> {
@@ -74,7 +75,7 @@ pub(super) fn page(
             Ok(snapshot) if request.path == "/history" => {
                 return Ok(("application/json", super::history::document(&snapshot.recorder, &request.query)?));
             }
-            Ok(snapshot) => return Ok(render_metrics(snapshot, &request.path, local_addr)),
+            Ok(snapshot) => return Ok(render_metrics(snapshot, &request.path, local_addr, earlier)),
             Err(RecvTimeoutError::Timeout) => return Err(unavailable(io::ErrorKind::TimedOut.into())),
             // Access was denied. Retry over a client connection, which returns the reason and records the denial in ACL LOG.
             Err(RecvTimeoutError::Disconnected) => {}
@@ -110,13 +111,15 @@ pub(super) fn page(
 }
 
 /// Renders the collected metrics in the format of the route `path`.
-fn render_metrics(snapshot: Metrics, path: &str, local_addr: SocketAddr) -> Page {
+fn render_metrics(snapshot: Metrics, path: &str, local_addr: SocketAddr, earlier: &EarlierReports) -> Page {
     let report = StatsReport::merged(snapshot.answers.into_values().collect());
     let info = info::text(&info::Sections::parse(&[b"everything"]), &report);
     let cluster = String::from_utf8_lossy(&snapshot.cluster);
     match path {
         "/info" => (PLAIN, info),
-        "/findings" => ("application/json", findings::document(&info, &cluster, &snapshot.topology, local_addr.ip())),
+        "/findings" => {
+            ("application/json", findings::document(&info, &cluster, &snapshot.topology, local_addr.ip(), earlier))
+        }
         _ => {
             let text = metrics::page(&info, &cluster, snapshot.with_slow_log.then_some(&report));
             ("text/plain; version=0.0.4; charset=utf-8", text)

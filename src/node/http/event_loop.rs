@@ -3,6 +3,7 @@
 //! Workers receive complete requests and return complete responses, so an idle or slow peer never occupies a worker. At the
 //! connection limit, the oldest connection that is waiting for its peer is closed to admit a new one.
 
+use super::findings::EarlierReports;
 use super::refusal::Refusal;
 use super::request::{self, Request};
 use super::{Connector, TIMEOUT, answer};
@@ -72,14 +73,14 @@ pub(super) fn start(listeners: &[TcpListener], connector: Connector) -> io::Resu
     let (waker, wake) = wake::waker()?;
     let (jobs, queue) = sync_channel::<Job>(MAX_CONNECTIONS);
     let (done, responses) = sync_channel(MAX_CONNECTIONS);
-    let shared = Arc::new((Mutex::new(queue), connector, waker, done));
+    let shared = Arc::new((Mutex::new(queue), connector, waker, done, EarlierReports::default()));
     for _ in 0..WORKERS {
         let shared = Arc::clone(&shared);
         unpinned::spawn_light("http", move || {
-            let (queue, connector, waker, done) = &*shared;
+            let (queue, connector, waker, done, earlier) = &*shared;
             let next = || queue.lock().ok()?.recv().ok();
             while let Some(job) = next() {
-                let _ = done.send((job.id, job.run(connector)));
+                let _ = done.send((job.id, job.run(connector, earlier)));
                 waker.ring();
             }
         })?;
@@ -91,9 +92,9 @@ pub(super) fn start(listeners: &[TcpListener], connector: Connector) -> io::Resu
 }
 
 impl Job {
-    fn run(&self, connector: &Connector) -> Vec<u8> {
+    fn run(&self, connector: &Connector, earlier: &EarlierReports) -> Vec<u8> {
         let page = if Instant::now() < self.deadline {
-            answer::page(&self.request, connector, self.peer, self.local)
+            answer::page(&self.request, connector, earlier, self.peer, self.local)
         } else {
             Err(answer::unavailable(ErrorKind::TimedOut.into()))
         };

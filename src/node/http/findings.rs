@@ -4,13 +4,44 @@
 
 use super::Topology;
 use crate::health::report::{Contact, Node, Report};
-use crate::health::{assess, to_json};
+use crate::health::{Finding, assess, load, to_json};
+use coreslot_base::lock::lock;
 use coreslot_resp::frame::{content, elements};
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+/// Advice on load compares with an earlier report of about this age, and with none older than `MAX_AGE`.
+const INTERVAL: Duration = Duration::from_secs(2);
+const MAX_AGE: Duration = Duration::from_secs(60);
+
+/// Up to two earlier reports of this node, oldest first. All requests share them, so several viewers get the same advice.
+#[derive(Default)]
+pub(super) struct EarlierReports(Mutex<Vec<(Instant, Node)>>);
+
+impl EarlierReports {
+    fn advise(&self, node: &Node) -> Vec<Finding> {
+        let mut reports = lock(&self.0);
+        reports.retain(|(taken, _)| taken.elapsed() < MAX_AGE);
+        if reports.last().is_none_or(|(taken, _)| taken.elapsed() >= INTERVAL) {
+            let outdated = reports.len().saturating_sub(1);
+            reports.drain(..outdated);
+            reports.push((Instant::now(), node.clone()));
+        }
+        let before = Node { address: node.address.clone(), ..reports[0].1.clone() };
+        load::assess(&[before], std::slice::from_ref(node))
+    }
+}
 
 /// Builds the JSON document. On a cluster node, an empty `cluster_info` or `topology` reply means that the user lacks permission.
-pub(super) fn document(info: &str, cluster_info: &str, topology: &Topology, ip: IpAddr) -> String {
+pub(super) fn document(
+    info: &str,
+    cluster_info: &str,
+    topology: &Topology,
+    ip: IpAddr,
+    earlier: &EarlierReports,
+) -> String {
     let view = String::from_utf8_lossy(&topology.nodes);
     let mut report = Report::default();
     report.add_info(info);
@@ -30,7 +61,9 @@ pub(super) fn document(info: &str, cluster_info: &str, topology: &Topology, ip: 
         Some(myself) => myself.contact = contact,
         None => nodes.push(Node { address, contact, ..Node::default() }),
     }
-    format!("{}\n", to_json(&nodes, &assess(&nodes)))
+    let mut findings = assess(&nodes);
+    findings.extend(nodes.iter().filter(|node| node.report().is_some()).flat_map(|myself| earlier.advise(myself)));
+    format!("{}\n", to_json(&nodes, &findings))
 }
 
 /// Returns the zone of each node ID in a reply to CLUSTER SLOTS.

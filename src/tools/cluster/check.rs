@@ -42,7 +42,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             let ignored = Vec::from_iter(options.get_many::<String>("ignore").into_iter().flatten());
             let applies = |rule: &str| !ignored.iter().any(|ignored| *ignored == rule);
             let mut findings = health::assess(&nodes);
-            if load::RULES.into_iter().any(applies) {
+            if load::ALL_RULES.iter().copied().any(applies) {
                 findings.extend(measure_load(&mut surveyor, &nodes));
             }
             findings.retain(|finding| applies(finding.rule));

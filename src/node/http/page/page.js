@@ -12,7 +12,7 @@ const SHOWN_EVENTS = 15;
 /** @typedef {Map<string, string>} Fields */
 /** @typedef {{id: string, address: string, flags: string[], primary: string, linked: boolean, slots: number[][], moves: string[]}} Peer */
 /** @typedef {{severity: string, problem: string, fix: string}} Finding */
-/** @typedef {{status: string, findings: Finding[], not_checked: string[], nodes: {id: string | null, zone: string | null}[]}} Health */
+/** @typedef {{status: string, findings: Finding[], advice: Finding[], not_checked: string[], nodes: {id: string | null, zone: string | null}[]}} Health */
 /** @typedef {{text: string, kind?: string, color?: string, share?: number, link?: string}} Cell */
 /** @typedef {{time_ms: number, duration_ms: number, cause: string, detail: string, advice: string}} Stall */
 /** @typedef {{start_ms: number, end_ms: number, step_ms: number, series: Record<string, number[]>, stall_count: number, stalls: Stall[]}} Recording */
@@ -394,7 +394,7 @@ async function show() {
       showHistory(),
     ]);
     showSummary(info, nodes, health);
-    showFindings(health.findings);
+    showFindings([...health.findings, ...health.advice]);
     showFigures(info);
     showCores(info, at);
     showCluster(nodes, health);
