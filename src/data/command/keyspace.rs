@@ -160,12 +160,19 @@ pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
 /// Runs one SCAN step on this store, from `cursor` up to but excluding the slot `end`. Returns the next cursor and the keys.
 ///
 /// The next cursor is 0 once these slots are exhausted. Expired keys are deleted when visited, as in any other lookup.
-pub fn scan(
+pub fn scan(store: &mut Store, db: Db, stretch: (u64, usize), options: &ScanOptions<'_>, now: u64) -> (u64, KeyBatch) {
+    scan_counting(store, db, stretch, options, now, &mut 0)
+}
+
+/// Like [`scan`], and adds the number of keys examined to `seen`.
+#[doc(hidden)]
+pub fn scan_counting(
     store: &mut Store,
     db: Db,
     (cursor, end): (u64, usize),
     options: &ScanOptions<'_>,
     now: u64,
+    seen: &mut usize,
 ) -> (u64, KeyBatch) {
     let (mut batch, mut expired) = (KeyBatch::default(), Vec::new());
     let (cursor, end) = match options.pattern.and_then(slot_of_pattern) {
@@ -175,6 +182,7 @@ pub fn scan(
     };
     let stretch = Stretch { cursor, end, count: options.count };
     let cursor = store.scan(db, stretch, now, &mut expired, |key, handle| {
+        *seen += 1;
         if options.accepts(key, || store.kind(handle).name()) {
             batch.push(key);
         }

@@ -78,3 +78,37 @@ fn a_new_connection_with_old_routes_finds_every_key_after_a_layout_change() {
     let load = ["FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('one', function() return 1 end)"];
     clients.iter_mut().for_each(|client| assert_eq!(client.call(&load), "$3\r\nlib\r\n"));
 }
+
+#[test]
+fn each_key_is_found_once_and_a_small_database_takes_one_call() {
+    let node = Node::start(&["--data-cores 4"]);
+    let mut clients = [(); 4].map(|()| node.connect());
+    for (even, tagged) in [(80, 0), (0, 80), (5000, 0), (300, 5000), (5000, 5000)] {
+        let names =
+            (0..even).map(|number| format!("k{number}")).chain((0..tagged).map(|number| format!("{{t}}{number}")));
+        let mut expected = Vec::from_iter(names);
+        expected.sort();
+        clients[0].run("FLUSHALL");
+        clients[0].run(&format!("MSET {} 1", expected.join(" 1 ")));
+        for client in &mut clients {
+            for options in ["COUNT 100", "COUNT 7", "MATCH * COUNT 1000"] {
+                let mut found = Vec::new();
+                let mut calls = 0;
+                let mut cursor = "0".to_owned();
+                while calls == 0 || cursor != "0" {
+                    let mut words = client.run(&format!("SCAN {cursor} {options}")).strings();
+                    cursor = words.remove(0);
+                    found.extend(words);
+                    calls += 1;
+                }
+                found.sort();
+                assert!(found == expected, "{even} and {tagged} keys, {options}");
+                let count: usize = options.rsplit(' ').next().unwrap().parse().unwrap();
+                assert!(
+                    calls <= 1 + 4 * (expected.len() / count),
+                    "{calls} calls for {even} and {tagged} keys, {options}"
+                );
+            }
+        }
+    }
+}

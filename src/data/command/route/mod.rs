@@ -81,6 +81,7 @@ pub struct Routes {
     reads_when_down: bool,
     channels_when_down: bool,
     hidden: OnceCell<Option<Arc<SlotSet>>>,
+    with_data: OnceCell<usize>,
 }
 
 impl Routes {
@@ -93,6 +94,7 @@ impl Routes {
             reads_when_down: false,
             channels_when_down: false,
             hidden: OnceCell::new(),
+            with_data: OnceCell::new(),
         };
         routes.refresh(settings, topology);
         routes
@@ -101,6 +103,7 @@ impl Routes {
     /// Rebuilds the table from new snapshots.
     pub fn refresh(&mut self, settings: &Settings, topology: &Topology) {
         self.hidden.take();
+        self.with_data.take();
         self.cluster = settings.cluster_enabled;
         self.reads_when_down = settings.cluster_allow_reads_when_down;
         self.channels_when_down = settings.cluster_allow_pubsubshard_when_down;
@@ -113,6 +116,13 @@ impl Routes {
         for (slot, _) in topology.migrating.iter().filter(|_| self.cluster) {
             self.serving[slot.index()] = ELSEWHERE;
         }
+    }
+
+    /// Returns the number of slots whose keys this node has, as their primary or as a replica.
+    #[doc(hidden)]
+    pub fn slots_with_data(&self, topology: &Topology) -> usize {
+        let has = |slot: &Slot| topology.is_mine(*slot) || topology.is_my_primarys(*slot);
+        if self.cluster { *self.with_data.get_or_init(|| Slot::all().filter(has).count()) } else { SLOTS }
     }
 
     /// Replaces the mapping of slots to cores.

@@ -1,25 +1,27 @@
 //! SCAN across cores, in slot order so that cursors stay valid when slots are reassigned between cores.
 //!
-//! The owner of the cursor's slot is queried first, which suffices for a dense keyspace. If the scan continues past that core's
-//! contiguous slot range, all cores are queried in parallel, and each returns its own cursor. The scan resumes at the cursor with
-//! the lowest slot, so keys from later slots are dropped from the results.
+//! The first [step](step) queries the owners of the next few slots, which suffices for a dense keyspace. If the scan must continue,
+//! all cores are queried in parallel, and each returns its own cursor. The scan resumes at the cursor with the lowest slot, so keys
+//! from later slots are dropped from the results.
 //!
 //! The first query also fetches the pages of the SCAN commands that directly follow in the client's pipeline. **Invariant:** such a
 //! page goes only to the command for which it was fetched. That command had arrived, and no write of its client precedes it.
+
+mod step;
 
 use crate::Plane;
 use crate::message::ThreadId;
 use crate::request::{Done, Flow, Request};
 use crate::shard::Shard;
 use crate::subscribers::cores_in;
-use coreslot_base::ids::{ClientRef, ClientSlot, CoreId, Db};
+use coreslot_base::ids::{ClientRef, ClientSlot, Db};
 use coreslot_base::limits::SLOTS;
 use coreslot_command::keyspace::{self, KeyBatch, ScanOptions};
-use coreslot_resp::Error;
 use coreslot_slot::Slot;
 use coreslot_storage::store::{Store, cursor_at, slot_of_cursor};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use step::{Outcome, Step};
 
 /// The highest sum of the COUNT options of the commands whose pages are fetched ahead.
 const MAX_KEYS_AHEAD: usize = 8192;
@@ -50,18 +52,13 @@ impl ScanPart {
 
     /// Returns a closure that scans one shard. The closure returns the next cursor and the keys found.
     pub fn task(self) -> impl Fn(Shard<'_>) -> (u64, KeyBatch) {
-        move |shard| shard.visible(|store, now| self.run(store, now))
+        move |shard| shard.visible(|store, now| self.run(store, now, &mut 0))
     }
 
-    fn run(&self, store: &mut Store, now: u64) -> Page {
+    fn run(&self, store: &mut Store, now: u64, seen: &mut usize) -> Page {
         let (pattern, type_filter) = (self.pattern.as_deref(), self.type_filter.as_deref());
         let options = ScanOptions { pattern, count: self.count, type_filter };
-        keyspace::scan(store, self.db, (self.cursor, self.end), &options, now)
-    }
-
-    /// Returns whether the command needs further cores after this part has found `page`.
-    fn continues_after(&self, page: &Page) -> bool {
-        page.0 == 0 && self.end < SLOTS
+        keyspace::scan_counting(store, self.db, (self.cursor, self.end), &options, now, seen)
     }
 }
 
@@ -72,7 +69,7 @@ type Page = (u64, KeyBatch);
 #[derive(Default)]
 pub(crate) struct ScanRun {
     /// While a command is dispatched: the first steps of those that follow it, or else its page.
-    following: Vec<(CoreId, ScanPart)>,
+    following: Vec<Step>,
     current: Option<Page>,
     /// While a client resumes: the pages of its next commands.
     fetched: Option<(ClientRef, VecDeque<Page>)>,
@@ -101,11 +98,11 @@ impl Plane {
         if self.input.scans.current.is_none()
             && !later.is_empty()
             && !self.clients[at].session.ends.is_proxied
-            && first_step(self, at, request).is_ok_and(|(core, _)| core != self.core())
+            && Step::new(self, at, request).is_ok_and(|step| step.cores != 1 << self.core().0)
         {
             let mut room = MAX_KEYS_AHEAD;
-            let steps = later.iter().map_while(|next| first_step(self, at, Some(next).filter(|it| it.is_scan())?).ok());
-            let fits = |(_, part): &(CoreId, ScanPart)| room.checked_sub(part.count).map(|rest| room = rest).is_some();
+            let steps = later.iter().map_while(|next| Step::new(self, at, Some(next).filter(|it| it.is_scan())?).ok());
+            let fits = |step: &Step| room.checked_sub(step.part.count).map(|rest| room = rest).is_some();
             self.input.scans.following = steps.take_while(fits).collect();
         }
         let flow = self.dispatch_checked(at, request);
@@ -115,67 +112,29 @@ impl Plane {
     }
 }
 
-/// Returns the core at which a SCAN starts, and its part.
-fn first_step(plane: &Plane, at: ClientSlot, request: &Request<'_>) -> Result<(CoreId, ScanPart), Error> {
-    let cursor = keyspace::parse_cursor(request.args[1])?;
-    let options = ScanOptions::parse(&request.args[2..])?;
-    let slot = Slot::new(slot_of_cursor(cursor) as u16).ok_or(Error::Syntax)?;
-    let (db, owners) = (plane.clients[at].session.db, plane.routes.owners());
-    let (core, end) = match plane.options.cores == 1 || plane.is_shard_for(at) {
-        true => (plane.core(), SLOTS),
-        false => (owners.of(slot), owners.end_of_run(slot)),
-    };
-    Ok((core, ScanPart { end, ..ScanPart::new(db, cursor, &options) }))
-}
-
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) fn scan(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if let Some((next, found)) = plane.input.scans.current.take() {
         return write(plane, at, next, &found);
     }
-    let first = first_step(plane, at, request)?;
-    let steps: Arc<[_]> = std::iter::once(first).chain(plane.input.scans.following.drain(..)).collect();
-    let cores = Vec::from_iter(cores_in(steps.iter().fold(0, |bits, (core, _)| bits | 1 << core.0)));
+    let first = Step::new(plane, at, request)?;
+    let steps: Arc<[Step]> = std::iter::once(first).chain(plane.input.scans.following.drain(..)).collect();
+    let cores = steps.iter().fold(0, |bits, step| bits | step.cores);
     let asked = steps.clone();
-    let task = move |shard: Shard<'_>| scan_steps(shard, &asked);
-    plane.on_shards(at, cores.clone().into_iter().map(ThreadId::from), task, move |plane, mut answers| {
-        let mut pages = steps.iter().map_while(|(core, part)| {
-            let page = answers.get_mut(cores.binary_search(core).ok()?)?.pop_front()?;
-            Some((part, page))
-        });
-        let Some((part, page)) = pages.next() else { return Ok(Flow::Done) };
-        if part.continues_after(&page) {
-            let count = part.count.saturating_sub(page.1.len());
-            return scan_all(
-                plane,
-                at,
-                ScanPart { cursor: cursor_at(part.end), count, end: SLOTS, ..part.clone() },
-                page.1,
-            );
-        }
-        let complete = pages.map_while(|(part, page)| (!part.continues_after(&page)).then_some(page));
+    let task = move |shard: Shard<'_>| step::run_all(shard, &asked);
+    plane.on_shards(at, cores_in(cores).map(ThreadId::from), task, move |plane, mut answers| {
+        let mut outcomes = steps.iter().map_while(|step| step.gather(&mut answers));
+        let (next, found) = match outcomes.next() {
+            Some(Outcome::Complete(page)) => page,
+            Some(Outcome::Short(left, found)) => return scan_all(plane, at, left, found),
+            None => return Ok(Flow::Done),
+        };
+        let complete = outcomes.map_while(|it| if let Outcome::Complete(page) = it { Some(page) } else { None });
         let fetched = VecDeque::from_iter(complete);
         if !fetched.is_empty() {
             plane.input.scans.fetched = Some((plane.clients[at].reference, fetched));
         }
-        write(plane, at, page.0, &page.1)
-    })
-}
-
-/// Runs a shard's steps, up to the first that must continue on other cores.
-fn scan_steps(shard: Shard<'_>, steps: &[(CoreId, ScanPart)]) -> VecDeque<Page> {
-    let own = shard.core;
-    shard.visible(|store, now| {
-        let mut pages = VecDeque::new();
-        for (_, part) in steps.iter().filter(|(core, _)| *core == own) {
-            let page = part.run(store, now);
-            let is_last = part.continues_after(&page);
-            pages.push_back(page);
-            if is_last {
-                break;
-            }
-        }
-        pages
+        write(plane, at, next, &found)
     })
 }
 
