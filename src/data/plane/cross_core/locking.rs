@@ -52,11 +52,7 @@ impl Plane {
         if !self.clients[at].queue.is_empty() {
             return Flow::Retry(StallReason::Drain);
         }
-        let (client, args) = (self.clients[at].reference, owned(request.args));
-        match matches!(request.admitted().run, Run::Script) {
-            true => self.lock_shards(cores, Purpose::Script(client, args), request.bump),
-            false => self.lock_in_group(at, cores, Some(args), request.bump),
-        }
+        self.lock_in_group(at, cores, Some(owned(request.args)), request.bump)
     }
 
     /// Executes a client's transaction on the shards of `cores`. The transaction may share a lock request with other clients (see
@@ -223,7 +219,7 @@ impl Plane {
         self.blame(&purpose, cores.len(), bump);
         debug_assert!(cores.iter().all(|core| self.stores.at(*core).is_some()), "all locked stores are here");
         self.cross_core.wakeups.begin_command(&mut self.stores);
-        let shards = || LockedShards { cores: cores.clone(), pass: Some(pass) };
+        let shards = || LockedShards { cores: cores.clone(), pass: Some(pass.clone()) };
         let is_gone = purpose.client().is_some_and(|client| self.clients.get(client).is_none());
         let (mut flow, mut keeps_locks) = (Flow::Done, false);
         match purpose {
@@ -236,7 +232,7 @@ impl Plane {
                 return flow;
             }
             Purpose::Group(group) => {
-                self.run_group(group, &cores, bump);
+                self.run_group(group, &cores, pass, bump);
                 return flow;
             }
             Purpose::Transaction(client) if self.transacting(client.index) => {

@@ -9,7 +9,7 @@ use coreslot_base::ids::{ClientRef, QueryId};
 /// A client that shares a lock request.
 pub(crate) struct GroupMember {
     pub client: ClientRef,
-    /// The command to run, or `None` to run the client's transaction. A group member never runs a script.
+    /// The command to run, or `None` to run the client's transaction. That transaction has no script.
     pub command: Option<Vec<Vec<u8>>>,
     /// The bytes of further input that the client had sent before the locks were requested.
     pub pipelined: usize,
@@ -19,7 +19,7 @@ pub(crate) struct GroupMember {
 pub(crate) enum Purpose {
     /// Clients that share one request, to reduce cross-core wakeups.
     Group(Vec<GroupMember>),
-    /// A client's script.
+    /// A client's script that restarts.
     Script(ClientRef, Vec<Vec<u8>>),
     /// A client's transaction.
     Transaction(ClientRef),

@@ -8,22 +8,25 @@
 use crate::Plane;
 use crate::client::Client;
 use crate::client::table::Clients;
-use crate::request::{Command, Flow, Request, Run};
+use crate::request::{Flow, Request, Run};
 use crate::scripts::job::LockedShards;
+use crate::scripts::late_lock::slots_of;
 use crate::shard_lock::{GroupMember, Purpose};
 use crate::subscribers::bits_of;
 use crate::wakeups::cores_to_wake;
 use bumpalo::Bump;
+use coreslot_base::gate::Pass;
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
 use coreslot_base::simulation::Threshold;
 use coreslot_command::spec::flag;
 use coreslot_resp::parse::{Args, Limits, ParseState, Parsed, parse};
+use coreslot_slot::Slot;
 
 /// The maximum number of clients that share one lock request. All of them are served in one turn.
 const MAX_GROUP: usize = 64;
 
-/// How long a group keeps its locks for further commands of its members' pipelines.
-const PIPELINE_BUDGET_NS: u64 = 200_000;
+/// How long a group keeps its locks for further scripts, and for further commands of its members' pipelines.
+const BUDGET_NS: u64 = 200_000;
 /// The most input of one member that is examined for such commands.
 const PIPELINE_BYTES: usize = 16 * 1024;
 
@@ -64,37 +67,68 @@ impl Plane {
         Flow::Wait
     }
 
-    pub(super) fn run_group(&mut self, group: Vec<GroupMember>, cores: &[CoreId], bump: &Bump) {
+    /// Serves the members in order. A script that suspends takes over the locks, and the later members request them again.
+    pub(super) fn run_group(&mut self, group: Vec<GroupMember>, cores: &[CoreId], pass: Pass, bump: &Bump) {
         let mut served = Vec::with_capacity(group.len());
+        let mut group = group.into_iter().peekable();
+        let shards = LockedShards { cores: cores.to_vec(), pass: Some(pass.clone()) };
+        let mut is_suspended = false;
         self.cross_core.quiesce.set_running_group(true);
         self.read_clocks();
-        let deadline_ns = self.now.mono_ns + PIPELINE_BUDGET_NS;
-        for GroupMember { client, command, pipelined } in group {
+        let deadline_ns = self.now.mono_ns + BUDGET_NS;
+        while !is_suspended
+            && let Some(GroupMember { client, command, pipelined }) =
+                group.next_if(|next| served.is_empty() || !self.is_late_script(next, deadline_ns))
+        {
             if self.clients.get(client).is_none() {
                 continue;
             }
             self.serve_held(cores, bump);
             self.cross_core.wakeups.begin_command(&mut self.stores);
-            let shards = || LockedShards { cores: cores.to_vec(), pass: None };
-            let flow = match command {
-                Some(args) => self.execute_with_stores(client.index, &args, shards(), bump),
+            let mut flow = match command {
+                Some(args) => self.execute_with_stores(client.index, &args, shards.clone(), bump),
                 None => self.begin_transaction(client.index, cores, false, bump),
             };
             if flow == Flow::Done && pipelined > 0 {
-                self.run_pipeline(client, pipelined, cores, deadline_ns, bump);
+                flow = self.run_pipeline(client, pipelined, &shards, deadline_ns, bump);
             }
+            is_suspended = flow == Flow::Wait;
             served.push((client, flow));
         }
         self.cross_core.quiesce.set_running_group(false);
-        self.unlock_shards(cores);
-        self.apply_deferred_changes();
-        self.serve_ready(bump);
+        debug_assert!(!is_suspended || self.scripts.job.is_some(), "only a script continues in a later turn");
+        if group.peek().is_some() {
+            let id = self.cross_core.requests.start(cores.to_vec(), (Purpose::Group(group.collect()), pass));
+            self.cross_core.requests.send_later(id, true);
+        }
+        if !is_suspended {
+            self.now.unix_ms = self.stats.unix_time_at((self.options.clock)(), self.now);
+            self.unlock_shards(cores);
+            self.apply_deferred_changes();
+            self.serve_ready(bump);
+        }
         served.into_iter().for_each(|(client, flow)| self.resume_after_locks(client, flow, bump));
     }
 
-    /// Executes the commands in the first `bytes` of a member's input, until one needs the general path.
-    fn run_pipeline(&mut self, client: ClientRef, bytes: usize, cores: &[CoreId], deadline_ns: u64, bump: &Bump) {
-        let Some(input) = self.clients.get_mut(client).map(|client| std::mem::take(&mut client.input)) else { return };
+    /// Returns whether a member is a script for which the group has no time left. Each may take a whole time slice.
+    fn is_late_script(&self, member: &GroupMember, deadline_ns: u64) -> bool {
+        let command = member.command.as_ref().and_then(|args| self.registry.find(&[args.first()?]));
+        command.is_some_and(|it| matches!(it.run, Run::Script)) && (self.options.clock)() >= deadline_ns
+    }
+
+    /// Executes the commands in the first `bytes` of a member's input, until one needs the general path. Returns [`Flow::Wait`] if
+    /// the last is a suspended script.
+    fn run_pipeline(
+        &mut self,
+        client: ClientRef,
+        bytes: usize,
+        shards: &LockedShards,
+        deadline_ns: u64,
+        bump: &Bump,
+    ) -> Flow {
+        let mut flow = Flow::Done;
+        let Some(input) = self.clients.get_mut(client).map(|it| std::mem::take(&mut it.input)) else { return flow };
+        let cores = &shards.cores;
         let limits = Limits::new(self.settings.proto_max_bulk_len, true);
         let mut rest = &input[..bytes.min(input.len())];
         let mut spans = Args::new();
@@ -112,17 +146,21 @@ impl Plane {
             self.clients[client.index].session.activity.last = request.command.map(|command| command.spec);
             self.stats.log_large_requests(self.clients.at(client.index), std::slice::from_ref(&request), self.now);
             self.cross_core.wakeups.begin_command(&mut self.stores);
-            let flow = self.execute_locked(client.index, request, LockedShards { cores: cores.to_vec(), pass: None });
+            flow = self.execute_locked(client.index, request, shards.clone());
+            used += consumed;
+            if flow == Flow::Wait {
+                break;
+            }
             debug_assert_eq!(flow, Flow::Done, "a command that may block does not fit");
             self.serve_held(cores, bump);
             rest = &rest[consumed..];
-            used += consumed;
             spans.clear();
         }
         if let Some(client) = self.clients.get_mut(client) {
             client.input = input;
             client.input.drain(..used);
         }
+        flow
     }
 
     /// Returns whether a client's next command would skip the admission checks, and its reply has room.
@@ -138,11 +176,29 @@ impl Plane {
 
     /// Returns whether a command can complete with the shards in the bit set `held`.
     fn fits_locks(&mut self, at: ClientSlot, request: &Request<'_>, held: u128) -> bool {
-        let is_keyed = |it: &&Command| matches!(it.run, Run::Keyed(_)) && it.spec.arity_fits(request.args.len());
-        let Some(spec) = request.command.filter(is_keyed).map(|command| command.spec) else { return false };
-        let db = self.clients[at].session.db;
-        let needed = self.cores_for(spec, request.args);
-        let woken = cores_to_wake(&mut self.stores, self.options.hasher, db, spec, request.args);
-        !spec.is(flag::BLOCKING) && needed != 0 && (needed | woken) & !held == 0
+        let Some(command) = request.command.filter(|it| it.spec.arity_fits(request.args.len())) else { return false };
+        let spec = command.spec;
+        match command.run {
+            Run::Keyed(_) => {
+                let db = self.clients[at].session.db;
+                let needed = self.cores_for(spec, request.args);
+                let woken = cores_to_wake(&mut self.stores, self.options.hasher, db, spec, request.args);
+                !spec.is(flag::BLOCKING) && needed != 0 && (needed | woken) & !held == 0
+            }
+            // A script that needs no locks does not extend them.
+            Run::Script if self.clients[at].debugging().is_none() => {
+                let call = (command, request.args);
+                let mut slots = slots_of(request, command);
+                let undeclared = self.scripts.undeclared_keys(call, &self.settings, request.bump);
+                slots.extend(undeclared.iter().map(|key| Slot::of_key(key)));
+                let may_wake = slots.iter().any(|slot| self.options.common.awaited.may_have(Some(*slot)));
+                if may_wake || self.scripts.needs_all_shards(call, &self.settings) {
+                    return held.count_ones() as usize == self.options.cores;
+                }
+                let needed = bits_of(&self.routes.owners().of_all(&slots));
+                needed.count_ones() > 1 && (needed | 1 << self.core().0) & !held == 0
+            }
+            _ => false,
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Tests the number of turns that multi-key commands take, and what input sees that arrives during a lock request.
 
-use crate::testing::{Node, count_replies, encode, replies};
+use crate::testing::{Node, count_replies, encode, encode_args, replies};
 use coreslot_contract::settings::Settings;
 use coreslot_slot::Slot;
 
@@ -38,4 +38,25 @@ fn input_that_arrives_during_the_catch_up_sees_later_writes() {
     node.send(reader, &encode(&format!("EXISTS {b} {c}")));
     node.settle();
     assert_eq!(replies(&node.take_replies(reader)), replies(b"*0\r\n:1\r\n"));
+}
+
+#[test]
+fn scripts_that_share_locks_stay_atomic_and_in_order() {
+    const SCRIPT: &str = "local n = redis.call('incr', KEYS[1]) for i = 1, ARGV[1] do end \
+                          return n - redis.call('incr', KEYS[2]) + 1000 * redis.call('incr', KEYS[3])";
+    for seed in 0..20 {
+        let mut node = Node::slow(4, seed, Settings::default());
+        let [a, b, c, _] = keys(&node);
+        let clients = [0, 0, 0, 3].map(|core| node.connect(core));
+        for (number, client) in clients.into_iter().enumerate() {
+            let own = format!("{{{c}}}{number}");
+            let call = |loops: &str| encode_args(&["EVAL", SCRIPT, "3", &a, &b, &own, loops]);
+            node.send(client, &["1", "30000", "1", "1"].map(call).concat());
+        }
+        node.settle();
+        for client in clients {
+            assert_eq!(node.take_replies(client), b":1000\r\n:2000\r\n:3000\r\n:4000\r\n");
+        }
+        node.assert_idle();
+    }
 }
