@@ -116,7 +116,7 @@ impl Node {
             };
             let store = Store::new(StoreOptions { databases: settings.databases, hasher, ..StoreOptions::default() });
             let mut plane = Plane::new(options, settings.clone(), topology.clone(), &REGISTRY, store);
-            plane.now = Now { unix_ms: START, mono_ns: 0 };
+            plane.now = Now { unix_ms: START, mono_ns: clock() };
             plane
         };
         let mut mesh = Mesh::new(QUEUE_CAPACITY, next_moment);

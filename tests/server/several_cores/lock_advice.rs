@@ -13,7 +13,7 @@ fn the_status_page_names_a_script_that_locks_all_stores() {
     let node = Node::start(&["--data-cores 8"]);
     let port = node.spare_port(0);
     let mut control = node.connect();
-    assert_eq!(control.run(&format!("CONFIG SET http-port {port}")).text(), "OK");
+    assert_eq!(control.run(&format!("CONFIG SET http-port {port}")), "+OK\r\n");
     let sha = control.call(&["SCRIPT", "LOAD", SCRIPT]).text();
     let cause = format!("mostly by the script {sha}");
     let is_done = AtomicBool::new(false);
