@@ -48,19 +48,40 @@ fn with_subcommands(spec: &Spec, mut visit: impl FnMut(usize)) {
 }
 
 /// The set of commands that a selector allows.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct Commands {
     bits: Bits,
     /// Whether nothing has been removed since `+@all`, so that checks can skip the bitmap.
     all: bool,
     /// The allowed first arguments of otherwise forbidden commands, by command ID.
     first_args: BTreeMap<usize, Vec<Box<[u8]>>>,
+    /// The rules since `+@all` or `-@all` that still have an effect. Each name occurs once.
+    applied: Vec<Rule>,
+}
+
+/// A rule such as `+get` or `-@admin`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Rule {
+    allows: bool,
+    is_category: bool,
+    name: &'static str,
+}
+
+impl PartialEq for Commands {
+    fn eq(&self, other: &Commands) -> bool {
+        (self.bits, self.all, &self.first_args) == (other.bits, other.all, &other.first_args)
+    }
 }
 
 impl Commands {
     /// Creates an empty set or, if `all` is true, the set of all present and future commands.
     pub fn new(all: bool) -> Commands {
-        Commands { bits: [if all { u64::MAX } else { 0 }; WORDS], all, first_args: BTreeMap::new() }
+        Commands {
+            bits: [if all { u64::MAX } else { 0 }; WORDS],
+            all,
+            first_args: BTreeMap::new(),
+            applied: Vec::new(),
+        }
     }
 
     /// Returns whether all commands are allowed.
@@ -83,6 +104,23 @@ impl Commands {
         with_subcommands(spec, |id| put(&mut self.bits, id, allow));
         self.first_args.remove(&spec.id());
         self.all &= allow;
+        self.record(Rule { allows: allow, is_category: false, name: spec.full_name() });
+    }
+
+    fn record(&mut self, rule: Rule) {
+        let is_covered = |name: &str| name == rule.name || name.split('|').next() == Some(rule.name);
+        self.applied.retain(|old| old.is_category != rule.is_category || !is_covered(old.name));
+        self.applied.push(rule);
+    }
+
+    /// Returns rules that reproduce this set, apart from its first arguments. Unlike `describe`, they name only what the
+    /// operator has named, so that a release with fewer commands can load them.
+    pub(super) fn applied_rules(&self) -> Vec<Vec<u8>> {
+        let sign = |allows: bool| if allows { "+" } else { "-" };
+        let rules = self.applied.iter().map(|Rule { allows, is_category, name }| {
+            format!("{}{}{name}", sign(*allows), if *is_category { "@" } else { "" })
+        });
+        [format!("{}@all", sign(has(&self.bits, FUTURE)))].into_iter().chain(rules).map(String::into_bytes).collect()
     }
 
     /// Allows or forbids the commands of a category, given as a single flag bit.
@@ -92,6 +130,7 @@ impl Commands {
                 *word = if allow { *word | affected } else { *word & !affected };
             }
             self.first_args.retain(|id, _| !has(&category.members, *id));
+            self.record(Rule { allows: allow, is_category: true, name: category.name });
         }
         self.all &= allow;
     }
@@ -111,7 +150,7 @@ impl Commands {
         for (id, args) in self.first_args.iter().filter(|(id, _)| !has(&self.bits, **id)) {
             rules.extend(args.iter().map(|arg| [b"+", spec::all()[*id].full_name().as_bytes(), b"|", arg].concat()));
         }
-        (Commands { first_args: BTreeMap::new(), ..*self }, rules)
+        (Commands { first_args: BTreeMap::new(), applied: self.applied.clone(), ..*self }, rules)
     }
 
     /// Returns rules that reproduce this set: `+@all` or `-@all`, the best-fitting categories, then single commands. Source:

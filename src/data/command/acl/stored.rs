@@ -49,7 +49,7 @@ fn rules(selector: &Selector) -> Vec<Vec<u8>> {
     rules.extend(selector.databases.rule());
     // Add the `+command|argument` rules separately: their arguments may contain spaces, so they must not go through `split`.
     let (commands, first_args) = selector.commands.split_first_args();
-    rules.extend(split(&commands.describe()));
+    rules.extend(commands.applied_rules());
     rules.extend(first_args);
     rules
 }
