@@ -2,6 +2,7 @@
 
 use super::directive::{Directive, Meaning};
 use super::error::ConfigError;
+use super::user_sources::Source;
 use super::value::{Value, os_message};
 use super::{Config, include, key, module, table, user};
 use crate::config::value::{Kind, Line};
@@ -36,7 +37,8 @@ impl Config {
     }
 
     fn load_lines(&mut self, text: &[u8], own_lines: usize) -> Result<(), ConfigError> {
-        Loader { config: self, save_seen: false, depth: 0, users: Vec::new() }.text(text, own_lines)?;
+        Loader { config: self, save_seen: false, depth: 0, source: Source::Main, users: Vec::new() }
+            .text(text, own_lines)?;
         self.check_consistency()
     }
 
@@ -59,7 +61,8 @@ struct Loader<'c> {
     /// Whether a `save` line has been read. The first one replaces the default save points, and later ones add more.
     save_seen: bool,
     depth: usize,
-    /// The users of the current file. They replace those of other sources, which CONFIG REWRITE copies to the main file.
+    source: Source,
+    /// The users of the current source, which may define each only once.
     users: Vec<user::Declared>,
 }
 
@@ -70,6 +73,7 @@ impl Loader<'_> {
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             if index == own_lines {
                 self.users.clear();
+                self.source = Source::Argument;
             }
             let line = line.trim_ascii();
             self.line(line).map_err(|error| error.at(index + 1, line))?;
@@ -80,12 +84,18 @@ impl Loader<'_> {
 
     fn line(&mut self, line: &[u8]) -> Result<(), ConfigError> {
         if line.is_empty() || line[0] == b'#' {
+            if self.source == Source::Main {
+                self.config.users.add_comment(line);
+            }
             return Ok(());
         }
         let args = split_args(line).ok_or_else(|| ConfigError::new("Unbalanced quotes in configuration line"))?;
         let Some((name, args)) = args.split_first() else { return Ok(()) };
         let Some(row) = table::find(name) else { return Err(unknown(name)) };
         self.config.named.insert(row.name);
+        if self.source == Source::Argument {
+            self.config.arguments.insert(row.name);
+        }
         self.config.sizing.record(row.name, args);
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         match row.kind {
@@ -120,8 +130,7 @@ impl Loader<'_> {
             (Line::RenameCommand, [command, name]) => self.rename(command, name).map_err(ConfigError::new),
             (Line::User, [name, rules @ ..]) => {
                 let declared = user::read(name, rules, &self.users).map_err(ConfigError::new)?;
-                self.config.users.retain(|(known, _)| known != name);
-                self.config.users.push(declared.clone());
+                self.config.users.add(self.source.clone(), declared.0.clone(), declared.1.clone());
                 self.users.push(declared);
                 Ok(())
             }
@@ -163,10 +172,12 @@ impl Loader<'_> {
         for path in paths.into_iter().filter(|path| !path.is_dir()) {
             let text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
             self.depth += 1;
+            let outer = std::mem::replace(&mut self.source, Source::Include(path.clone()));
             self.text(&text, usize::MAX).map_err(|mut error| {
                 error.included.get_or_insert(path);
                 error
             })?;
+            self.source = outer;
             self.depth -= 1;
         }
         Ok(())

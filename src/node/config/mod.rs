@@ -40,6 +40,7 @@ mod set;
 mod snapshot;
 mod tls;
 mod user;
+mod user_sources;
 
 pub use crate::config_key as key;
 pub use error::ConfigError;
@@ -67,8 +68,9 @@ pub struct Config {
     file: Option<PathBuf>,
     /// Commands and their new names. An empty name disables the command.
     renames: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The users declared by `user` lines.
-    users: Vec<user::Declared>,
+    /// The directives set on the command line, which overrides the file at the next start.
+    arguments: BTreeSet<&'static str>,
+    users: user_sources::UserSources,
     sizing: machine::Sizing,
 }
 
@@ -79,7 +81,8 @@ impl Default for Config {
             named: BTreeSet::new(),
             file: None,
             renames: Vec::new(),
-            users: Vec::new(),
+            arguments: BTreeSet::new(),
+            users: Default::default(),
             sizing: Default::default(),
         }
     }
@@ -257,6 +260,7 @@ impl Config {
             .map(|(reason, names)| no_effect_warning(&names, reason))
             .chain(self.named.contains("loadmodule").then(|| module::NOTICE.into()))
             .chain(self.password_warning())
+            .chain(self.users.warnings(self.new_users_hear_all()))
             .collect()
     }
 

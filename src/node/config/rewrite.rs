@@ -1,17 +1,18 @@
 //! CONFIG REWRITE: writes the current values to the file, preserving its comments and order.
 //!
 //! A parameter's lines are replaced in place, and surplus ones are removed. A non-default value without a line is appended.
-//! File-only directives (`include`, `rename-command`) are kept, and `user` lines are regenerated from the current users. The file
-//! is replaced atomically.
+//! File-only directives (`include`, `rename-command`) are kept, and [`user` lines](super::user_sources) follow the current users. The
+//! file is replaced atomically.
 
 use super::directive::Directive;
+use super::user_sources::{Entry, user_of};
 use super::value::{Value, os_message};
 use super::{Config, key, table};
 use crate::folder;
 use coreslot_base::text_file;
 use coreslot_resp::Error;
 use coreslot_resp::inline::split_args;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -23,8 +24,32 @@ impl Config {
     /// Writes the current values and the `users` lines to the configuration file. If `include_defaults` is set, parameters that
     /// have their default value are written too.
     pub fn rewrite(&self, include_defaults: bool, users: Vec<Vec<u8>>) -> Result<(), Error> {
+        self.update_file(|old| self.rewritten(old, include_defaults, users))
+    }
+
+    /// Like `rewrite`, but changes only the lines of `names`: parameters, and users as `user:NAME`. Returns the parameters that
+    /// the command line would override.
+    pub(crate) fn rewrite_only(&self, names: &[&[u8]], users: &[Vec<u8>]) -> Result<Vec<&'static str>, Error> {
+        let user_names = Vec::from_iter(names.iter().filter_map(|name| name.strip_prefix(b"user:")));
+        let rows = names.iter().filter(|name| !name.starts_with(b"user:")).map(|name| {
+            let row = table::find(name).filter(|row| row.is_parameter());
+            row.ok_or(Error::new("ERR CONFIG REWRITE ONLY takes the names of parameters, and user:NAME"))
+        });
+        let rows = rows.collect::<Result<Vec<_>, _>>()?;
+        let rows = BTreeMap::from_iter(rows.into_iter().map(|row| (row.name, row)));
+        self.update_file(|old| {
+            let mut file = OldFile::read(old, &Vec::from_iter(rows.keys().copied()));
+            // A default value needs a line if an include may have another one.
+            rows.values().for_each(|row| self.put_parameter(&mut file, row, self.named.contains(row.name)));
+            file.put_users(self.users.plan(old, users, Some(&user_names), self.new_users_hear_all()));
+            file.text()
+        })?;
+        Ok(rows.into_keys().filter(|name| self.arguments.contains(name)).collect())
+    }
+
+    fn update_file(&self, update: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<(), Error> {
         let path = self.file.as_deref().ok_or(Error::new("ERR The server is running without a config file"))?;
-        let result = read_or_empty(path).and_then(|old| replace(path, &self.rewritten(&old, include_defaults, users)));
+        let result = read_or_empty(path).and_then(|old| replace(path, &update(&old)));
         match result {
             Ok(()) => {
                 log::warn!("CONFIG REWRITE executed with success.");
@@ -40,16 +65,20 @@ impl Config {
 
     /// Returns the file contents `old`, updated with the current values.
     pub fn rewritten(&self, old: &[u8], include_defaults: bool, users: Vec<Vec<u8>>) -> Vec<u8> {
-        let mut file = OldFile::read(old);
+        let mut file = OldFile::read(old, &[]);
+        file.comment_out_invalid();
         for row in table::all().filter(|row| row.is_parameter()) {
-            for (line, needed) in self.lines(row) {
-                file.put(row.name, line, needed || include_defaults);
-            }
-            file.drop_rest(row.name);
+            self.put_parameter(&mut file, row, include_defaults);
         }
-        users.into_iter().for_each(|line| file.put("user", line, true));
-        file.drop_rest("user");
+        file.put_users(self.users.plan(old, &users, None, self.new_users_hear_all()));
         file.text()
+    }
+
+    fn put_parameter(&self, file: &mut OldFile, row: &Directive, include_default: bool) {
+        for (line, needed) in self.lines(row) {
+            file.put(row.name, line, needed || include_default);
+        }
+        file.drop_rest(row.name);
     }
 
     /// Returns the redis.conf lines for `row`, each with a flag. If the flag is true, the line must be written even if the file
@@ -84,37 +113,56 @@ impl Config {
 }
 
 /// The lines of the file that is rewritten.
+#[derive(Default)]
 struct OldFile {
     lines: Vec<Vec<u8>>,
     /// The indices of each parameter's lines that have not been reused yet.
     line_indices: HashMap<&'static str, VecDeque<usize>>,
+    /// The indices of each user's lines.
+    user_indices: HashMap<Vec<u8>, Vec<usize>>,
+    invalid: Vec<usize>,
     has_signature: bool,
 }
 
 impl OldFile {
-    fn read(text: &[u8]) -> OldFile {
-        let mut file = OldFile { lines: Vec::new(), line_indices: HashMap::new(), has_signature: false };
+    /// Drops the lines of the parameters `overriding` that precede an include, so that the new ones follow it.
+    fn read(text: &[u8], overriding: &[&str]) -> OldFile {
+        let mut file = OldFile::default();
         let text = text.strip_suffix(b"\n").unwrap_or(text);
         for line in text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
             file.has_signature |= line == SIGNATURE;
-            if line.is_empty() || line[0] == b'#' {
-                file.lines.push(line.to_vec());
-                continue;
-            }
-            match split_args(line).and_then(|args| table::find(args.first()?)) {
-                // Keep an unparsable line as a comment.
-                None => file.lines.push([b"# ??? ", line].concat()),
-                Some(row) => {
-                    // The last definition of a user applies, so the current ones must follow all includes.
-                    if row.name == "include" {
-                        file.drop_rest("user");
-                    }
-                    file.line_indices.entry(row.name).or_default().push_back(file.lines.len());
-                    file.lines.push(line.to_vec());
+            let index = file.lines.len();
+            file.lines.push(line.to_vec());
+            if let Some(user) = user_of(line) {
+                file.user_indices.entry(user).or_default().push(index);
+            } else if line.first().is_some_and(|first| *first != b'#') {
+                match split_args(line).and_then(|args| table::find(args.first()?)) {
+                    None => file.invalid.push(index),
+                    Some(row) if row.name == "include" => overriding.iter().for_each(|name| file.drop_rest(name)),
+                    Some(row) => file.line_indices.entry(row.name).or_default().push_back(index),
                 }
             }
         }
         file
+    }
+
+    fn comment_out_invalid(&mut self) {
+        let unparsed_users = self.line_indices.remove("user").unwrap_or_default();
+        for index in self.invalid.drain(..).chain(unparsed_users) {
+            self.lines[index].splice(..0, *b"# ??? ");
+        }
+    }
+
+    /// Replaces the lines of each user, in place if it has any.
+    fn put_users(&mut self, entries: Vec<Entry>) {
+        for (name, lines) in entries {
+            let indices = self.user_indices.remove(&name).unwrap_or_default();
+            indices.iter().for_each(|index| self.lines[*index].clear());
+            match indices.last() {
+                Some(index) => self.lines[*index] = lines.join(&b'\n'),
+                None => lines.into_iter().for_each(|line| self.append(line)),
+            }
+        }
     }
 
     /// Overwrites the next unused line of directive `name` with `line`. If there is none, appends `line` if `needed` is set.
@@ -122,11 +170,15 @@ impl OldFile {
         if let Some(index) = self.line_indices.get_mut(name).and_then(VecDeque::pop_front) {
             self.lines[index] = line;
         } else if needed {
-            if !std::mem::replace(&mut self.has_signature, true) {
-                self.lines.push(SIGNATURE.to_vec());
-            }
-            self.lines.push(line);
+            self.append(line);
         }
+    }
+
+    fn append(&mut self, line: Vec<u8>) {
+        if !std::mem::replace(&mut self.has_signature, true) {
+            self.lines.push(SIGNATURE.to_vec());
+        }
+        self.lines.push(line);
     }
 
     /// Blanks the lines of directive `name` that `put` has not overwritten.
@@ -194,11 +246,21 @@ mod tests {
     }
 
     #[test]
-    fn users_are_written_after_the_last_include() {
-        let users = ["user app on >new", "user ops on"].map(Vec::from).into();
-        let text = Config::default().rewritten(b"user ops on\ninclude users.conf\n", false, users);
-        let lines = str::from_utf8(&text).unwrap().lines().filter(|line| line.contains("user"));
-        assert_eq!(Vec::from_iter(lines), ["include users.conf", "user app on >new", "user ops on"]);
+    fn an_override_of_release_0_4_applies_until_the_overridden_line_changes() {
+        let dir = tempfile::tempdir().unwrap();
+        let main = format!("dir {}\n{}", dir.path().display(), include_str!("testdata/overrides.conf"));
+        let load = |included: &str| {
+            std::fs::write(dir.path().join("users.conf"), included).unwrap();
+            let mut config = Config::default();
+            config.load_text(main.as_bytes()).unwrap();
+            config.initial_users()
+        };
+        let users = load("user app on >old\nuser gone on >old").unwrap();
+        assert!(users.get(b"gone").is_none() && users.get(b"app").unwrap().accepts(b"new"));
+        assert!(load("user app on >new").unwrap().get(b"gone").is_none());
+        for included in ["user app off", "", "user app on >old\nuser gone on >other"] {
+            assert!(load(included).err().unwrap().contains("was changed at runtime, and later"), "{included}");
+        }
     }
 
     #[test]

@@ -35,11 +35,12 @@ impl Config {
     /// Returns the ACL users that the node starts with. They come from either the ACL file or the `user` lines.
     pub fn initial_users(&self) -> Result<Users, String> {
         let mut users = Users::new(self.text(key!("requirepass")));
+        let declared = self.users.resolve(self.new_users_hear_all())?;
         if self.path(key!("aclfile")).is_none() {
-            users.define(&self.users, self.new_users_hear_all())?;
+            users.define(&declared, self.new_users_hear_all())?;
             return Ok(users);
         }
-        if !self.users.is_empty() {
+        if !declared.is_empty() {
             return Err(
                 "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is \
                  invalid. This setup is very likely to lead to configuration errors and security holes, please define \

@@ -2,8 +2,8 @@
 
 use super::refusal;
 use crate::config::{Config, key};
-use coreslot_base::escape;
 use coreslot_base::number::parse_i64;
+use coreslot_base::{escape, text_file};
 use coreslot_command::acl::{DEFAULT, Users};
 use coreslot_command::help;
 use coreslot_resp::Error;
@@ -23,10 +23,16 @@ pub fn execute(args: &[&[u8]], users: &Users, config: &Config) -> Result<(Option
         b"setuser" => Ok((Some(set_user(users, config, args[2], &args[3..])?), ok)),
         b"deluser" => delete_users(users, &args[2..]).map(|(users, count)| (Some(users), format!(":{count}\r\n"))),
         b"load" => Ok((Some(load_users(users, config)?), ok)),
-        b"save" => save_users(users, config).map(|()| (None, ok)),
+        b"save" if args.len() > 2 => save_users(users, config, Some(only(args, "acl|save")?)).map(|()| (None, ok)),
+        b"save" => save_users(users, config, None).map(|()| (None, ok)),
         b"genpass" => generate(args).map(|text| (None, format!("${}\r\n{text}\r\n", text.len()))),
         _ => Err(help::syntax_error(args)),
     }
+}
+
+/// Returns the names after the option ONLY. Without that option, `command` takes no arguments.
+pub(super) fn only<'a, 'b>(args: &'a [&'b [u8]], command: &'static str) -> Result<&'a [&'b [u8]], Error> {
+    if args[2].eq_ignore_ascii_case(b"only") { Ok(&args[3..]) } else { Err(Error::Arity(command.into())) }
 }
 
 /// Returns the `user` lines for redis.conf, unless an ACL file is configured.
@@ -61,10 +67,21 @@ pub fn load_users(users: &Users, config: &Config) -> Result<Users, Error> {
     config.users_of_file(users).map_err(refusal)
 }
 
-fn save_users(users: &Users, config: &Config) -> Result<(), Error> {
+/// Writes all users, or replaces `only` the lines of some.
+fn save_users(users: &Users, config: &Config, only: Option<&[&[u8]]>) -> Result<(), Error> {
     let path = config.path(key!("aclfile")).ok_or(Error::new(NO_FILE))?;
+    let is_saved = |name: &[u8]| only.is_none_or(|names| names.contains(&name));
     let mut text = Vec::new();
-    for user in users.iter() {
+    if only.is_some() {
+        let old = text_file::read(&path).map_err(|error| refusal(format!("Cannot read the ACL file: {error}")))?;
+        for line in old.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty()) {
+            let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+            if line[0] == b'#' || !words.nth(1).is_some_and(is_saved) {
+                text.extend(line.iter().chain(b"\n"));
+            }
+        }
+    }
+    for user in users.iter().filter(|user| is_saved(&user.name)) {
         text.extend(user.acl_file_line().map_err(|rule| {
             let (rule, name) = (escape::line(&rule), escape::line(&user.name));
             Error::new(format!(

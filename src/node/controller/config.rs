@@ -2,7 +2,7 @@
 //!
 //! Invariant: `dir` is the process's working directory. If the directory is renamed, getcwd(3) therefore returns its new path.
 
-use super::acl::{load_users, user_lines};
+use super::acl::{load_users, only, user_lines};
 use super::{Controller, Handled, Requester, Then, borrowed, log_names, now};
 use crate::config::cluster::cluster_options;
 use crate::config::{Caller, Changes, Config, key, reply_help, set_failed};
@@ -46,6 +46,11 @@ impl Controller {
         match args[1].to_ascii_lowercase().as_slice() {
             b"get" => requester.reply_with(command.proto, outgoing, |reply| self.config.reply_get(&args[2..], reply)),
             b"help" => requester.reply_with(command.proto, outgoing, reply_help),
+            b"rewrite" if args.len() > 2 => {
+                let names = only(&args, "config|rewrite")?;
+                let overridden = self.config.rewrite_only(names, &user_lines(&self.users, &self.config))?;
+                requester.reply_with(command.proto, outgoing, |reply| reply.bulks(overridden));
+            }
             b"rewrite" => {
                 self.config.rewrite(false, user_lines(&self.users, &self.config)).map(|()| requester.ok(outgoing))?
             }

@@ -20,7 +20,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("acl|list", 2, ADMIN | NOSCRIPT | LOADING | STALE),
         row("acl|load", 2, ADMIN | NOSCRIPT | LOADING | STALE),
         row("acl|log", -2, ADMIN | NOSCRIPT | LOADING | STALE),
-        row("acl|save", 2, ADMIN | NOSCRIPT | LOADING | STALE)
+        row("acl|save", -2, ADMIN | NOSCRIPT | LOADING | STALE)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
         row("acl|setuser", -3, ADMIN | NOSCRIPT | LOADING | STALE)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
@@ -55,7 +55,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("config|help", 2, LOADING | STALE),
         row("config|resetstat", 2, ADMIN | NOSCRIPT | LOADING | STALE)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-        row("config|rewrite", 2, ADMIN | NOSCRIPT | LOADING | STALE)
+        row("config|rewrite", -2, ADMIN | NOSCRIPT | LOADING | STALE)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
         row("config|set", -4, ADMIN | NOSCRIPT | LOADING | STALE)
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
