@@ -1,10 +1,13 @@
 //! Reads names and expiry times from certificates.
 
 use coreslot_base::certificate::{CertificateInfo, NameField};
-use openssl::asn1::Asn1Time;
+use openssl::asn1::{Asn1Time, Asn1TimeRef};
 use openssl::nid::Nid;
-use openssl::x509::{X509, X509Ref};
-use std::path::Path;
+use openssl::x509::{X509, X509Ref, X509VerifyResult};
+use std::path::{Path, PathBuf};
+
+/// The longest notice of an expiry. A short-lived certificate gets a fifth of its lifetime, which is after its usual renewal.
+const NOTICE_SECONDS: i64 = 14 * 86_400;
 
 pub(super) fn names(field: NameField, certificate: &X509Ref) -> Vec<Vec<u8>> {
     match field {
@@ -21,13 +24,48 @@ pub(super) fn names(field: NameField, certificate: &X509Ref) -> Vec<Vec<u8>> {
 }
 
 pub(super) fn describe(certificate: &X509Ref) -> Option<CertificateInfo> {
-    let time = Asn1Time::from_unix(0).ok()?.diff(certificate.not_after()).ok()?;
     let serial = certificate.serial_number().to_bn().ok()?.to_hex_str().ok()?.to_string();
-    Some(CertificateInfo { expires_at: i64::from(time.days) * 86_400 + i64::from(time.secs), serial })
+    Some(CertificateInfo { expires_at: unix_seconds(certificate.not_after())?, serial })
+}
+
+fn unix_seconds(time: &Asn1TimeRef) -> Option<i64> {
+    let time = Asn1Time::from_unix(0).ok()?.diff(time).ok()?;
+    Some(i64::from(time.days) * 86_400 + i64::from(time.secs))
+}
+
+/// The Unix times at which a set of certificates needs renewal, and at which it stops working.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deadlines {
+    pub renewal: i64,
+    pub expiry: i64,
+}
+
+impl Deadlines {
+    /// Considers `own`, and for each the longest-lived of its issuers in `ca_files`.
+    pub fn of(own: &[&X509Ref], ca_files: &[PathBuf]) -> Deadlines {
+        let trusted = Vec::from_iter(ca_files.iter().flat_map(|path| read_all(path)));
+        let issuers = own.iter().filter_map(|own| {
+            let issuers = trusted.iter().filter(|ca| ca.issued(own) == X509VerifyResult::OK);
+            issuers.max_by_key(|ca| unix_seconds(ca.not_after())).map(|ca| &**ca)
+        });
+        let mut deadlines = Deadlines { renewal: i64::MAX, expiry: i64::MAX };
+        for certificate in issuers.chain(own.iter().copied()) {
+            if let Some((start, end)) =
+                unix_seconds(certificate.not_before()).zip(unix_seconds(certificate.not_after()))
+            {
+                deadlines.renewal = deadlines.renewal.min(end - NOTICE_SECONDS.min((end - start) / 5));
+                deadlines.expiry = deadlines.expiry.min(end);
+            }
+        }
+        deadlines
+    }
+}
+
+fn read_all(path: &Path) -> Vec<X509> {
+    std::fs::read(path).ok().and_then(|text| X509::stack_from_pem(&text).ok()).unwrap_or_default()
 }
 
 /// Reads a PEM file, and returns the details of the certificate that expires first.
 pub(super) fn earliest_in(path: &Path) -> Option<CertificateInfo> {
-    let certificates = X509::stack_from_pem(&std::fs::read(path).ok()?).ok()?;
-    certificates.iter().filter_map(|certificate| describe(certificate)).min()
+    read_all(path).iter().filter_map(|certificate| describe(certificate)).min()
 }

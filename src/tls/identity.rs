@@ -5,7 +5,7 @@
 
 use super::native;
 use super::session::{Error, Session, format_error};
-use crate::certificate;
+use crate::certificate::{self, Deadlines};
 use coreslot_base::certificate::CertificateInfo;
 use openssl::dh::Dh;
 use openssl::error::ErrorStack;
@@ -93,6 +93,9 @@ struct Contexts {
 struct LoadedFiles {
     versions: Vec<FileVersion>,
     certificates: [Option<CertificateInfo>; 3],
+    deadlines: Deadlines,
+    /// Whether a peer with the same files would refuse this node's connections.
+    is_rejected: bool,
 }
 
 /// A file's inode, size and change time, or `None` if it is missing.
@@ -117,6 +120,18 @@ impl Identity {
     /// Returns the server certificate, the client certificate, and the CA certificate that expires first.
     pub fn certificates(&self) -> [Option<CertificateInfo>; 3] {
         self.contexts().map(|contexts| contexts.files.certificates.clone()).unwrap_or_default()
+    }
+
+    /// Returns `ok`, `expiring`, `expired` or `rejected`, at a Unix time in seconds. Returns `None` until it is loaded.
+    #[doc(hidden)]
+    pub fn status(&self, now: i64) -> Option<&'static str> {
+        let contexts = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        Some(match &*contexts.as_ref()?.files {
+            LoadedFiles { deadlines, .. } if now >= deadlines.expiry => "expired",
+            LoadedFiles { is_rejected: true, .. } => "rejected",
+            LoadedFiles { deadlines, .. } if now >= deadlines.renewal => "expiring",
+            _ => "ok",
+        })
     }
 
     /// Replaces the contexts of this identity and all its clones with the contexts that `other` has loaded.
@@ -148,10 +163,7 @@ impl Identity {
     /// # Errors
     /// The identity has not been loaded.
     pub fn connect(&self) -> Result<Session, Error> {
-        let contexts = self.contexts().ok_or_else(not_loaded)?;
-        let mut ssl = Ssl::new(&contexts.client)?;
-        ssl.set_connect_state();
-        Session::new(ssl)
+        connect(&self.contexts().ok_or_else(not_loaded)?.client)
     }
 
     fn contexts(&self) -> Option<Contexts> {
@@ -161,6 +173,12 @@ impl Identity {
 
 fn not_loaded() -> Error {
     Error::new("TLS is not configured")
+}
+
+fn connect(context: &SslContext) -> Result<Session, Error> {
+    let mut ssl = Ssl::new(context)?;
+    ssl.set_connect_state();
+    Session::new(ssl)
 }
 
 /// Creates a server-side session.
@@ -188,9 +206,26 @@ impl Contexts {
             client.certificate().filter(|_| has_client_pair).and_then(certificate::describe),
             options.ca_files().iter().filter_map(|path| certificate::earliest_in(path)).min(),
         ];
-        let files = Arc::new(LoadedFiles { versions, certificates });
-        Ok(Contexts { server, bus: incoming(options, false)?, client, client_auth: options.client_auth, files })
+        let own = Vec::from_iter([&server, &client].into_iter().filter_map(|context| context.certificate()));
+        let deadlines = Deadlines::of(&own, &options.ca_files());
+        let bus = incoming(options, false)?;
+        let is_rejected = options.opens_connections && connect_to_self(&client, &bus).is_err();
+        let files = Arc::new(LoadedFiles { versions, certificates, deadlines, is_rejected });
+        Ok(Contexts { server, bus, client, client_auth: options.client_auth, files })
     }
+}
+
+/// Performs a handshake in memory, which checks both certificates' issuers, validity periods and purposes.
+fn connect_to_self(client: &SslContext, server: &SslContext) -> Result<(), Error> {
+    const MAX_FLIGHTS: usize = 6;
+    let mut sessions = [connect(client)?, accept(server, ClientAuth::Yes)?];
+    for _ in 0..MAX_FLIGHTS {
+        let mut wire = Vec::new();
+        sessions[0].take_output(&mut wire);
+        sessions[1].receive(&wire, &mut Vec::new())?;
+        sessions.reverse();
+    }
+    Ok(())
 }
 
 /// Builds a context for incoming connections.

@@ -8,7 +8,7 @@ use openssl::hash::MessageDigest;
 use openssl::nid::Nid;
 use openssl::pkey::{PKey, Private};
 use openssl::symm::Cipher;
-use openssl::x509::extension::BasicConstraints;
+use openssl::x509::extension::{BasicConstraints, ExtendedKeyUsage};
 use openssl::x509::{X509, X509Name};
 use std::fs;
 use tempfile::TempDir;
@@ -17,7 +17,8 @@ use tempfile::TempDir;
 pub const PASSWORD: &str = "secret";
 
 /// A temporary directory with `ca.crt`, and a `.crt` and `.key` file each for `node`, `client` and `stranger`. The CA has not
-/// signed `stranger.crt`. `locked.key` is `node.key` encrypted with a password.
+/// signed `stranger.crt`. `locked.key` is `node.key` encrypted with a password. The certificates `expiring`, `expired` and
+/// `server-only` have the defects that their names say.
 pub struct Certificates(TempDir);
 
 impl Certificates {
@@ -28,8 +29,8 @@ impl Certificates {
             |name: &str, bytes: Vec<u8>| fs::write(directory.path().join(name), bytes).expect("failed to write a file");
         let authority = sign("authority", None);
         write("ca.crt", authority.0.to_pem().expect("failed to encode PEM"));
-        for (name, issuer) in [("node", Some(&authority)), ("client", Some(&authority)), ("stranger", None)] {
-            let (certificate, key) = sign(name, issuer);
+        for name in ["node", "client", "stranger", "expiring", "expired", "server-only"] {
+            let (certificate, key) = sign(name, Some(&authority).filter(|_| name != "stranger"));
             write(&format!("{name}.crt"), certificate.to_pem().expect("failed to encode PEM"));
             write(&format!("{name}.key"), key.private_key_to_pem_pkcs8().expect("failed to encode PEM"));
             if name == "node" {
@@ -62,8 +63,13 @@ fn sign(name: &str, issuer: Option<&(X509, PKey<Private>)>) -> (X509, PKey<Priva
         certificate.set_subject_name(&subject)?;
         certificate.set_issuer_name(issuer.map_or(&subject, |(issuer, _)| issuer.subject_name()))?;
         certificate.set_pubkey(&key)?;
-        certificate.set_not_before(&*Asn1Time::days_from_now(0)?)?;
-        certificate.set_not_after(&*Asn1Time::days_from_now(2)?)?;
+        let start = if name.starts_with("expir") { Asn1Time::from_unix(0) } else { Asn1Time::days_from_now(0) };
+        let end = if name == "expired" { Asn1Time::from_unix(1) } else { Asn1Time::days_from_now(2) };
+        certificate.set_not_before(&*start?)?;
+        certificate.set_not_after(&*end?)?;
+        if name == "server-only" {
+            certificate.append_extension(ExtendedKeyUsage::new().server_auth().build()?)?;
+        }
         if issuer.is_none() {
             certificate.append_extension(BasicConstraints::new().critical().ca().build()?)?;
         }

@@ -28,7 +28,7 @@ pub fn get(port: u16, path: &str) -> String {
 }
 
 /// Returns the value of a metric. `name` must include the labels, if any.
-fn metric(page: &str, name: &str) -> f64 {
+pub fn metric(page: &str, name: &str) -> f64 {
     let line = page.lines().find(|line| line.rsplit_once(' ').is_some_and(|(known, _)| known == name));
     let (_, value) = line.unwrap_or_else(|| panic!("no {name} in {page}")).rsplit_once(' ').expect("a value");
     value.parse().expect("a number")

@@ -23,6 +23,7 @@ mod divergence;
 mod expiry_owner;
 mod failover;
 mod first_moments;
+mod forewarning;
 mod full_sync;
 mod generated;
 mod group_commit;

@@ -4,6 +4,7 @@
 //! with what the cores may have cached, after each event until the next tick.
 
 use super::Controller;
+use coreslot_cores::clock;
 
 /// What the cached replies say about replication.
 #[derive(Default)]
@@ -15,7 +16,11 @@ pub(super) struct Revealed {
 
 impl Controller {
     pub(super) fn replication_info(&self) -> String {
-        self.replication.info() + &self.rollbacks.info()
+        let info = self.replication.info() + &self.rollbacks.info();
+        match self.config.uses_tls().then(|| self.identity.status((clock::unix_us() / 1_000_000) as i64)).flatten() {
+            Some(status) => format!("{info}tls_cert_status:{status}\r\n"),
+            None => info,
+        }
     }
 
     fn is_empty_replica(&self) -> bool {

@@ -40,6 +40,7 @@ impl Controller {
         Health {
             stuck: stuck.map(|hold| watchdog::describe(&hold, true)),
             readiness: self.readiness(),
+            is_in_shard: self.replication.is_replica() || self.cluster().is_none_or(|it| it.is_voting_primary()),
             needs_login: !self.users.default_user().is_open(),
         }
     }

@@ -17,7 +17,7 @@ const MAX_LAG_BYTES: f64 = 16.0 * MIB;
 pub(super) fn assess(node: &Node) -> Vec<Finding> {
     match &node.contact {
         Contact::Answered(report) => {
-            let rules = [stuck, loading, maxmemory, resident_memory, open_slots, diverged, rollback, link];
+            let rules = [stuck, loading, maxmemory, resident_memory, certificate, open_slots, diverged, rollback, link];
             let findings = rules.into_iter().filter_map(|rule| rule(node, report));
             findings.chain(persistence(node, report)).chain(lag(node, report)).collect()
         }
@@ -94,6 +94,17 @@ fn persistence(node: &Node, report: &Report) -> Vec<Finding> {
         Finding::new(severity, "persistence", &[node], format!("{node} {problem}"), fix)
     };
     statuses.into_iter().filter(|(field, ..)| has_failed(field)).map(finding).collect()
+}
+
+fn certificate(node: &Node, report: &Report) -> Option<Finding> {
+    let (severity, state) = match report.info.text("tls_cert_status") {
+        "expired" => (Critical, "has expired"),
+        "rejected" => (Warning, "other nodes would reject: it needs a trusted issuer, serverAuth and clientAuth"),
+        "expiring" => (Warning, "expires soon"),
+        _ => return None,
+    };
+    let fix = format!("replace the files, send the node SIGUSR1, and check: {}", cli(node, "info tls"));
+    Some(Finding::new(severity, "certificate", &[node], format!("{node} has a certificate or CA that {state}"), fix))
 }
 
 fn open_slots(node: &Node, report: &Report) -> Option<Finding> {

@@ -43,6 +43,7 @@ pub const ALL_RULES: &[&str] = &[
     "users",
     "functions",
     "versions",
+    "certificate",
     "core-load",
     "core-ports",
     "store-locks",
@@ -52,10 +53,11 @@ pub const ALL_RULES: &[&str] = &[
 #[deprecated = "lacks newer rules: use ALL_RULES"]
 pub const RULES: [&str; 22] = {
     const ROLLBACK: usize = 12;
+    const CERTIFICATE: usize = 21;
     let mut rules = [""; 22];
     let mut index = 0;
     while index < rules.len() {
-        rules[index] = ALL_RULES[if index < ROLLBACK { index } else { index + 1 }];
+        rules[index] = ALL_RULES[index + (index >= ROLLBACK) as usize + (index + 1 >= CERTIFICATE) as usize];
         index += 1;
     }
     rules

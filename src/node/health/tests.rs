@@ -59,6 +59,9 @@ fn info_fields_trigger_their_rules() {
     let full = "maxmemory:100 used_memory:100 db0:keys=5,expires=0";
     let cases = [
         (0, "cluster_state:fail", "cluster-down!", "CLUSTERDOWN on h:0"),
+        (0, "tls_cert_status:ok", "", ""),
+        (1, "tls_cert_status:expired", "certificate!", "has expired"),
+        (0, "tls_cert_status:expiring", "certificate", "expires soon"),
         (0, "stuck:1 loading:1", "stuck! loading!", ""),
         (0, full, "memory!", "OOM"),
         (1, full, "memory settings", "-p 1 config set maxmemory 0"),

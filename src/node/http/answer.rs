@@ -85,6 +85,9 @@ pub(super) fn page(
         "/healthz" | "/readyz" => match connector.health().map_err(unavailable)? {
             Health { stuck: Some(reason), .. } => return Err(Refusal::of(&reason)),
             Health { readiness: Err(reason), .. } if request.path == "/readyz" => return Err(Refusal::of(reason)),
+            Health { is_in_shard: false, .. } if request.path == "/readyz" && request.query == "shard" => {
+                return Err(Refusal::of("The node has no slots, and is not a replica."));
+            }
             Health { needs_login, .. } => return connect()?.health(needs_login),
         },
         "/" | "/nodes" | "/slowlog" | "/events" | "/latency" => {}
@@ -122,7 +125,8 @@ fn render_metrics(snapshot: Metrics, path: &str, local_addr: SocketAddr, earlier
         }
         _ => {
             let text = metrics::page(&info, &cluster, snapshot.with_slow_log.then_some(&report));
-            ("text/plain; version=0.0.4; charset=utf-8", text)
+            let recorded = metrics::recorded(&snapshot.recorder, coreslot_cores::clock::monotonic_ns());
+            ("text/plain; version=0.0.4; charset=utf-8", text + &recorded)
         }
     }
 }

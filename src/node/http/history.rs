@@ -1,16 +1,60 @@
-//! `/history`: the flight recorder's samples and stalls as JSON.
+//! `/history`: the flight recorder's samples and stalls as JSON. A file keeps the last minutes for the next process.
 
 use super::refusal::Refusal;
-use coreslot_cores::clock;
-use coreslot_plane::recorder::{KEPT_SECONDS, Recorder, SECOND, Sample};
+use coreslot_cores::{clock, unpinned};
+use coreslot_plane::recorder::{KEPT_SECONDS, Recorder, SECOND, Sample, WeakRecorder};
 use serde_json::json;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 const MAX_POINTS: u64 = 600;
 const MAX_STALLS: usize = 200;
 const MS: u64 = 1_000_000;
+const SAVED_PERIOD: &str = "seconds=300";
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The file that the previous process has left.
+static PREVIOUS: OnceLock<PathBuf> = OnceLock::new();
+
+/// Starts a thread that keeps the last minutes in a file in `dir`. A slow disk then delays nothing else.
+pub(crate) fn start_saving(recorder: WeakRecorder, dir: &Path) -> io::Result<()> {
+    let path = dir.join("history.json");
+    let previous = PREVIOUS.get_or_init(|| dir.join("history.previous.json"));
+    // The file is created only under load, so a process that crashes at startup does not displace it.
+    _ = fs::rename(&path, previous);
+    unpinned::spawn_light("history", move || {
+        let mut saved_ns = 0;
+        while let Some(recorder) = recorder.upgrade() {
+            let span = std::mem::replace(&mut saved_ns, clock::monotonic_ns()).saturating_sub(SECOND)..u64::MAX;
+            let has_commands = recorder.samples(&span, 1).iter().any(|sample| sample.values[0] > 0);
+            if has_commands && let Ok(text) = document(&recorder, SAVED_PERIOD) {
+                // A full or read-only disk has its own reports.
+                _ = overwrite(&path, text);
+            }
+            drop(recorder);
+            std::thread::sleep(SAVE_INTERVAL);
+        }
+    })
+}
+
+/// Replaces the file's contents with one write, so that it is valid whenever the process ends. A rename would start disk I/O.
+fn overwrite(path: &Path, text: String) -> io::Result<()> {
+    let file = File::options().write(true).create(true).truncate(false).open(path)?;
+    let mut bytes = text.into_bytes();
+    bytes.resize(bytes.len().max(file.metadata()?.len() as usize), b' ');
+    file.write_all_at(&bytes, 0)
+}
 
 /// Returns the history of the period in the query string: `seconds` up to the Unix time `until`, by default everything.
 pub(super) fn document(recorder: &Recorder, query: &str) -> Result<String, Refusal> {
+    if query == "previous" {
+        let missing = Refusal { reason: "No earlier process has left a history.".into(), ..Refusal::UNKNOWN };
+        return PREVIOUS.get().and_then(|path| fs::read_to_string(path).ok()).ok_or(missing);
+    }
     let now_ms = clock::monotonic_ns() / MS;
     let origin_ms = (clock::unix_us() / 1000).saturating_sub(now_ms);
     let end_ms = parameter(query, "until")?.map_or(u64::MAX, |until| until * 1000).min(origin_ms + now_ms);

@@ -8,6 +8,7 @@ use crate::simple_client::Reply;
 use coreslot_command::slowlog::Kind::Slow;
 use coreslot_plane::holds::board::CAUSES;
 use coreslot_plane::message::stats::StatsReport;
+use coreslot_plane::recorder::{Recorder, SECOND, Sample};
 use fields::{CORE_FIELDS, DATABASE_FIELDS, FIELDS, Field, OWN_FIELDS, UPSTREAM_FIELDS};
 use indexmap::IndexMap;
 use std::collections::BTreeMap;
@@ -94,6 +95,7 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
     let get = |name: &str| fields.get(name).copied().unwrap_or_default();
     add_identity(&mut metrics, &get);
     add_holds(&mut metrics, &get);
+    add_certificates(&mut metrics, &get);
     for (field, value) in &fields {
         add_field(&mut metrics, field, value, &get);
     }
@@ -124,6 +126,38 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
         );
     }
     metrics.print()
+}
+
+/// Renders the metrics of the flight recorder.
+pub(super) fn recorded(recorder: &Recorder, now_ns: u64) -> String {
+    let mut metrics = Metrics::default();
+    for (cause, [count, ns]) in recorder.stall_totals() {
+        let labels = [("cause", cause)];
+        metrics.add("coreslot_stalls_total", Counter, "Stalls, counted 3 seconds after their end.", &labels, count);
+        metrics.add("coreslot_stall_seconds_total", Counter, "Total seconds of the stalls.", &labels, ns as f64 / 1e9);
+    }
+    let samples = recorder.samples(&(now_ns.saturating_sub(60 * SECOND)..u64::MAX), 1);
+    for (index, column) in Sample::COLUMNS.into_iter().enumerate() {
+        if let Some(statistic) = column.strip_suffix("_us") {
+            let seconds = f64::from(samples.iter().map(|sample| sample.values[index]).max().unwrap_or(0)) / 1e6;
+            let help = "Latency including all waiting, in the worst second of the last minute.";
+            metrics.add("coreslot_request_latency_seconds", Gauge, help, &[("statistic", statistic)], seconds);
+        }
+    }
+    metrics.print()
+}
+
+fn add_certificates<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
+    for role in ["server", "client", "ca"] {
+        let is_absent = get(&format!("tls_{role}_cert_serial")) == "none";
+        let seconds = if is_absent { "+Inf" } else { get(&format!("tls_{role}_cert_expires_in_seconds")) };
+        let help = "Seconds until a certificate expires; +Inf if there is none.";
+        if !seconds.is_empty() {
+            metrics.add("coreslot_tls_cert_expires_in_seconds", Gauge, help, &[("role", role)], seconds);
+        }
+    }
+    let help = "1 if a certificate has expired or expires soon, or if other nodes would reject it.";
+    metrics.add("coreslot_tls_cert_problem", Gauge, help, &[], u8::from(!["", "ok"].contains(&get("tls_cert_status"))));
 }
 
 /// Merges the per-command histograms of a LATENCY HISTOGRAM reply. Returns one `bound:calls` line per bucket, in ascending order.

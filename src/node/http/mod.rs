@@ -9,7 +9,7 @@
 mod answer;
 mod event_loop;
 mod findings;
-mod history;
+pub(crate) mod history;
 mod host;
 mod metrics;
 mod refusal;
@@ -55,6 +55,8 @@ pub(crate) struct Health {
     /// Why the node is stuck, if it is.
     pub stuck: Option<String>,
     pub readiness: Result<(), &'static str>,
+    /// False for a cluster node that has no slots, and is not a replica.
+    pub is_in_shard: bool,
     /// Whether a new connection must authenticate.
     pub needs_login: bool,
 }

@@ -29,6 +29,12 @@ pub enum Cause {
 }
 
 impl Cause {
+    pub(super) fn all() -> impl Iterator<Item = Cause> {
+        use Cause::{Busy, Command, Fsync, OffCpu, Paused, Queueing, Throttling};
+        let holds = (0..CAUSES.len() as u8).map(Cause::Hold);
+        [Throttling, Paused, Fsync, OffCpu, Command, Busy, Queueing].into_iter().chain(holds)
+    }
+
     pub(crate) fn of(source: Source) -> Option<Cause> {
         CAUSES.iter().position(|cause| cause.source == source).map(|index| Cause::Hold(index as u8))
     }

@@ -20,7 +20,7 @@ use coreslot_base::lock::lock;
 use samples::Samples;
 use stalls::Stalls;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 /// How long everything is kept.
 pub const KEPT_SECONDS: u64 = 24 * 3600;
@@ -35,6 +35,17 @@ const _: () = assert!(Samples::MAX_BYTES + Stalls::MAX_BYTES < 6 << 20);
 #[derive(Clone, Default)]
 pub struct Recorder(Arc<Mutex<History>>);
 
+/// A handle that does not keep the history from being [abandoned](Recorder::is_abandoned).
+#[doc(hidden)]
+pub struct WeakRecorder(Weak<Mutex<History>>);
+
+impl WeakRecorder {
+    /// Returns a handle, unless all others have been dropped.
+    pub fn upgrade(&self) -> Option<Recorder> {
+        self.0.upgrade().map(Recorder)
+    }
+}
+
 #[derive(Default)]
 struct History {
     samples: Samples,
@@ -46,6 +57,12 @@ impl Recorder {
     /// Returns whether all other handles have been dropped.
     pub fn is_abandoned(&self) -> bool {
         Arc::strong_count(&self.0) == 1
+    }
+
+    /// Returns a weak handle.
+    #[doc(hidden)]
+    pub fn downgrade(&self) -> WeakRecorder {
+        WeakRecorder(Arc::downgrade(&self.0))
     }
 
     /// Records that `cause` applied during `span`, whether or not it delayed anything.
@@ -94,6 +111,12 @@ impl Recorder {
     /// Returns the number of stalls in `span`, and up to `limit` entries, newest first: the newest and the longest, half each.
     pub fn stalls(&self, span: &Range<u64>, limit: usize) -> (u64, Vec<Stall>) {
         lock(&self.0).stalls.read(span, limit)
+    }
+
+    /// Returns the number and the nanoseconds of the settled stalls since startup, for the name of each cause.
+    #[doc(hidden)]
+    pub fn stall_totals(&self) -> std::collections::BTreeMap<&'static str, [u64; 2]> {
+        lock(&self.0).stalls.totals()
     }
 
     /// Returns the part of LATENCY DOCTOR that lists the stalls.

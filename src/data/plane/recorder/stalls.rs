@@ -7,7 +7,7 @@ use super::cause::Cause;
 use super::{KEPT_SECONDS, SECOND};
 use crate::holds::board::Source;
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 /// A stall can be explained for this long after its end, and is then archived.
@@ -86,6 +86,8 @@ pub(super) struct Stalls {
     archive: VecDeque<Stall>,
     /// The current period, and the number of entries that were archived in it.
     period: (u64, usize),
+    /// The number and the nanoseconds of all stalls that were ever archived, by the name of their cause.
+    totals: BTreeMap<&'static str, [u64; 2]>,
 }
 
 impl Stalls {
@@ -133,6 +135,9 @@ impl Stalls {
 
     /// Adds an entry. If the period has too many, merges a short one into a longer one, preferably of its kind.
     fn archive(&mut self, stall: Stall) {
+        let [count, ns] = self.totals.entry(stall.cause.name()).or_default();
+        *count += u64::from(stall.count);
+        *ns += stall.length();
         let mut entries =
             Vec::from_iter(self.archive.drain(self.archive.len().saturating_sub(self.period.1)..).chain([stall]));
         if entries.len() > PER_PERIOD {
@@ -152,6 +157,12 @@ impl Stalls {
             self.archive.reserve_exact(MAX_RECENT);
         }
         self.archive.extend(entries);
+    }
+
+    pub fn totals(&self) -> BTreeMap<&'static str, [u64; 2]> {
+        let mut totals = self.totals.clone();
+        Cause::all().for_each(|cause| _ = totals.entry(cause.name()).or_default());
+        totals
     }
 
     pub fn read(&self, span: &Range<u64>, limit: usize) -> (u64, Vec<Stall>) {

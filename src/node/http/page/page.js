@@ -192,6 +192,9 @@ function drawPlot({ start_ms, end_ms, step_ms, series, stalls }, [title, format,
   const paths = [marks, line(thin), line(values)];
   figure.querySelectorAll("path").forEach((path, index) => path.setAttribute("d", paths[index].join("")));
   figure.querySelector("svg")?.setAttribute("aria-label", `${title} over time`);
+  figure.querySelectorAll("time").forEach((label, index) => {
+    label.textContent = new Date(start_ms + (index * (end_ms - start_ms)) / 2).toLocaleTimeString();
+  });
   const [latest, highest] = [document.createElement("b"), document.createElement("span")];
   latest.textContent = isKnown(values.length - 1) ? format(values[values.length - 1]) : "–";
   highest.textContent = peak ? `${isLatency ? "log, " : ""}peak ${format(peak)}` : "";
@@ -201,14 +204,20 @@ function drawPlot({ start_ms, end_ms, step_ms, series, stalls }, [title, format,
 
 /** Shows the period that the URL's fragment selects. */
 async function showHistory() {
+  const text = await fetchText(`history?${location.hash.slice(1)}`).catch((error) => {
+    if (location.hash !== "#previous") throw error;
+    element("period").textContent = error.message;
+    for (const id of ["plots", "stalls"]) element(id).replaceChildren();
+  });
+  if (!text) return;
   /** @type {Recording} */
-  const recording = JSON.parse(await fetchText(`history?${location.hash.slice(1)}`));
+  const recording = JSON.parse(text);
   const time = (/** @type {number} */ ms) => new Date(ms).toLocaleString();
   element("period").textContent = `${time(recording.start_ms)} to ${time(recording.end_ms)}`;
   element("plots").replaceChildren(...PLOTS.map((plot) => drawPlot(recording, plot)));
   const longest = recording.stalls.sort((a, b) => b.duration_ms - a.duration_ms);
   const rows = longest.map(({ time_ms, duration_ms, cause, detail, advice }) => [
-    { text: time(time_ms), link: `#seconds=300&until=${Math.round(time_ms / 1000) + 150}` },
+    { text: time(time_ms), link: location.hash === "#previous" ? "#previous" : `#seconds=300&until=${Math.round(time_ms / 1000) + 150}` },
     { text: `${count(duration_ms)} ms`, kind: "number" },
     { text: cause, kind: "bad" },
     { text: detail },
