@@ -11,13 +11,14 @@ use coreslot_base::random::Random;
 use coreslot_resp::{Error, Reply};
 use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The maximum number of keys that a core tracks per metric.
 pub const KEPT: usize = 2048;
 /// The maximum value of COUNT.
 const MAX_COUNT: usize = 64;
-/// Tracked key names are truncated to this many bytes.
+/// Longer names are cut, and get the suffix `...SLOT:HASH`, which keeps them apart.
 const MAX_KEY_LEN: usize = 1024;
 
 /// The cost of a command: CPU time in nanoseconds, and network bytes.
@@ -46,6 +47,14 @@ pub enum Order {
     Stop,
     /// Discard the results.
     Reset,
+}
+
+fn tracked_name(key: &[u8]) -> Cow<'_, [u8]> {
+    if key.len() <= MAX_KEY_LEN {
+        return key.into();
+    }
+    let suffix = format!("...{}:{:016x}", Slot::of_key(key).number(), xxhash_rust::xxh3::xxh3_64(key));
+    [&key[..MAX_KEY_LEN], suffix.as_bytes()].concat().into()
 }
 
 fn parse_positive(text: &[u8], max: usize, message: &'static str) -> Result<usize, Error> {
@@ -163,7 +172,8 @@ impl Tracker {
             }
             let counted = &mut self.keys[metric];
             for key in keys.iter().filter(|_| is_sampled && self.plan.metrics[metric]) {
-                let (name, share) = (&key[..key.len().min(MAX_KEY_LEN)], amount / keys.len() as u64);
+                let name = &*tracked_name(key);
+                let share = amount / keys.len() as u64;
                 if let Some(sum) = counted.get_mut(name) {
                     *sum += share;
                     continue;

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 /// The most keys that HOTKEYS reports.
 const MAX_COUNT: i64 = 64;
+const HOT_NAME_BYTES: usize = 1024;
 const MAX_SHOWN_BYTES: usize = 200;
 /// Quoting characters, and those that change the direction of text.
 const ESCAPED: [char; 6] = ['"', '\\', '\u{202b}', '\u{202d}', '\u{202e}', '\u{2067}'];
@@ -196,7 +197,11 @@ fn number(reply: &Reply) -> Option<u64> {
 
 impl Key {
     fn slot(&self) -> u16 {
-        Slot::of_key(&self.name).number()
+        // The HOTKEYS of coreslot cuts a long name, and appends `...SLOT:HASH`.
+        let suffix = self.name.get(HOT_NAME_BYTES..).filter(|_| self.db.is_none());
+        let stated =
+            suffix.and_then(|it| str::from_utf8(it).ok()?.strip_prefix("...")?.split_once(':')?.0.parse().ok());
+        stated.unwrap_or_else(|| Slot::of_key(&self.name).number())
     }
 
     fn to_json(&self, unit: &str) -> Value {

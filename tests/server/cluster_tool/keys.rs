@@ -42,3 +42,18 @@ fn the_hottest_and_largest_keys_are_listed_if_the_user_may_see_them() {
     let restricted = keys("--user app");
     assert!(restricted.contains("\"old:") && !restricted.contains("{a}"), "{restricted}");
 }
+
+#[test]
+fn hot_keys_with_a_long_common_prefix_are_told_apart() {
+    let node = crate::common::Node::start(&[]);
+    let names = ["a", "b"].map(|end| "k".repeat(2000) + end);
+    let mut client = node.connect();
+    client.run_all(&format!("HOTKEYS START METRICS 1 NET; GET {}; GET {}", names[0], names[1]));
+    let report: Value =
+        serde_json::from_str(&super::tool(&format!("keys {} --hot --duration 1 --json", plain(&node)), &[]).unwrap())
+            .unwrap();
+    let slots = std::collections::BTreeSet::from_iter(
+        report["by_traffic"].as_array().unwrap().iter().map(|key| key["slot"].as_u64()),
+    );
+    assert_eq!(slots, names.map(|name| Some(coreslot::slot::Slot::of_key(name.as_bytes()).number().into())).into());
+}
