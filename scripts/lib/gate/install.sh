@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 tools=${target:?}/tools
-PATH=$tools/rclone/bin:$PATH:$tools/bin:/usr/sbin
+PATH=$tools/debian-rclone/usr/bin:$PATH:$tools/bin:$tools/helm/bin:/usr/sbin
 
 install_nextest() {
   cargo nextest --version >/dev/null 2>&1 && return
@@ -42,6 +42,11 @@ install_for() {
       npm install --silent --no-fund --no-audit --prefer-offline --prefix "$tools/typescript" typescript@5.9.3
       ;;
     shell) command -v shellcheck >/dev/null || apt_install shellcheck ;;
+    chart)
+      install_pip
+      install_promtool
+      command -v helm >/dev/null || conda_install "$tools/helm" kubernetes-helm
+      ;;
     epoll) install_for tests && install_for suite ;;
     deny) cargo deny --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-deny ;;
     quick)
@@ -54,8 +59,10 @@ install_for() {
       install_for quick
       command -v chromium >/dev/null || apt_install chromium
       install_promtool
-      # Debian 12's version cannot serve S3.
+      # The tools run Debian's version, as in the image. That of Debian 12 cannot serve S3.
+      [[ -d $tools/debian-rclone ]] || apt_unpack "$tools/debian-rclone" rclone
       [[ -x $tools/rclone/bin/rclone ]] || conda_install "$tools/rclone" rclone
+      ln -sf ../rclone/bin/rclone "$tools/bin/rclone-server"
       scripts/check/stock-files >/dev/null
       ;;
     unstable) install_for sim && { command -v go >/dev/null || apt_install golang-go; } ;;

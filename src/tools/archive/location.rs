@@ -10,8 +10,11 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const BLOCK: usize = 256 << 10;
+/// A download fails after this many attempts in a row without new data.
+const MAX_FRUITLESS: u64 = 5;
 const MAX_LISTING: usize = 16 << 20;
 
 #[derive(Clone)]
@@ -117,12 +120,32 @@ impl Location {
             Location::Local(path) => {
                 File::open(path).map_err(|it| it.to_string()).and_then(|file| self.drain(activity, file, visit))
             }
-            Location::Remote(_, target) => {
-                let mut rclone = Rclone::start(&["cat"], target, 0)?;
-                self.drain(activity, &mut rclone, visit).and_then(|()| found(rclone.finish()?))
-            }
+            Location::Remote(_, target) => self.download(activity, target, visit),
         };
         result.map_err(|error| self.explain(error))
+    }
+
+    /// Reads a remote file, and resumes where a transfer broke off.
+    fn download(&self, activity: &str, target: &str, mut visit: impl FnMut(&[u8]) -> Result) -> Result {
+        let mut offset = 0;
+        let mut fruitless = 0;
+        loop {
+            let start = offset;
+            let mut rclone = Rclone::start(&["cat", &format!("--offset={offset}")], target, 0)?;
+            self.drain(activity, &mut rclone, |block| {
+                offset += block.len();
+                visit(block)
+            })?;
+            fruitless = if offset > start { 0 } else { fruitless + 1 };
+            match rclone.finish() {
+                // rclone has already retried a transfer that never began.
+                Err(error) if offset > 0 && fruitless < MAX_FRUITLESS => {
+                    print(format!("warning: resuming {self} after {}: {error}", size(offset as u64)));
+                    std::thread::sleep(Duration::from_secs(fruitless));
+                }
+                result => return found(result?),
+            }
+        }
     }
 
     /// Returns a file of at most `limit` bytes.

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// The exit statuses for a missing directory and a missing file.
 const NOT_FOUND: [i32; 2] = [3, 4];
+/// The memory for the chunks of one upload, unless a single chunk is larger.
+const UPLOAD_MIB: u64 = 32;
 const MAX_MESSAGE: u64 = 1 << 20;
 
 /// A running rclone. Dropping it kills the process first, so that it does not take a closed pipe for the end of an upload.
@@ -56,7 +58,18 @@ impl Rclone {
         let log = String::from_utf8_lossy(&log);
         // Each message starts with its date, and may have several lines.
         let last = log.rfind("\n2").map_or(&*log, |at| &log[at..]);
-        Err(format!("rclone failed ({status}): {}", Vec::from_iter(last.split_whitespace()).join(" ")))
+        Err(format!("rclone failed ({status}): {}", Vec::from_iter(last.split_whitespace()).join(" ")) + remedy(&log))
+    }
+}
+
+/// Returns the remedy for a known failure of old versions, as a sentence to append.
+fn remedy(log: &str) -> &'static str {
+    if log.contains("corrupted on transfer") {
+        ". If the bucket uses SSE-KMS, set RCLONE_S3_SERVER_SIDE_ENCRYPTION=aws:kms"
+    } else if std::env::var_os("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").is_some() {
+        ". EKS Pod Identity needs a newer rclone than Debian 12's: install one, or use an IAM role for the service account"
+    } else {
+        ""
     }
 }
 
@@ -90,7 +103,13 @@ fn remind(command: String) -> Sender<()> {
 fn defaults(target: &str, size: u64) -> Vec<(&'static str, String)> {
     // S3 allows 10,000 chunks, which are 5 MiB by default.
     let chunk_mib = (size >> 20).div_ceil(10_000);
-    let mut settings = Vec::from_iter((chunk_mib > 5).then(|| ("RCLONE_S3_CHUNK_SIZE", format!("{chunk_mib}M"))));
+    let mut settings = Vec::new();
+    if chunk_mib > 5 {
+        // Each chunk in flight is in memory.
+        let concurrency = (UPLOAD_MIB / chunk_mib).clamp(1, 4);
+        settings.push(("RCLONE_S3_CHUNK_SIZE", format!("{chunk_mib}M")));
+        settings.push(("RCLONE_S3_UPLOAD_CONCURRENCY", concurrency.to_string()));
+    }
     if target.starts_with(':') {
         let first = |names: &[&str]| names.iter().find_map(|name| std::env::var(name).ok());
         let endpoint = first(&["RCLONE_S3_ENDPOINT", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const FORMAT: &str = "%Y-%m-%dT%H%M%S%.3fZ";
+/// The factor by which the number of keys must fall to suggest an accident.
+const SHRINKAGE: u64 = 10;
 
 /// A backup, with the names and sizes of its files.
 pub struct Backup {
@@ -28,6 +30,10 @@ impl Backup {
 
     pub fn is_finished(&self) -> bool {
         self.manifest.parts.is_some()
+    }
+
+    fn keys(&self) -> u64 {
+        self.manifest.parts.iter().flatten().fold(0, |sum, part| part.keys.saturating_add(sum))
     }
 
     /// Returns whether it was finished, and still has all its files.
@@ -85,10 +91,13 @@ pub fn newest(location: &Location, is_wanted: fn(&Backup) -> bool) -> Result<Bac
 ///
 /// A backup is of this source if most of its nodes are in it, or were in a later backup of it. One node that has moved between
 /// clusters is thus not enough, and a cluster can replace all its nodes over time.
-pub fn obsolete(series: &Location, new: &str, origin: &[String], keep: u32) -> Result<Vec<Backup>> {
+///
+/// The new backup has `keys`. One with far more keys than all that remain is kept too, because it may precede a FLUSHALL.
+pub fn obsolete(series: &Location, new: &str, keys: u64, origin: &[String], keep: u32) -> Result<Vec<Backup>> {
     let (entries, mut known) = (series.list()?, BTreeSet::from_iter(origin.iter().cloned()));
     let older = Vec::from_iter(names(&entries).filter(|name| *name < new));
     let (mut obsolete, mut kept, mut foreign) = (Vec::new(), 1, 0);
+    let mut most_keys = keys;
     for backup in in_parallel(&older, |name| Ok(open(series, name)))?.into_iter().flatten() {
         let ids = &backup.manifest.origin;
         if 2 * ids.iter().filter(|id| known.contains(*id)).count() <= ids.len() {
@@ -96,7 +105,20 @@ pub fn obsolete(series: &Location, new: &str, origin: &[String], keep: u32) -> R
             continue;
         }
         known.extend(ids.iter().cloned());
-        if backup.is_complete() && kept < keep { kept += 1 } else { obsolete.push(backup) }
+        if !backup.is_complete() || (kept >= keep && backup.keys() <= most_keys.saturating_mul(SHRINKAGE)) {
+            obsolete.push(backup);
+            continue;
+        }
+        if kept >= keep {
+            let Backup { folder, .. } = &backup;
+            print(format!(
+                "warning: {folder} is kept, because it has {} keys and later backups at most {most_keys}. If that is intended, \
+                 delete it",
+                backup.keys()
+            ));
+        }
+        kept += 1;
+        most_keys = most_keys.max(backup.keys());
     }
     if foreign > 0 {
         print(format!("{foreign} backups in {series} are of other clusters or servers, and are kept"));

@@ -68,15 +68,18 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
     let (name, origin) = (series::name(started), origin(options, &entry)?);
     let folder = if keep.is_some() { root.join(&name) } else { root.clone() };
-    let obsolete = || keep.map_or(Ok(Vec::new()), |keep| series::obsolete(&root, &name, &origin, *keep));
+    let obsolete = |keys| keep.map_or(Ok(Vec::new()), |keep| series::obsolete(&root, &name, keys, &origin, *keep));
     Destination::check(&folder)?;
     let router = retry(value(options, "wait"), || Router::new(&entry))?;
     if options.get_flag("dry-run") {
         let copy = if options.get_flag("from-replicas") { "a replica of " } else { "" };
+        let mut total = 0;
         for (node, slots) in router.shards() {
-            print(format!("would save {} slots with {} keys from {copy}{node}", slots.len(), node.info()?.keys()));
+            let keys = node.info()?.keys();
+            print(format!("would save {} slots with {keys} keys from {copy}{node}", slots.len()));
+            total += keys;
         }
-        obsolete()?.iter().for_each(|backup| print(format!("would then delete {}", backup.folder)));
+        obsolete(total)?.iter().for_each(|backup| print(format!("would then delete {}", backup.folder)));
         return Ok(());
     }
     let started = started.as_second() as u64;
@@ -88,7 +91,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     print(format!("the backup is complete: {keys} keys, {}, in {folder}", size(bytes)));
     metrics.map_or(Ok(()), |path| write_metrics(path, &root, [started, keys, bytes]))?;
     // The oldest go first, because they may be recognized only through later ones.
-    obsolete()?.into_iter().rev().try_for_each(|backup| {
+    obsolete(keys)?.into_iter().rev().try_for_each(|backup| {
         print(format!("deleting {}", backup.folder));
         backup.remove()
     })

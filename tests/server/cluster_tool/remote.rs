@@ -21,7 +21,9 @@ impl S3 {
         // With `--dir-cache-time 0`, the server spins, and requests can take many seconds.
         let arguments =
             format!("serve s3 --config /dev/null --auth-key test-id,test-secret --addr 127.0.0.1:{}", ports.base());
-        let child = Command::new("rclone").args(arguments.split(' ')).arg(root.path()).spawn();
+        let spawn = |program| Command::new(program).args(arguments.split(' ')).arg(root.path()).spawn();
+        // scripts/test installs a newer version under this name.
+        let child = spawn("rclone-server").or_else(|_| spawn("rclone"));
         let server = S3 { child: child.expect("rclone 1.65 or later on PATH"), root, ports };
         eventually("S3 is served", || std::net::TcpStream::connect(("127.0.0.1", server.ports.base())).is_ok());
         server
@@ -171,4 +173,21 @@ fn a_proxy_port_is_not_taken_for_a_standalone_server() {
         outcome(coreslot(&format!("cluster backup 127.0.0.1:{}", ports.base())).arg(folder.path())),
         "is a proxy port",
     );
+}
+
+#[test]
+fn a_download_that_breaks_off_is_resumed() {
+    let (node, s3, bin) = (standalone(), S3::start(), tempfile::tempdir().unwrap());
+    node.connect().run_all("DEBUG POPULATE 300 key 1000");
+    // This rclone fails after each 100 kB of a download.
+    let script = r#"#!/bin/bash
+        set -o pipefail; PATH=${PATH#*:}
+        [[ $1 == cat ]] || exec rclone "$@"
+        rclone "$@" | { head -c 100000; [[ $(wc -c) == 0 ]]; }"#;
+    fs::write(bin.path().join("script"), script).unwrap();
+    outcome(Command::new("install").args(["script", "rclone"]).current_dir(&bin)).unwrap();
+    let path = format!("{}:{}", bin.path().display(), std::env::var("PATH").unwrap());
+    let run = |line: &str| outcome(s3.connect(coreslot(line)).env("PATH", &path));
+    prints(run(&format!("cluster backup {} s3://bucket/one", plain(&node))), "resuming");
+    prints(run("check s3://bucket/one"), "with 300 keys");
 }
