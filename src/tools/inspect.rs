@@ -69,7 +69,8 @@ fn check(mut location: Location, renames: &Renames) -> super::Result<bool> {
     let path = fetcher.fetch(&location)?;
     let mut inspection = Inspection::start(&path);
     inspection.add_path(&path, renames);
-    inspection.is_whole &= inspection.has_data || (!path.is_dir() && inspection.lines.len() > 1);
+    inspection.is_whole &=
+        inspection.has_data || inspection.has_nodes || (!path.is_dir() && inspection.lines.len() > 1);
     let inspection = inspection.finish();
     // Ignore a closed pipe: the exit status still reports the result.
     _ = write!(std::io::stdout(), "{}", fetcher.with_urls(inspection.to_string()));
@@ -99,6 +100,8 @@ pub struct Inspection {
     is_damaged: bool,
     /// Whether there is more than a valid nodes.conf and empty files without a manifest.
     has_data: bool,
+    /// Whether there is a nodes.conf, which is all that the directory of a cache has.
+    has_nodes: bool,
     /// The files and directories in which no data was recognized.
     unchecked: Vec<String>,
 }
@@ -133,6 +136,7 @@ impl Inspection {
             false if !self.has_data => {
                 "Found no data files, so a node would start empty. Check the path, and unpack any archive first."
             }
+            true if !self.has_data && self.has_nodes => "All files are valid. Without data files, a node starts empty.",
             true => "All files are valid.",
             false if self.is_damaged => "Some files are damaged: see above.",
             false => "Some files are not supported: see above.",
@@ -234,6 +238,7 @@ impl Inspection {
 
     fn add_line(&mut self, name: &str, size: u64, finding: Finding) {
         self.is_whole &= finding.is_ok();
+        self.has_nodes |= has_extension(Path::new(name), "conf");
         self.has_data |= finding.is_err() || (size > 0 && !has_extension(Path::new(name), "conf"));
         let text = finding.unwrap_or_else(|error| {
             let is_damaged = !reports_unsupported(&error);

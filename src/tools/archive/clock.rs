@@ -78,21 +78,26 @@ impl Clock {
         self.last.zip(self.next).filter(|(last, next)| next - last > 1 && !self.has_untimed)
     }
 
-    /// Returns why the replayed state may be that of another time. `was_idle` returns whether the AOF's node is known to have
-    /// logged nothing more until the requested time.
-    pub fn doubt(&self, was_idle: impl FnOnce() -> bool) -> Option<String> {
-        let (until, last) = (time(self.until?), self.last.or(self.created).map_or("its start".into(), time));
-        if self.has_untimed {
-            return Some(format!(
-                "its timestamps stop at {last}, so writes after {until} may be included: choose an earlier time"
-            ));
-        }
-        (!self.has_passed() && !was_idle()).then(|| {
-            format!(
-                "it has no timestamp after {last}, so the copy may end too early: use a newer copy, or choose an earlier time. \
-                 If the shard had no more writes until {until}, add --allow-idle"
-            )
-        })
+    /// Returns why the replayed state may be that of a later time.
+    pub fn doubt(&self) -> Option<String> {
+        let until = time(self.until.filter(|_| self.has_untimed)?);
+        Some(format!(
+            "its timestamps stop at {}, so writes after {until} may be included: choose an earlier time",
+            self.end()
+        ))
+    }
+
+    /// Returns a warning if the AOF ends before the requested time, which is normal for a quiet shard.
+    pub fn early_end(&self) -> Option<String> {
+        let until = time(self.until.filter(|_| !self.has_untimed && !self.has_passed())?);
+        Some(format!(
+            "it has no timestamp after {}. Unless its shard had no more writes until {until}, use a newer copy",
+            self.end()
+        ))
+    }
+
+    fn end(&self) -> String {
+        self.last.or(self.created).map_or("its start".into(), time)
     }
 }
 

@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The oldest version of Redis with which replication and the cluster bus are tested.
 const OLDEST_SOURCE: (u32, u32) = (6, 2);
 
+pub const OTHER_PASSWORD: &str = "has another password";
+
 /// The ACL rules of each enabled user.
 pub type Users = BTreeMap<String, BTreeSet<String>>;
 
@@ -153,7 +155,7 @@ pub fn lost_access(old: &BTreeSet<String>, new: Option<&BTreeSet<String>>) -> Op
     let loses =
         |starts: &[char], all: &str| !new.contains(all) && old.difference(new).any(|rule| rule.starts_with(starts));
     if loses(&['#'], "nopass") || old.contains("nopass") != new.contains("nopass") {
-        Some(("has another password", true))
+        Some((OTHER_PASSWORD, true))
     } else if loses(&['~', '%'], "~*") || loses(&['&'], "&*") {
         Some(("lacks keys or channels", true))
     } else {

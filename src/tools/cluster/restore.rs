@@ -5,7 +5,6 @@ mod rewind;
 use super::capacity::Watch;
 use super::census::{Census, Selection};
 use super::member::{Access, keyed};
-use super::recover::confirm;
 use super::router::Router;
 use super::upload::upload;
 use super::{Result, any_node, force, option, parse_time, refuse, switch, value};
@@ -23,7 +22,6 @@ use crate::tools::progress::{in_parallel, print};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use rewind::Rewind;
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::path::PathBuf;
 
 pub fn command() -> Command {
@@ -49,10 +47,7 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(OsString)),
         )
         .arg(option("until", "TIME", "Replay AOFs up to and including this second").value_parser(parse_time))
-        .arg(
-            switch("allow-idle", "Accept AOFs that end before --until, because their shards had no writes")
-                .requires("until"),
-        )
+        .arg(switch("allow-idle", "Do not warn of AOFs that end before --until").requires("until"))
         .arg(
             option("before-flush", "N", "Undo the last FLUSHALL or FLUSHDB, or the last N. Also one N per AOF: 2,1,0")
                 .num_args(0..=1)
@@ -67,7 +62,7 @@ pub fn command() -> Command {
         )
         .arg(Renames::argument())
         .args(Selection::arguments())
-        .arg(switch("yes", "Do not ask for confirmation on a terminal"))
+        .arg(switch("yes", "Has no effect").hide(true))
         .arg(force())
 }
 
@@ -128,15 +123,12 @@ fn restore(options: &ArgMatches, paths: &[PathBuf], mut target: Router) -> Resul
         refuse(options, census.problems(&target, false)?)?;
     }
     refuse(options, census.rejections(&files, &selection, &target)?)?;
-    let is_suspect = describe_target(options, paths, &target)?;
+    describe_target(options, paths, &target)?;
 
     if options.get_flag("dry-run") {
         let (shards, existing) = (target.primaries().len(), if replaces { "overwrite" } else { "keep" });
         print(format!("would restore {} keys to {shards} shards, and {existing} existing keys", census.keys()));
         return Ok(());
-    }
-    if is_suspect && !options.get_flag("yes") && std::io::stdin().is_terminal() && std::io::stdout().is_terminal() {
-        confirm()?;
     }
     let mut watch = Watch::start(target.primaries(), options.get_flag("force"))?;
     for node in target.primaries() {
@@ -206,15 +198,15 @@ fn rewinds(options: &ArgMatches) -> bool {
     options.contains_id("until") || options.contains_id("before-flush")
 }
 
-/// Prints the size of the target. Returns whether the keys may be going to the wrong database or cluster.
-fn describe_target(options: &ArgMatches, paths: &[PathBuf], target: &Router) -> Result<bool> {
+/// Prints the size of the target. Warns if the keys may be going to the wrong database or cluster.
+fn describe_target(options: &ArgMatches, paths: &[PathBuf], target: &Router) -> Result {
     let keys: u64 = in_parallel(target.primaries(), |node| Ok(node.info()?.keys()))?.iter().sum();
     print(format!("the target has {keys} keys in {} shards", target.primaries().len()));
     if let Some(db @ 1..) = options.get_one::<u32>("db").copied().filter(|_| keys > 0 && rewinds(options)) {
         print(format!(
             "warning: --db writes the keys of database {db} into database 0. Omit it to restore them in place"
         ));
-        return Ok(true);
+        return Ok(());
     }
     let node = &target.primaries()[0];
     let rows = if node.is_cluster() { node.rows()? } else { Vec::new() };
@@ -227,8 +219,8 @@ fn describe_target(options: &ArgMatches, paths: &[PathBuf], target: &Router) -> 
         if !parts.iter().any(is_member) {
             let (folder, origin) = (folder.display(), &parts[0].node);
             print(format!("warning: {folder} is a backup of another cluster ({origin}), and the target is not empty"));
-            return Ok(true);
+            return Ok(());
         }
     }
-    Ok(false)
+    Ok(())
 }

@@ -225,18 +225,30 @@ fn local_backups_are_private_and_not_mistaken_for_remote_ones() {
 }
 
 #[test]
-fn a_backup_of_another_cluster_needs_confirmation_on_a_terminal() {
+fn a_backup_of_another_cluster_is_restored_with_a_warning_also_on_a_terminal() {
     let (node, folder) = (Node::start_cluster(&["--repl-diskless-sync-delay", "0"]), tempfile::tempdir().unwrap());
     let (mut client, own) = (node.connect(), folder.path().to_str().unwrap());
     client.run("SET b 7");
     super::tool(&format!("backup {} {own}", plain(&node)), &[]).unwrap();
     let restore = |source: &str| format!("restore {} {source} --replace", plain(&node));
-    let declined = |source: &str| {
+    let on_terminal = |source: &str| {
         let line = format!("echo no | script -qec '{} cluster {}' /dev/null", program(), restore(source));
         outcome(Command::new("sh").args(["-c", &line]))
     };
-    fails(declined(SAMPLE), "a backup of another cluster");
-    assert_eq!(client.run("INCR b").int(), 8);
-    prints(declined(own), "restored 1 keys");
-    prints(super::tool(&restore(SAMPLE), &[]), "restored 2 keys");
+    assert!(!on_terminal(own).unwrap().contains("warning"));
+    let output = on_terminal(SAMPLE).unwrap();
+    assert!(output.contains("a backup of another cluster") && output.contains("restored 2 keys"), "{output}");
+}
+
+#[test]
+fn the_last_backup_before_a_flush_is_not_pruned() {
+    let node = Node::start(&["--repl-diskless-sync-delay 0", "--enable-debug-command yes"]);
+    let folder = tempfile::tempdir().unwrap();
+    let backup = |commands: &str| {
+        node.connect().run_all(commands);
+        let output = super::tool(&format!("backup {} {} --keep 1", plain(&node), folder.path().display()), &[]);
+        (output.unwrap().contains("is kept, because it has 100 keys"), folder.path().read_dir().unwrap().count())
+    };
+    let outcomes = ["DEBUG POPULATE 100", "FLUSHALL", "SET a 1", "DEBUG POPULATE 50"].map(backup);
+    assert_eq!(outcomes, [(false, 1), (true, 2), (true, 2), (false, 1)]);
 }

@@ -204,10 +204,11 @@ fn quiet_and_missing_shards_matter_only_if_selected() {
     let aofs = ["#TS:10,SET b 1,SET {b}2 1,#TS:30,DEL b", "#TS:10,SET a 1"];
     let restore = |aofs, options| restore_texts(&fleet, &nodes[0], aofs, &format!("--dry-run --until 20 {options}"));
     for (options, keys) in [("--match b", 1), ("--match {b}*", 1), ("--slots 0-4000", 2), ("--allow-idle", 3)] {
-        prints(restore(&aofs[..], options), &format!("would restore {keys} keys"));
+        let output = restore(&aofs[..], options).unwrap();
+        assert!(output.contains(&format!("would restore {keys} keys")) && !output.contains("newer copy"), "{output}");
     }
     for options in ["", "--match b*", "--match b --match d"] {
-        fails(restore(&aofs[..], options), "add --allow-idle");
+        prints(restore(&aofs[..], options), "use a newer copy");
     }
     prints(restore(&aofs[..1], ""), &format!("no AOF has keys for {}", at(&nodes[1])));
     let output = restore(&aofs[..1], "--match b").unwrap();
@@ -215,13 +216,14 @@ fn quiet_and_missing_shards_matter_only_if_selected() {
 }
 
 #[test]
-fn check_needs_a_data_file_in_a_directory() {
+fn check_needs_a_file_of_a_node_in_a_directory() {
     let (node, folder) = (Node::start_cluster(&[]), tempfile::tempdir().unwrap());
     let (conf, aof) = (folder.path().join("nodes.conf"), folder.path().join("appendonly.aof"));
-    node.connect().run("CLUSTER SAVECONFIG");
-    std::fs::copy(node.folder().join("nodes.conf"), &conf).unwrap();
     std::fs::write(&aof, "").unwrap();
     fails(check(&folder), "Found no data files");
+    node.connect().run("CLUSTER SAVECONFIG");
+    std::fs::copy(node.folder().join("nodes.conf"), &conf).unwrap();
+    prints(check(&folder), "a node starts empty");
     prints(check(&conf), "All files are valid");
     std::fs::write(&aof, aof_of("SET a 1")).unwrap();
     prints(check(&folder), "All files are valid");
@@ -247,7 +249,7 @@ fn until_needs_timestamps_around_the_time() {
     let fleet = Fleet::new();
     let nodes = fleet.cluster(1, 0, &["--appendonly yes", "--aof-timestamp-enabled yes"]);
     let restore = |aof, options| restore_texts(&fleet, &nodes[0], &[aof], options);
-    fails(restore("#TS:10,SET k 1", "--until 20"), "no timestamp after 1970-01-01T00:00:10Z");
+    prints(restore("#TS:10,SET k 1", "--until 20"), "no timestamp after 1970-01-01T00:00:10Z");
     fails(restore("#TS:10,SELECT 0,SET k 1,SELECT 0,INCR k,#TS:30,INCR k", "--until 20"), "timestamps stop at");
     assert!(contents(&nodes, "*").is_empty());
     let restarted = "#TS:10,SELECT 0,SET k 1,#TS:10,SELECT 0,INCR k,#TS:30,INCR k";

@@ -1,7 +1,7 @@
 //! What must hold, besides equal data, before clients switch to the target.
 
 use crate::tools::Result;
-use crate::tools::cluster::compatibility::{Users, lost_access, needs_no_password, users};
+use crate::tools::cluster::compatibility::{OTHER_PASSWORD, Users, lost_access, needs_no_password, users};
 use crate::tools::cluster::member::{Info, Member};
 use crate::tools::cluster::survey::Survey;
 use crate::tools::progress::{in_parallel, print, wait_while};
@@ -36,8 +36,12 @@ impl Lockouts {
             let mut add = |finding| findings.entry(finding).or_default().insert(node.to_string());
             for &(name, rules) in &expected {
                 let Some((loss, is_certain)) = lost_access(rules, found.get(name)) else { continue };
-                // A new cluster often has its own default password, and the import's user may have no other purpose.
-                let is_problem = is_certain && name != "default" && Some(name) != own_user && is_application(rules);
+                // A new cluster often has its own passwords, and the import's user may have no other purpose.
+                let is_problem = is_certain
+                    && loss != OTHER_PASSWORD
+                    && name != "default"
+                    && Some(name) != own_user
+                    && is_application(rules);
                 add((
                     is_problem,
                     format!("user {name} of the source {loss}"),

@@ -49,9 +49,10 @@ impl Rewind {
                 let live = live.get_or_insert_with(|| live_aofs(target));
                 live.iter().any(|(bytes, slots)| *bytes == size && (used.is_empty() || used.overlaps(slots)))
             };
-            doubts.extend(
-                aof.clock.doubt(|| allows_idle || is_current()).map(|doubt| format!("{}: {doubt}", aof.name())),
-            );
+            if let Some(warning) = aof.clock.early_end().filter(|_| !allows_idle && !is_current()) {
+                print(format!("warning: {}: {warning}", aof.name()));
+            }
+            doubts.extend(aof.clock.doubt().map(|doubt| format!("{}: {doubt}", aof.name())));
         }
         doubts
     }

@@ -182,6 +182,9 @@ fn only_the_users_of_applications_are_required() {
             fails(check(rules, ""), "--ignore-users");
             prints(check(rules, "--ignore-users"), "would copy");
         }
+        run_all(&target, "ACL SETUSER other on >new ~app:* +get");
+        prints(check("~app:* +get", ""), "has another password");
+        run_all(&target, "ACL DELUSER other");
     }
 }
 
