@@ -3,6 +3,7 @@
 use crate::node::simple_client::{Reply, SimpleClient};
 use crate::tls::ClientOptions;
 use clap::{Arg, ArgAction, ArgMatches};
+use std::ffi::OsString;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -14,6 +15,20 @@ pub fn switch(name: &'static str, help: &'static str) -> Arg {
 
 pub fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
+}
+
+/// Fails if an argument is the URL of a server. Later errors would repeat it with its password.
+pub fn reject_urls(arguments: &[OsString]) -> Result<(), &'static str> {
+    let is_url = |argument: &OsString| {
+        let text = argument.to_string_lossy().to_lowercase();
+        let value =
+            text.strip_prefix("--").and_then(|option| option.split_once('=')).map_or(&*text, |(_, value)| value);
+        value.split_once("://").is_some_and(|(scheme, _)| ["redis", "rediss", "valkey", "valkeys"].contains(&scheme))
+    };
+    match arguments.iter().any(is_url) {
+        true => Err("an address must be HOST:PORT, not a URL. Use --user, --pass and --tls for the rest"),
+        false => Ok(()),
+    }
 }
 
 /// The credentials, TLS options and timeout for connecting to the nodes.
@@ -88,6 +103,10 @@ impl Access {
     pub fn or_password(mut self, password: &str) -> Access {
         self.passwords.push(password.into());
         self
+    }
+
+    pub fn with_passwords(self, passwords: &[String]) -> Access {
+        Access { passwords: passwords.into(), ..self }
     }
 
     pub fn passwords(&self) -> &[String] {

@@ -9,6 +9,7 @@ pub mod function;
 mod model;
 mod report;
 mod safety;
+mod saving;
 pub mod words;
 
 use super::lock::Lock;
@@ -17,6 +18,7 @@ use super::roster::Roster;
 use super::{Result, any_node, force, json, switch};
 use crate::tools::progress::print;
 use clap::{Arg, ArgMatches, Command};
+use saving::Changed;
 use std::collections::BTreeMap;
 
 /// Returns a subcommand whose `actions` are described one per line.
@@ -85,20 +87,14 @@ impl<'a> Rollout<'a> {
         Ok(Rollout { options, roster: Roster::connect(&entry)?, _lock: lock })
     }
 
-    /// Applies a validated change. `saving` returns the commands that persist it on a node. They also run beforehand, so that a
-    /// read-only file is found before anything has changed.
-    fn apply(
-        mut self,
-        what: &str,
-        saving: impl Fn(&Member) -> Result<Vec<&'static str>> + Sync,
-        change: impl Fn(&Member) -> Result + Sync,
-    ) -> Result {
-        let (is_dry, persists) = (self.options.get_flag("dry-run"), !self.options.get_flag("no-persist"));
-        let save = |node: &Member| {
-            let commands = if persists { saving(node)? } else { Vec::new() };
-            commands.into_iter().filter(|_| !is_dry).try_for_each(|command| node.call(command).map(drop))
-        };
-        crate::tools::progress::in_parallel(self.roster.members(), save).map_err(|error| {
+    /// Applies a validated change, and saves `changed`. An empty save runs beforehand, so that a read-only file is found before
+    /// anything has changed.
+    fn apply(mut self, what: &str, changed: Changed<'_>, change: impl Fn(&Member) -> Result + Sync) -> Result {
+        let is_dry = self.options.get_flag("dry-run");
+        let persists = !self.options.get_flag("no-persist");
+        let check = |node: &Member| if persists { changed.check(node, is_dry) } else { Ok(()) };
+        let save = |node: &Member| if persists { changed.save(node) } else { Ok(()) };
+        crate::tools::progress::in_parallel(self.roster.members(), check).map_err(|error| {
             format!("{error}. Nothing was changed. For a change that lasts until a restart, add --no-persist")
         })?;
         if let Some(first) = self.roster.members().first().filter(|_| !is_dry) {
@@ -107,29 +103,26 @@ impl<'a> Rollout<'a> {
             self.roster
                 .each(|node| if node.to_string() == first { Ok(()) } else { change(node) }.and_then(|()| save(node)))?;
         }
-        self.finish(what)
+        self.finish_as(if changed.is_new { ["create", "created"] } else { ["change", "changed"] }, what)
     }
 
     fn finish(self, what: &str) -> Result {
-        let (verb, lack) =
-            if self.options.get_flag("dry-run") { ("would change", "would lack") } else { ("changed", "lack") };
+        self.finish_as(["change", "changed"], what)
+    }
+
+    fn finish_as(self, [present, past]: [&str; 2], what: &str) -> Result {
+        let (verb, lack) = if self.options.get_flag("dry-run") {
+            (format!("would {present}"), "would lack")
+        } else {
+            (past.into(), "lack")
+        };
         print(format!("{verb} {what} on {} nodes", self.roster.members().len()));
         self.roster.finish(&format!("these nodes {lack} the change"))
     }
 }
 
-/// Returns the commands that persist a node's settings, its users, or both.
-fn saving(node: &Member, settings: bool, users: bool) -> Result<Vec<&'static str>> {
-    let has_acl_file = users && node.setting("aclfile").is_some_and(|path| !path.is_empty());
-    let rewrites = settings || !has_acl_file;
-    if rewrites && node.field("INFO server", "config_file")?.is_empty() {
-        return Err(format!("{node} runs without a configuration file"));
-    }
-    Ok([has_acl_file.then_some("ACL SAVE"), rewrites.then_some("CONFIG REWRITE")].into_iter().flatten().collect())
-}
-
 /// Runs `command` with `arguments` that may be secret. An error leaves out those that the server quotes, except for names.
-fn call(node: &Member, command: &str, arguments: &[String]) -> Result {
+pub fn call(node: &Member, command: &str, arguments: &[String]) -> Result {
     let request = [super::member::request(command), arguments.iter().map(|it| it.clone().into()).collect()].concat();
     let crate::node::simple_client::Reply::Error(error) = node.pipeline(&[request])?.remove(0) else { return Ok(()) };
     let error = error.split(", with args").next().unwrap_or_default().to_owned();

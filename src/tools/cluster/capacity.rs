@@ -61,12 +61,24 @@ pub fn slot_sizes(node: &Member) -> Result<Vec<f64>> {
     Ok(sizes)
 }
 
+/// Returns an error message if `node` has too little memory for its data, and less than a node that reported `reference`. A full
+/// cache is always at its limit, so that alone is no problem.
+pub fn lost_capacity(reference: &Info, node: &Member) -> Result<Option<String>> {
+    let info = node.info()?;
+    let bytes = |info| limit(info).map_or(u64::MAX, |(bytes, _)| bytes);
+    Ok(memory_shortfall(node, &info, 0).filter(|_| bytes(&info) < bytes(reference)))
+}
+
+/// Returns a node's lowest memory limit, and its name.
+fn limit(info: &Info) -> Option<(u64, &'static str)> {
+    let limits = [("maxmemory", "maxmemory"), ("cgroup_memory_limit", "memory limit"), ("total_system_memory", "RAM")];
+    limits.into_iter().map(|(field, name)| (info.number(field), name)).filter(|(limit, _)| *limit > 0).min()
+}
+
 /// Returns an error message if a node lacks the memory for `more` additional bytes.
 pub fn memory_shortfall(node: &Member, info: &Info, more: i64) -> Option<String> {
-    let limits = [("maxmemory", "maxmemory"), ("cgroup_memory_limit", "memory limit"), ("total_system_memory", "RAM")];
-    let limits = limits.into_iter().map(|(field, name)| (info.number(field), name));
-    let ((limit, name), needed) =
-        (limits.filter(|(limit, _)| *limit > 0).min()?, used(info).saturating_add_signed(more));
+    let (limit, name) = limit(info)?;
+    let needed = used(info).saturating_add_signed(more);
     let effect = match info.text("maxmemory_policy") {
         _ if name != "maxmemory" => "run out of memory",
         "noeviction" => "reject writes",

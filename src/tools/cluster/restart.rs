@@ -1,8 +1,9 @@
 //! `coreslot cluster restart`: restarts one node at a time with the operator's command, and each only while it is a replica.
 
-mod monitor;
+pub mod monitor;
 
 use super::admin::Profile;
+use super::capacity::lost_capacity;
 use super::compatibility::user_problems;
 use super::member::{Access, Member, take_over};
 use super::survey::{Node, Survey};
@@ -70,7 +71,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
 }
 
 /// Returns why clients would notice the absence of `node`.
-fn problems(cluster: &Survey, node: &Node) -> Vec<String> {
+pub fn problems(cluster: &Survey, node: &Node) -> Vec<String> {
     let Some(primary) = cluster.primary_of(node) else { return Vec::new() };
     let Some(others) = cluster.copies(&primary.row.id).len().checked_sub(1) else {
         return vec![format!(
@@ -87,7 +88,8 @@ fn problems(cluster: &Survey, node: &Node) -> Vec<String> {
         .collect()
 }
 
-fn roll(options: &ArgMatches, monitor: &mut Monitor, id: &str) -> Result {
+/// Makes a node a replica, once its shard is healthy. Returns it, and whether that took a failover.
+pub fn step_down(options: &ArgMatches, monitor: &mut Monitor, id: &str) -> Result<(Member, bool)> {
     let (node, peers) = monitor.healthy_shard(id, None)?;
     let is_primary = !node.myself()?.slots.is_empty();
     let heir = peers
@@ -97,22 +99,31 @@ fn roll(options: &ArgMatches, monitor: &mut Monitor, id: &str) -> Result {
     match heir {
         Some(heir) => {
             // An earlier run may have stopped at this replica.
-            refuse(options, user_problems(&node, heir)?)?;
+            refuse(
+                options,
+                Vec::from_iter(user_problems(&node, heir)?.into_iter().chain(lost_capacity(&node.info()?, heir)?)),
+            )?;
             promote(monitor, heir, &node, &peers)?
         }
         None if is_primary && !options.get_flag("force") => return Err("it no longer has a replica".into()),
         None => {}
     }
-    let (run_id, before) = (node.field("INFO server", "run_id")?, Profile::read(&node));
+    Ok((node, heir.is_some()))
+}
+
+fn roll(options: &ArgMatches, monitor: &mut Monitor, id: &str) -> Result {
+    let (node, was_primary) = step_down(options, monitor, id)?;
+    let info = node.info()?;
+    let before = Profile::read(&node);
     execute(&value::<String>(options, "exec"), &node)?;
-    let (node, peers) = monitor.healthy_shard(id, Some(&run_id))?;
+    let (node, peers) = monitor.healthy_shard(id, Some(info.text("run_id")))?;
     let [users, others] = before.changes(&Profile::read(&node));
     if !others.is_empty() {
         print(format!("warning: the restart has changed {}", others.join(", ")));
     }
     let lost = |name| format!("the restart has removed or changed the user {name}: save it with coreslot cluster acl");
-    refuse(options, users.iter().map(lost).collect())?;
-    if heir.is_some() && !options.get_flag("no-failback") {
+    refuse(options, users.iter().map(lost).chain(lost_capacity(&info, &node)?).collect())?;
+    if was_primary && !options.get_flag("no-failback") {
         promote(monitor, &node, &node, &peers)?;
         monitor.healthy_shard(id, None)?;
     }

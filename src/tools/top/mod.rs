@@ -18,6 +18,11 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the tool; the first argument is its name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let arguments = Vec::from_iter(arguments);
+    if let Err(error) = super::access::reject_urls(&arguments) {
+        eprintln!("coreslot top: {error}");
+        return ExitCode::FAILURE;
+    }
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => error.exit(),

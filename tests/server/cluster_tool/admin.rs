@@ -140,3 +140,21 @@ fn a_copy_can_be_repeated_and_omits_the_commands_that_redis_lacks() {
     prints(tool(&format!("add {} --copy", plain(&nodes[0])), &redis), "lacks the rule -waitaof");
     assert!(redis[0].connect().run("ACL DRYRUN app KEYS *").contains("no permissions"));
 }
+
+#[test]
+fn replication_that_logs_in_by_certificate_is_guarded() {
+    let fleet = Fleet::new();
+    let nodes = fleet.cluster(1, 1, &["--tls-auth-clients-user CN", "--user node on ~* &* +@all"]);
+    nodes.iter().for_each(|node| {
+        assert_eq!(admin(node).call(&["CONFIG", "SET", "masteruser", "", "masterauth", ""]), "+OK\r\n")
+    });
+    let run = |command: &str, action: &str| fleet.run(&format!("{command} {} {action}", at(&nodes[0])));
+    for action in ["deluser node", "setuser node off", "setuser node -psync"] {
+        fails(run("acl", action), "replication would break");
+    }
+    for change in ["tls-auth-clients-user off", "tls-auth-clients-user URI", "tls-auth-clients no", "masterauth wrong"]
+    {
+        fails(run("config", &format!("set {change}")), "replication would break");
+    }
+    prints(run("config", "set masteruser ops masterauth secret"), "on 2 nodes");
+}

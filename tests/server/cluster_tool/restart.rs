@@ -109,3 +109,25 @@ fn it_stops_at_a_node_that_keeps_restarting() {
     }
     fails(running.join().unwrap(), "restarted again");
 }
+
+#[test]
+fn it_stops_if_a_restart_leaves_too_little_memory() {
+    let args = [&ARGS[..], &["--maxmemory", "10mb"]].concat();
+    let mut nodes = [(); 2].map(|()| Node::start(&args));
+    tool("create --replicas 1", &nodes).unwrap();
+    nodes.iter().for_each(|node| node.connect().run_all("CONFIG SET maxmemory 100mb"));
+    nodes[0].connect().run_all("SETRANGE large 20000000 x");
+    eventually("the primary is clearly older", || nodes[0].info("uptime_in_seconds").parse::<u64>().unwrap() > 4);
+    let mut command = Command::new(program());
+    command.args(["cluster", "restart", &plain(&nodes[0]), "--exec", "redis-cli -p $CORESLOT_PORT shutdown"]);
+    let running = std::thread::spawn(move || outcome(&mut command));
+    nodes[1].wait();
+    nodes[1].relaunch(&args);
+    fails(running.join().unwrap(), "would reject writes");
+    let started = jiff::Timestamp::now().as_second() - nodes[1].info("uptime_in_seconds").parse::<i64>().unwrap() - 2;
+    fails(
+        tool(&format!("restart --exec true --wait 5 --started-before {started}"), &nodes[..1]),
+        "would reject writes",
+    );
+    assert!(is_primary(&nodes[0]));
+}

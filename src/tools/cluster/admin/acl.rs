@@ -2,7 +2,8 @@
 
 use super::model::{self, Model};
 use super::report::{self, Item, Listing};
-use super::{Rollout, call, safety, saving, words};
+use super::saving::Changed;
+use super::{Rollout, call, safety, words};
 use crate::tools::Result;
 use crate::tools::cluster::member::{Access, Member};
 use crate::tools::cluster::refuse;
@@ -70,7 +71,11 @@ fn set(options: &ArgMatches, access: &Access, name: &str, rules: &[String]) -> R
     }
     let change =
         |node: &Member| call(node, "ACL SETUSER", &[&[name.to_owned()], &needed[&node.to_string()][..]].concat());
-    rollout.apply(&format!("user {name}"), |node| saving(node, false, true), change)
+    let is_new = before.iter().all(|node| !node.users.contains_key(name));
+    if is_new && after.iter().any(|node| !node.users[name].is_enabled()) {
+        print(format!("warning: no node has the user {name}, so it is created disabled. Check the name with list"));
+    }
+    rollout.apply(&format!("user {name}"), Changed { users: &[name], is_new, ..Changed::default() }, change)
 }
 
 fn delete(options: &ArgMatches, access: &Access, name: &str) -> Result {
@@ -81,9 +86,7 @@ fn delete(options: &ArgMatches, access: &Access, name: &str) -> Result {
         print(format!("warning: no node has the user {name}"));
     }
     refuse(options, safety::new_problems(&before, &after, access.passwords(), rollout.roster.is_complete()))?;
-    rollout.apply(
-        &format!("user {name}"),
-        |node| saving(node, false, true),
-        |node| call(node, "ACL DELUSER", &[name.into()]),
-    )
+    rollout.apply(&format!("user {name}"), Changed { users: &[name], ..Changed::default() }, |node| {
+        call(node, "ACL DELUSER", &[name.into()])
+    })
 }

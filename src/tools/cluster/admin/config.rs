@@ -2,7 +2,8 @@
 
 use super::model::{self, Model, Settings};
 use super::report::{self, Item, Listing};
-use super::{Rollout, call, safety, saving, words};
+use super::saving::Changed;
+use super::{Rollout, call, safety, words};
 use crate::node::config::{Caller, Config, table};
 use crate::tools::Result;
 use crate::tools::cluster::member::{Access, Member};
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 
 const ACTIONS: &str = "diff                    List the settings that differ [default]
 get PATTERN             List the matching settings
-set NAME VALUE ...      Change settings on every node, and rewrite its file";
+set NAME VALUE ...      Change settings on every node, and save them";
 
 /// The settings whose defaults follow the machine's memory, which varies slightly even between equal machines.
 const SIZED: [&str; 4] =
@@ -86,10 +87,10 @@ fn set(options: &ArgMatches, access: &Access, words: &[String]) -> Result {
         problems.push("the nodes cannot reach each other while their tls-cluster differs".into());
     }
     refuse(options, problems)?;
-    let what = Vec::from_iter(wanted.keys().cloned()).join(", ");
+    let settings = Vec::from_iter(wanted.keys().map(String::as_str));
     rollout.apply(
-        &what,
-        |node| saving(node, true, password.is_some()),
+        &settings.join(", "),
+        Changed { settings: &settings, users: password.map(|_| "default").as_slice(), is_new: false },
         |node| change(node, &wanted, options.get_flag("force")),
     )
 }

@@ -1,7 +1,8 @@
 //! `--copy` of `add` and `replace`: gives an empty node the cluster's settings, users and function libraries.
 
 use super::model::{self, Settings};
-use super::{acl, call, config, saving};
+use super::saving::Changed;
+use super::{acl, call, config};
 use crate::node::config::table;
 use crate::tools::Result;
 use crate::tools::access::switch;
@@ -55,7 +56,10 @@ pub fn run(options: &ArgMatches, source: &Member, new: &Member) -> Result {
     config::send(new, &differences(&wanted, new)?)?;
     default.map_or(Ok(()), |rules| set_user(new, "default", &rules))?;
     new.disconnect();
-    let saved = saving(new, true, true).and_then(|commands| commands.iter().try_for_each(|it| new.call(it).map(drop)));
+    // An earlier run may have copied some of these without saving them.
+    let settings = Vec::from_iter(wanted.keys().map(String::as_str).filter(|name| is_copied(name)));
+    let users = Vec::from_iter(theirs.keys().map(String::as_str));
+    let saved = Changed { settings: &settings, users: &users, is_new: false }.save(new);
     saved.unwrap_or_else(|error| print(format!("warning: the copy lasts only until a restart, because {error}")));
     Ok(())
 }
@@ -79,12 +83,15 @@ fn differences(wanted: &Settings, new: &Member) -> Result<Settings> {
         wanted.retain(|name, _| !name.contains("defrag"));
     }
     wanted.retain(|name, value| {
-        let is_settable = table::find(name.as_bytes()).is_some_and(|row| row.mutable && !row.protected);
-        let differs = own.get(name).is_some_and(|own| own != value && (name != "maxmemory" || own == "0"));
-        let is_disk_size = ["repl-sync-spool-size", "rollback-max-size"].contains(&name.as_str());
-        differs && is_settable && model::is_shared(name) && !name.starts_with("tls-") && !is_disk_size
+        is_copied(name) && own.get(name).is_some_and(|own| own != value && (name != "maxmemory" || own == "0"))
     });
     Ok(wanted)
+}
+
+fn is_copied(name: &str) -> bool {
+    let is_settable = table::find(name.as_bytes()).is_some_and(|row| row.mutable && !row.protected);
+    let is_disk_size = ["repl-sync-spool-size", "rollback-max-size"].contains(&name);
+    is_settable && model::is_shared(name) && !name.starts_with("tls-") && !is_disk_size
 }
 
 /// Returns the problems that stop a plan. A dry run has copied nothing, so it only prints them.

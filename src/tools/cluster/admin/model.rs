@@ -75,6 +75,11 @@ pub fn user(name: &str, rules: &[String]) -> User {
     user
 }
 
+fn replica_users(node: &Member) -> Vec<String> {
+    let clients = node.call("CLIENT LIST TYPE replica").map(|reply| reply.text()).unwrap_or_default();
+    clients.split_whitespace().filter_map(|field| field.strip_prefix("user=")).map(String::from).collect()
+}
+
 #[derive(Clone)]
 pub struct Model {
     pub address: String,
@@ -87,6 +92,8 @@ pub struct Model {
     pub replicas: Option<u64>,
     /// The user that the tool is logged in as.
     pub own_user: String,
+    /// The users that its connected replicas are logged in as.
+    pub replica_users: Vec<String>,
     pub settings: Settings,
     pub users: BTreeMap<String, User>,
 }
@@ -103,6 +110,7 @@ impl Model {
             clients: info.number("connected_clients"),
             replicas: (info.text("role") == "master").then(|| info.number("connected_slaves")),
             own_user: node.call("ACL WHOAMI").map_or_else(|_| node.access().user().into(), |name| name.text()),
+            replica_users: replica_users(node),
             settings: settings(node, "*")?,
             users: rules(node)?.into_iter().map(|(name, rules)| (name.clone(), user(&name, &rules))).collect(),
         })

@@ -29,6 +29,7 @@ const REJECTED_LOGIN: &str = "replication would break, because masterauth would 
 pub fn new_problems(before: &[Model], after: &[Model], passwords: &[String], is_complete: bool) -> Vec<String> {
     let mut found = BTreeMap::<String, BTreeSet<&str>>::new();
     let logins = BTreeSet::from_iter(before.iter().zip(after).map(|(old, new)| [old, new].map(replica_login)));
+    let certified = certificate_users(before);
     for (old, new) in before.iter().zip(after) {
         let mut add = |[known, all]: [Vec<String>; 2]| {
             all.into_iter()
@@ -44,6 +45,10 @@ pub fn new_problems(before: &[Model], after: &[Model], passwords: &[String], is_
                 vec!["an unreachable node may still need the old password: repair or remove it first".into()],
             ]);
         }
+        let [was_named_by, is_named_by] = [old, new].map(|node| node.text("tls-auth-clients-user"));
+        if !certified.is_empty() && was_named_by != is_named_by && logins.iter().any(|[_, is]| is.1.is_empty()) {
+            add([Vec::new(), vec!["replication would break, because nodes log in by certificate".into()]]);
+        }
         let changes_trust = new
             .settings
             .iter()
@@ -55,8 +60,13 @@ pub fn new_problems(before: &[Model], after: &[Model], passwords: &[String], is_
             ]);
         }
         if new.is_cluster {
-            logins.iter().for_each(|[was, is]| add([replica_problems(old, *was), replica_problems(new, *is)]));
+            logins.iter().for_each(|[was, is]| {
+                add([replica_problems(old, *was, &certified), replica_problems(new, *is, &certified)])
+            });
         } else {
+            add([old, new]
+                .map(|node| replica_problems(node, ("", ""), &certified))
+                .map(|all| if old.replicas > Some(0) && !certified.is_empty() { all } else { Vec::new() }));
             add([Vec::new(), Vec::from_iter(standalone_problem(old, new).map(Into::into))]);
         }
     }
@@ -112,21 +122,46 @@ fn tool_problems(node: &Model, passwords: &[String]) -> Vec<String> {
     problems
 }
 
-fn replica_problems(primary: &Model, (name, password): (&str, &str)) -> Vec<String> {
-    let user = primary.users.get(if name.is_empty() { "default" } else { name });
-    match user.filter(|user| accepts(user, !name.is_empty(), password)) {
-        None => vec![REJECTED_LOGIN.into()],
-        Some(user) => {
-            denied(user, &REPLICA).map(|it| format!("replication would break: its user needs +{it}")).collect()
-        }
+/// Returns the users that nodes without `masterauth` log in as with their certificates. A primary is not logged in anywhere, so
+/// every user that needs a certificate and may replicate counts.
+fn certificate_users(nodes: &[Model]) -> BTreeSet<&str> {
+    let mut names = BTreeSet::new();
+    for node in nodes.iter().filter(|node| accepts_certificates(node)) {
+        let needs_certificate = |user: &User| user.passwords().len() == 0 && !user.is_without_password();
+        let listed = node.users.iter().filter(|(_, user)| needs_certificate(user) && may_replicate(user));
+        names.extend(listed.map(|(name, _)| name).chain(&node.replica_users).map(String::as_str));
     }
+    names.retain(|name| *name != "default" && nodes.iter().all(|node| node.text("masteruser") != *name));
+    names
+}
+
+fn accepts_certificates(node: &Model) -> bool {
+    !["", "off"].contains(&node.text("tls-auth-clients-user")) && node.text("tls-auth-clients") != "no"
+}
+
+fn may_replicate(user: &User) -> bool {
+    user.is_enabled() && denied(user, &REPLICA[..3]).next().is_none()
+}
+
+fn replica_problems(primary: &Model, (name, password): (&str, &str), certified: &BTreeSet<&str>) -> Vec<String> {
+    let permissions = |user: &User| -> Vec<String> {
+        denied(user, &REPLICA).map(|it| format!("replication would break: its user needs +{it}")).collect()
+    };
+    if password.is_empty() && !certified.is_empty() {
+        let problems = certified.iter().flat_map(|name| match primary.users.get(*name) {
+            Some(user) if user.is_enabled() && accepts_certificates(primary) => permissions(user),
+            _ => vec![format!("replication would break, because nodes log in as {name} by certificate")],
+        });
+        return problems.collect();
+    }
+    let user = primary.users.get(if name.is_empty() { "default" } else { name });
+    user.filter(|user| accepts(user, !name.is_empty(), password)).map_or(vec![REJECTED_LOGIN.into()], permissions)
 }
 
 /// Returns whether a selected user that may replicate loses a password, or that permission.
 fn loses_login(old: &Model, new: &Model, is_selected: impl Fn(&str) -> bool) -> bool {
-    let may_replicate = |user: &&User| user.is_enabled() && denied(user, &REPLICA[..3]).next().is_none();
     let is_kept = |(name, was): (&String, &User)| {
-        new.users.get(name).filter(may_replicate).is_some_and(|is| {
+        new.users.get(name).filter(|user| may_replicate(user)).is_some_and(|is| {
             was.is_without_password() == is.is_without_password()
                 && was.passwords().all(|hash| is.passwords().any(|it| it == hash))
         })

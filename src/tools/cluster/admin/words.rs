@@ -3,6 +3,7 @@
 use crate::base::text_file;
 use crate::tools::Result;
 use crate::tools::access::option;
+use crate::tools::progress::print;
 use clap::{Arg, ArgMatches};
 use std::ffi::OsString;
 use std::io::Read;
@@ -62,7 +63,12 @@ pub fn insert_secret(
         secret if secret.is_empty() || secret.contains('\n') => {
             Err("the secret must be one line, and not empty".into())
         }
-        secret => Ok(words.iter().map(|word| word.replace(PLACEHOLDER, secret)).collect()),
+        secret => {
+            if secret.trim() != secret {
+                print("warning: the secret starts or ends with whitespace, which is part of the password");
+            }
+            Ok(words.iter().map(|word| word.replace(PLACEHOLDER, secret)).collect())
+        }
     }
 }
 
