@@ -1,9 +1,11 @@
 //! Tests of `coreslot cluster`. The scripts that wrap it are tested in `moving_in` and `slot_migration`.
 
 mod admin;
+mod apply;
 mod backup;
 mod compare;
 mod concurrent;
+mod files;
 mod fleet;
 mod import;
 mod keys;

@@ -42,7 +42,7 @@ fn conflicts(wanted: &str, running: &str) -> bool {
 /// others fail instead, because they could undo a command whose outcome their operator has not seen.
 fn queues(wanted: &str, running: &str) -> bool {
     let is_per_node = |command| ["create", "add", "remove", "replace", "config", "acl", "function"].contains(&command);
-    is_per_node(wanted) || is_per_node(running) || wanted == "restore"
+    is_per_node(wanted) || is_per_node(running) || ["restore", "apply"].contains(&wanted)
 }
 
 /// A running command whose lock conflicts with ours.
@@ -66,6 +66,19 @@ impl Lock {
 
     /// Locks the cluster and the new nodes that the subcommand `command` names. Returns `None` if it needs no lock.
     pub fn take(command: &str, options: &ArgMatches, access: &Access) -> Result<Option<Lock>> {
+        let listed = |argument| options.try_get_many::<String>(argument).ok().flatten().into_iter().flatten().cloned();
+        let nodes = Vec::from_iter(["nodes", "NEW", "to"].into_iter().flat_map(listed));
+        Lock::take_at(command, options, access, &nodes, listed("cluster").next())
+    }
+
+    /// Locks `nodes`, and the cluster of `entry`.
+    pub fn take_at(
+        command: &str,
+        options: &ArgMatches,
+        access: &Access,
+        nodes: &[String],
+        entry: Option<String>,
+    ) -> Result<Option<Lock>> {
         if options.get_flag("dry-run") || options.get_flag("no-lock") {
             return Ok(None);
         }
@@ -73,10 +86,11 @@ impl Lock {
         let name = format!("{PREFIX}{command}:{:x}:{}@{host}", random.hash_one(0), std::process::id());
         let (start, mut progress, mut attempts) = (Instant::now(), Progress::start(), 0);
         loop {
-            let Rival { command: running, description: rival } = match attempt(command, &name, options, access)? {
-                Ok(nodes) => return Ok(Some(Lock::hold(nodes, name))),
-                Err(rival) => rival,
-            };
+            let Rival { command: running, description: rival } =
+                match attempt(command, &name, nodes, entry.as_deref(), access)? {
+                    Ok(nodes) => return Ok(Some(Lock::hold(nodes, name))),
+                    Err(rival) => rival,
+                };
             attempts += 1;
             let patience = options.get_one("queue").copied().or(queues(command, &running).then_some(DEFAULT_QUEUE));
             if attempts >= MIN_ATTEMPTS && start.elapsed() >= patience.unwrap_or_default() {
@@ -104,14 +118,14 @@ impl Lock {
 fn attempt(
     command: &str,
     name: &str,
-    options: &ArgMatches,
+    nodes: &[String],
+    entry: Option<&str>,
     access: &Access,
 ) -> Result<std::result::Result<Vec<Member>, Rival>> {
-    let listed = |argument| options.try_get_many::<String>(argument).ok().flatten().into_iter().flatten().cloned();
-    let mut addresses = IndexSet::<String>::from_iter(["nodes", "NEW", "to"].into_iter().flat_map(listed));
+    let mut addresses = IndexSet::<String>::from_iter(nodes.iter().cloned());
     let witnesses = addresses.len() + WITNESSES;
-    for entry in listed("cluster") {
-        let entry = access.unidentified(&entry)?;
+    if let Some(entry) = entry {
+        let entry = access.unidentified(entry)?;
         if !entry.is_cluster() {
             // The subcommand explains this mistake.
             return Ok(Ok(Vec::new()));

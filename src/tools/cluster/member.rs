@@ -204,6 +204,11 @@ impl Member {
         &self.access
     }
 
+    /// Returns this node with other connection options, such as a longer timeout.
+    pub fn with_access(self, access: &Access) -> Member {
+        Member { access: access.clone(), connection: Mutex::default(), ..self }
+    }
+
     /// Opens another connection.
     pub fn connect(&self) -> Result<SimpleClient> {
         self.access.connect(&self.address)

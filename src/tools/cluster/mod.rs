@@ -4,6 +4,7 @@
 
 mod add;
 mod admin;
+mod apply;
 mod backup;
 mod capacity;
 mod census;
@@ -14,6 +15,7 @@ mod create;
 mod download;
 mod formats;
 mod import;
+mod keeper;
 mod keys;
 mod lock;
 mod member;
@@ -31,9 +33,10 @@ mod survey;
 mod upload;
 
 use super::Result;
-use super::access::{option, switch};
+use super::access::{option, reject_urls, switch};
 use super::progress::{print, time, unix_ms};
 use crate::base::escape;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use lock::Lock;
 use member::Access;
@@ -45,6 +48,7 @@ type Subcommand = (fn() -> Command, fn(&ArgMatches, &Access) -> Result);
 
 const SUBCOMMANDS: &[Subcommand] = &[
     (create::command, create::run),
+    (apply::command, apply::run),
     (check::command, check::run),
     (compare::servers::command, compare::servers::run),
     (add::command, add::run),
@@ -61,15 +65,21 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (restore::command, restore::run),
     (import::command, import::run),
     (move_in::command, move_in::run),
+    (keeper::command, keeper::run),
 ];
 
 /// The subcommands that never change a cluster. All others run under a [`Lock`].
 const READ_ONLY: [&str; 4] = ["check", "compare", "backup", "keys"];
 /// The subcommands that take the lock themselves, once they know that they will change something and can connect.
-const SELF_LOCKING: [&str; 4] = ["create", "config", "acl", "function"];
+const SELF_LOCKING: [&str; 6] = ["create", "apply", "keep", "config", "acl", "function"];
 
 /// Runs `coreslot cluster`. The first of the `arguments` is the program name.
 pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let arguments = Vec::from_iter(arguments);
+    if let Err(error) = reject_urls(&arguments) {
+        eprintln!("coreslot cluster: {error}");
+        return ExitCode::FAILURE;
+    }
     let matches = Command::new("coreslot cluster")
         .bin_name("coreslot cluster")
         .about("Administer a cluster. After a failure, run the same command again to resume.")
@@ -81,12 +91,12 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             command if READ_ONLY.contains(&command.get_name()) => command,
             command => command.args(Lock::arguments()),
         }))
-        .arg(switch("dry-run", "Print the plan and change nothing").global(true))
+        .arg(dry_run().global(true))
         .args(
             Access::arguments()
                 .map(|argument| argument.global(true).help_heading("Connection options, as in redis-cli")),
         )
-        .get_matches_from(admin::words::protect(arguments));
+        .get_matches_from(admin::words::protect(arguments.into_iter()));
     let (name, options) = matches.subcommand().expect("clap requires a subcommand");
     let (_, run) = SUBCOMMANDS
         .iter()
@@ -107,6 +117,25 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Runs a subcommand as part of another. Besides `words`, it gets those of the `caller`'s options that it shares with `rebalance`.
+fn invoke((command, run): Subcommand, mut words: Vec<String>, caller: &ArgMatches, access: &Access) -> Result {
+    let command = command().no_binary_name(true).args(Lock::arguments()).arg(dry_run());
+    for shared in rebalance::tuning().into_iter().chain([force(), dry_run()]) {
+        let id = shared.get_id().as_str();
+        if caller.value_source(id) == Some(ValueSource::CommandLine)
+            && command.get_arguments().any(|it| it.get_id() == id)
+        {
+            let value = caller.get_raw(id).and_then(Iterator::last).filter(|_| shared.get_action().takes_values());
+            words.push(value.map_or(format!("--{id}"), |value| format!("--{id}={}", value.display())));
+        }
+    }
+    run(&command.try_get_matches_from(words).map_err(|error| error.to_string())?, access)
+}
+
+fn dry_run() -> Arg {
+    switch("dry-run", "Print the plan and change nothing")
 }
 
 fn seconds(name: &'static str, default: &'static str, help: &'static str) -> Arg {

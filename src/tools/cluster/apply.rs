@@ -1,0 +1,261 @@
+//! `coreslot cluster apply`: brings a cluster to a declared shape, by running other subcommands.
+//!
+//! Each step is chosen from a new observation under the cluster's lock, so that a run can be interrupted or repeated at any point.
+//! Invariant: unless every declared host has answered, no cluster is formed, and no node is removed.
+
+mod layout;
+mod observe;
+
+use super::lock::Lock;
+use super::member::{Access, Member, take_over};
+use super::rebalance::tuning;
+use super::survey::{Node, Survey};
+use super::{
+    Result, Subcommand, add, create, force, invoke, option, rebalance, recover, remove, seconds, switch, value,
+};
+use crate::base::limits::SLOTS;
+use crate::tools::progress::{POLL_INTERVAL, Progress, print};
+use clap::{Arg, ArgMatches, Command, value_parser};
+use layout::{Layout, Shape, Step};
+use observe::Observation;
+use std::time::{Duration, Instant};
+
+/// A replica is not promoted for the sake of placement until it has run this long, and DNS caches have its address.
+const SETTLED_SECONDS: u64 = 60;
+
+pub fn command() -> Command {
+    let hosts = Arg::new("nodes").value_name("HOST:PORT").num_args(1..).required(true);
+    Command::new("apply")
+        .about("Create, repair, grow or shrink a cluster until it has these hosts, shards and replicas")
+        .arg(hosts.help("Every node that the cluster is to have. Other members are drained and removed"))
+        .args(arguments())
+        .args([
+            switch("existing", "Never form a new cluster, even if all hosts are empty"),
+            switch("add-only", "Only give empty hosts to shards that lack replicas"),
+            switch("discard-lost-slots", "Reassign slots that have no live copy, without their keys"),
+            seconds("wait", "30", "How long to wait for hosts that do not answer, and for a failover"),
+        ])
+}
+
+/// Returns the options that `converge` reads.
+pub fn arguments() -> Vec<Arg> {
+    let own = [
+        option("shards", "N", "The number of primaries").required(true).value_parser(value_parser!(u16).range(1..)),
+        option("replicas", "N", "Replicas per primary").required(true).value_parser(value_parser!(u16)),
+        switch("no-rebalance", "Leave uneven shards as they are"),
+        force(),
+    ];
+    own.into_iter().chain(tuning()).collect()
+}
+
+/// Returns how many hosts the options call for.
+pub fn host_count(options: &ArgMatches) -> usize {
+    let Shape { shards, size } = shape(options);
+    shards * size
+}
+
+fn shape(options: &ArgMatches) -> Shape {
+    Shape { shards: value::<u16>(options, "shards").into(), size: usize::from(value::<u16>(options, "replicas")) + 1 }
+}
+
+/// What a run is to achieve, and what it may do.
+#[derive(Default)]
+pub struct Goal {
+    pub hosts: Vec<String>,
+    /// The reasons why further hosts cannot be asked.
+    pub absent: Vec<String>,
+    pub may_create: bool,
+    pub may_remove: bool,
+    pub may_discard: bool,
+    /// Whether to fail over if that protects the quorum from the loss of a zone or machine.
+    pub may_promote: bool,
+    pub wait: Duration,
+}
+
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    let hosts = Vec::from_iter(options.get_many::<String>("nodes").into_iter().flatten().cloned());
+    if hosts.len() != host_count(options) {
+        return Err(format!(
+            "--shards and --replicas need {} hosts, but {} are listed",
+            host_count(options),
+            hosts.len()
+        ));
+    }
+    let is_full = !options.get_flag("add-only");
+    let goal = Goal {
+        hosts,
+        absent: Vec::new(),
+        may_create: is_full && !options.get_flag("existing"),
+        may_remove: is_full,
+        may_discard: is_full && options.get_flag("discard-lost-slots"),
+        may_promote: is_full,
+        wait: value(options, "wait"),
+    };
+    match converge(&goal, options, access)? {
+        0 => print("nothing is to be changed"),
+        _ if options.get_flag("dry-run") => {}
+        steps => print(format!("changed the cluster in {steps} steps")),
+    }
+    Ok(())
+}
+
+/// The next thing to do.
+enum Action {
+    Create,
+    Discard(Member),
+    Change(Member, Layout, Step),
+    Rebalance(Member),
+    Promote(Survey, Box<Node>),
+}
+
+/// Changes the cluster until it meets the goal. Returns the number of steps.
+pub fn converge(goal: &Goal, options: &ArgMatches, access: &Access) -> Result<usize> {
+    let mut run = Run { goal, options, access, is_balanced: options.get_flag("no-rebalance") };
+    // Looking needs no lock, so that a run that changes nothing never delays another command.
+    let Some(first) = run.decide()? else { return Ok(0) };
+    if options.get_flag("dry-run") {
+        return run.perform(first).map(|()| 1);
+    }
+    let entry = Observation::take(&goal.hosts, access)?.entry().map(Member::to_string);
+    let _lock = Lock::take_at("apply", options, access, &goal.hosts, entry)?;
+    // Each host joins, leaves and is promoted at most once.
+    for steps in 0..4 * goal.hosts.len() + 8 {
+        let Some(action) = run.decide()? else { return Ok(steps) };
+        run.perform(action)?;
+    }
+    Err("the cluster keeps changing: stop any other tool that changes it, and run the command again".into())
+}
+
+struct Run<'a> {
+    goal: &'a Goal,
+    options: &'a ArgMatches,
+    access: &'a Access,
+    is_balanced: bool,
+}
+
+impl Run<'_> {
+    fn decide(&self) -> Result<Option<Action>> {
+        let start = Instant::now();
+        let mut progress = Progress::start();
+        loop {
+            let is_last = start.elapsed() >= self.goal.wait;
+            match self.decide_now(is_last) {
+                Err(error) if !is_last => progress.report(&format!("waiting: {error}")),
+                result => return result,
+            }
+            std::thread::sleep(10 * POLL_INTERVAL);
+        }
+    }
+
+    /// `is_last` is whether the time to wait is over.
+    fn decide_now(&self, is_last: bool) -> Result<Option<Action>> {
+        let seen = Observation::take(&self.goal.hosts, self.access)?;
+        let silence = seen.silent.iter().chain(&self.goal.absent).next();
+        let silence = silence.map(|error| format!("{error}. Start that host, or list another in its place"));
+        let Some(entry) = seen.entry().cloned() else {
+            let refusal = "all hosts are empty, but a cluster was expected: check their addresses and volumes";
+            return silence.or((!self.goal.may_create).then(|| refusal.into())).map_or(Ok(Some(Action::Create)), Err);
+        };
+        let cluster = match Survey::take_settled(&entry) {
+            Err(_) if is_last && silence.is_none() && has_lost_shard(&entry)? => {
+                let refusal = "some slots have no live copy: start one of their nodes, or use --discard-lost-slots";
+                return if self.goal.may_discard { Ok(Some(Action::Discard(entry))) } else { Err(refusal.into()) };
+            }
+            result => result?,
+        };
+        let layout = seen.layout(&cluster)?;
+        let shape = shape(self.options);
+        if silence.is_some() || !self.goal.may_remove {
+            return match layout.repair(shape).filter(|_| is_last || silence.is_none()) {
+                Some(step) => Ok(Some(Action::Change(entry, layout, step))),
+                None => silence.map_or(Ok(None), Err),
+            };
+        }
+        if let Some(step) = layout.next(shape) {
+            return Ok(Some(Action::Change(entry, layout, step)));
+        }
+        if let Some(node) = cluster.nodes().iter().find(|node| !node.has_data) {
+            return Err(format!("{node} is not in sync with its primary: check its log"));
+        }
+        if !self.is_balanced && self.is_uneven(&cluster) {
+            return Ok(Some(Action::Rebalance(entry)));
+        }
+        let heir = best_promotion(&cluster).filter(|_| self.goal.may_promote).cloned();
+        Ok(heir.map(|heir| Action::Promote(cluster, heir.into())))
+    }
+
+    fn is_uneven(&self, cluster: &Survey) -> bool {
+        let mean = SLOTS as f64 / cluster.primaries().count() as f64;
+        let limit = mean.ceil() + mean * value::<f64>(self.options, "threshold") / 100.0;
+        value::<String>(self.options, "by") != "slots"
+            || cluster.primaries().any(|it| it.row.slots.len() as f64 > limit)
+    }
+
+    fn perform(&mut self, action: Action) -> Result {
+        let is_dry = self.options.get_flag("dry-run");
+        match action {
+            Action::Create => {
+                let replicas = format!("--replicas={}", shape(self.options).size - 1);
+                self.invoke((create::command, create::run), [&[replicas], &self.goal.hosts[..]].concat())
+            }
+            Action::Discard(entry) => {
+                let words = vec![entry.to_string(), "--discard-lost-slots".into(), "--yes".into()];
+                self.invoke((recover::command, recover::run), words)
+            }
+            Action::Change(entry, mut layout, step) => {
+                print(format!("{} {step}", if is_dry { "would" } else { "next:" }));
+                self.change(&entry, &step)?;
+                let mut planned = Some(step).filter(|_| is_dry && self.goal.may_remove);
+                while let Some(step) = planned {
+                    layout.perform(&step);
+                    planned = layout.next(shape(self.options)).inspect(|next| print(format!("would then {next}")));
+                }
+                Ok(())
+            }
+            Action::Rebalance(entry) => {
+                self.is_balanced = true;
+                self.invoke((rebalance::command, rebalance::run), vec![entry.to_string()])
+            }
+            Action::Promote(cluster, heir) => {
+                print(format!("{} promote {heir}, to spread the primaries", if is_dry { "would" } else { "next:" }));
+                if is_dry { Ok(()) } else { take_over(heir.live()?, &cluster.members()) }
+            }
+        }
+    }
+
+    fn change(&self, entry: &Member, step: &Step) -> Result {
+        let (subcommand, words): (Subcommand, _) = match step {
+            Step::AddReplica { node, primary } => {
+                ((add::command, add::run), vec![node.clone(), format!("--replica-of={primary}")])
+            }
+            Step::AddShard(nodes) => ((add::command, add::run), [nodes, &["--shard".into()][..]].concat()),
+            Step::Remove(nodes) => ((remove::command, remove::run), nodes.clone()),
+        };
+        self.invoke(subcommand, [vec![entry.to_string()], words].concat())
+    }
+
+    fn invoke(&self, subcommand: Subcommand, mut words: Vec<String>) -> Result {
+        words.push("--no-lock".into());
+        invoke(subcommand, words, self.options, self.access)
+    }
+}
+
+/// Returns whether some slots have neither a live primary nor a live replica.
+fn has_lost_shard(entry: &Member) -> Result<bool> {
+    let cluster = Survey::take(entry)?;
+    let held = cluster.primaries().filter(|it| it.member.is_some() || !cluster.replicas(&it.row.id).is_empty());
+    Ok(held.map(|primary| primary.row.slots.len()).sum::<usize>() < SLOTS)
+}
+
+/// Returns the replica whose promotion spreads the primaries best, if the loss of one zone or machine would cost the quorum.
+fn best_promotion(cluster: &Survey) -> Option<&Node> {
+    let excess = Some(cluster.quorum_excess()).filter(|excess| *excess > 0)?;
+    let is_fit = |member: &Member| {
+        member.info().is_ok_and(|info| info.number("uptime_in_seconds") >= SETTLED_SECONDS)
+            && member.setting("cluster-replica-no-failover").is_none_or(|it| it == "no")
+    };
+    let replicas = cluster.nodes().iter().filter(|node| node.row.primary.is_some());
+    let scored = replicas.map(|node| (cluster.with_promoted(&node.row.id).quorum_excess(), node));
+    let better = scored.filter(|(after, node)| *after < excess && node.member.as_ref().is_some_and(is_fit));
+    better.min_by_key(|(after, _)| *after).map(|(_, node)| node)
+}

@@ -1,0 +1,213 @@
+//! `coreslot cluster keep`: the pod of the Helm chart that repeats `apply`, and owns the size of the StatefulSet.
+//!
+//! Each round starts from what Kubernetes and the nodes report, so the keeper can be killed at any time. Invariant: the
+//! StatefulSet shrinks only after the cluster consists of the pods that stay.
+
+mod api;
+mod logins;
+mod rollout;
+
+use super::apply::{self, Goal};
+use super::member::{Access, Member};
+use super::survey::PROBE_TIMEOUT;
+use super::{Result, invoke, option, restore, value};
+use crate::tools::archive::fetch::newest_of_series;
+use crate::tools::archive::location::Location;
+use crate::tools::archive::series::Backup;
+use crate::tools::progress::{in_parallel, print};
+use api::{Api, SecretData, StatefulSet};
+use clap::{Arg, ArgMatches, Command};
+use logins::Logins;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+const PORT: u16 = 6379;
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The values of the key `phase` in the keeper's Secret. It is missing in a new release.
+const RESTORING: &[u8] = b"restoring";
+const FORMED: &[u8] = b"formed";
+
+pub fn command() -> Command {
+    Command::new("keep")
+        .about("Look after a StatefulSet of the Helm chart, from a pod in its namespace")
+        .arg(Arg::new("NAME").required(true).help("The StatefulSet. The keeper's own Secret is NAME-state"))
+        .args([
+            option("secret", "NAME", "The Secret with the password and users").required(true),
+            option("restore", "FOLDER", "A backup, or a series of backups, to load into a new cluster"),
+            option("values", "DIGEST", "Not ready until the StatefulSet has this annotation checksum/values"),
+            option("ready-file", "FILE", "Exists while there is nothing to do").required(true),
+        ])
+        .args(apply::arguments())
+}
+
+pub fn run(options: &ArgMatches, access: &Access) -> Result {
+    if options.get_flag("dry-run") {
+        return Err("keep has no dry run: use coreslot cluster apply --dry-run".into());
+    }
+    let keeper = Keeper { api: Api::in_pod()?, name: value(options, "NAME"), options, access };
+    let ready_file = value::<String>(options, "ready-file");
+    let mut reported = None;
+    loop {
+        let mut pending = Vec::new();
+        let failure = keeper.round(&mut pending).err();
+        pending.extend(failure);
+        if reported.as_ref() != Some(&pending) {
+            pending.iter().for_each(|reason| print(format!("waiting: {reason}")));
+            if pending.is_empty() {
+                print("the cluster is up to date");
+                std::fs::write(&ready_file, "").map_err(|error| format!("{ready_file}: {error}"))?;
+            } else {
+                _ = std::fs::remove_file(&ready_file);
+            }
+        }
+        std::thread::sleep(if pending.is_empty() { IDLE_INTERVAL } else { BUSY_INTERVAL });
+        reported = Some(pending);
+    }
+}
+
+struct Keeper<'a> {
+    api: Api,
+    name: String,
+    options: &'a ArgMatches,
+    access: &'a Access,
+}
+
+impl Keeper<'_> {
+    /// Does all that can be done now. Adds what remains to `pending`, so that one problem does not stop other repairs.
+    fn round(&self, pending: &mut Vec<String>) -> Result {
+        let state = self.api.secret(&self.state_name())?;
+        let logins = self.logins(&state, pending)?;
+        let access = self.access.clone().with_passwords(logins.passwords());
+        let set = self.api.stateful_set(&self.name)?;
+        let wanted = apply::host_count(self.options);
+        if set.replicas < wanted {
+            pending.push(format!("growing to {wanted} pods"));
+            return self.api.scale(&self.name, wanted);
+        }
+        let (members, absent) = self.connect(&set, &access)?;
+        pending.extend(logins.apply(&Vec::from_iter(members.values())).err());
+        let outdated = rollout::outdated(&set).len();
+        let goal = Goal {
+            hosts: members.range(..wanted).map(|(_, member)| member.to_string()).collect(),
+            absent: absent.range(..wanted).map(|(_, reason)| reason.clone()).collect(),
+            may_create: state.get("phase").is_none_or(|phase| phase != FORMED),
+            may_remove: true,
+            // A rollout moves the primaries itself.
+            may_promote: outdated == 0,
+            ..Goal::default()
+        };
+        match self.form(&goal, &state, &members, &access) {
+            Ok(_) if set.replicas > wanted => {
+                pending.push(format!("shrinking to {wanted} pods"));
+                return self.api.scale(&self.name, wanted);
+            }
+            Ok(0) => {}
+            // The pods' states are outdated now.
+            Ok(_) => return Err("the cluster has changed".into()),
+            Err(error) => pending.push(error),
+        }
+        if outdated > 0 {
+            pending.push(format!("{outdated} pods are outdated"));
+            return rollout::advance(&self.api, &set, &members, self.options);
+        }
+        if set.revision.is_none() || self.options.get_one::<String>("values").is_some_and(|it| *it != set.values) {
+            pending.push("the StatefulSet has not been updated yet".into());
+        }
+        pending.extend(set.pods.values().find(|pod| !pod.is_ready).map(|pod| format!("{} is not ready", pod.name)));
+        Ok(())
+    }
+
+    fn state_name(&self) -> String {
+        format!("{}-state", self.name)
+    }
+
+    /// Returns the logins of the operator's Secret, after storing them. If that is invalid, the last valid ones stay in use.
+    fn logins(&self, state: &SecretData, pending: &mut Vec<String>) -> Result<Logins> {
+        let name = value::<String>(self.options, "secret");
+        let stored = Logins::stored(state);
+        let declared = self.api.secret(&name).and_then(|secret| {
+            Logins::declared(&secret, stored.as_ref()).map_err(|error| format!("the Secret {name} is ignored: {error}"))
+        });
+        match (declared, stored) {
+            (Ok(logins), _) => {
+                let keys = logins.to_state();
+                if keys.iter().any(|(key, value)| state.get(key) != Some(value)) {
+                    self.api.update_secret(&self.state_name(), &keys)?;
+                }
+                Ok(logins)
+            }
+            (Err(error), Some(stored)) => {
+                pending.push(error);
+                Ok(stored)
+            }
+            (Err(error), None) => Err(error),
+        }
+    }
+
+    /// Returns the nodes that answer, and why the others do not, by ordinal. It uses IP addresses, because DNS may be cached.
+    fn connect(
+        &self,
+        set: &StatefulSet,
+        access: &Access,
+    ) -> Result<(BTreeMap<usize, Member>, BTreeMap<usize, String>)> {
+        let probe = access.clone().with_timeout(PROBE_TIMEOUT);
+        let connect = |ordinal: &usize| {
+            let name = format!("{}-{ordinal}", self.name);
+            let ip = set.pods.get(ordinal).filter(|pod| !pod.is_terminating).and_then(|pod| pod.ip.as_ref());
+            let ip = ip.ok_or_else(|| format!("{name} is not running"))?;
+            let member =
+                probe.member(&if ip.contains(':') { format!("[{ip}]:{PORT}") } else { format!("{ip}:{PORT}") })?;
+            match member.setting("cluster-announce-hostname") {
+                Some(host) if host.split('.').next() == Some(&name) => Ok(member.with_access(access)),
+                _ => Err(format!("another node has the address of {name}")),
+            }
+        };
+        let mut members = BTreeMap::new();
+        let mut absent = BTreeMap::new();
+        for (ordinal, result) in
+            in_parallel(&Vec::from_iter(0..set.replicas), |it| Ok(connect(it)))?.into_iter().enumerate()
+        {
+            match result {
+                Ok(member) => _ = members.insert(ordinal, member),
+                Err(reason) => _ = absent.insert(ordinal, reason),
+            }
+        }
+        Ok((members, absent))
+    }
+
+    /// Applies the shape, and loads the backup into a new cluster. Returns the number of steps.
+    fn form(
+        &self,
+        goal: &Goal,
+        state: &SecretData,
+        members: &BTreeMap<usize, Member>,
+        access: &Access,
+    ) -> Result<usize> {
+        let set_phase =
+            |phase: &[u8]| self.api.update_secret(&self.state_name(), &[("phase".into(), phase.into())].into());
+        let mut backup = self.options.get_one::<String>("restore").filter(|_| goal.may_create);
+        if backup.is_some() && !state.contains_key("phase") {
+            goal.absent.first().cloned().map_or(Ok(()), Err)?;
+            // Decide this before clients can write, and remember it, because an interrupted restore leaves keys.
+            if in_parallel(&Vec::from_iter(members.values()), |member| member.has_keys())?.contains(&true) {
+                print("warning: the volumes already have keys, so the backup is not restored");
+                backup = None;
+            } else {
+                set_phase(RESTORING)?;
+            }
+        }
+        let steps = apply::converge(goal, self.options, access)?;
+        if let Some(backup) = backup {
+            let newest = newest_of_series(&Location::parse(Path::new(backup))?, Backup::is_complete)?;
+            let folder = newest.map_or(backup.clone(), |newest| newest.to_string());
+            print(format!("restoring {folder}"));
+            invoke((restore::command, restore::run), vec![goal.hosts[0].clone(), folder], self.options, access)?;
+        }
+        if goal.may_create {
+            set_phase(FORMED)?;
+        }
+        Ok(steps)
+    }
+}

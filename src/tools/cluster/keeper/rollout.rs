@@ -1,0 +1,66 @@
+//! Replaces the pods that have an outdated template. The StatefulSet controller would not know which are a shard's only copy.
+//!
+//! Invariant: a running pod is stopped only as a replica or outside the cluster, and a ready one only if all pods are ready.
+
+use super::api::{Api, Pod, StatefulSet};
+use crate::tools::Result;
+use crate::tools::cluster::capacity::lost_capacity;
+use crate::tools::cluster::lock::Lock;
+use crate::tools::cluster::member::Member;
+use crate::tools::cluster::refuse;
+use crate::tools::cluster::restart::{self, monitor::Monitor};
+use crate::tools::cluster::survey::Survey;
+use crate::tools::progress::print;
+use clap::ArgMatches;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub fn outdated(set: &StatefulSet) -> Vec<(usize, &Pod)> {
+    let pods = set.pods.range(..set.replicas).map(|(ordinal, pod)| (*ordinal, pod));
+    pods.filter(|(_, pod)| set.revision.as_ref().is_some_and(|revision| pod.revision != *revision)).collect()
+}
+
+/// Takes one step of a rollout. `members` has the nodes that answer, by ordinal.
+pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, options: &ArgMatches) -> Result {
+    let mut outdated = outdated(set);
+    outdated.retain(|(_, pod)| !pod.is_terminating);
+    // These may be unable to start with their template. Their volumes stay.
+    if let Some((_, pod)) = outdated.iter().find(|(_, pod)| pod.ip.is_none() && !pod.is_ready) {
+        print(format!("replacing {}, which is not running", pod.name));
+        return api.delete(pod);
+    }
+    let entry = members.iter().find(|(ordinal, _)| set.pods[ordinal].is_ready).ok_or("no pod is ready")?.1;
+    let cluster = Survey::take_settled(entry)?;
+    let has_slots = |id: &String| cluster.primaries().any(|node| node.row.id == *id);
+    let is_primary = |ordinal: &usize| members.get(ordinal).is_some_and(|member| has_slots(&member.id));
+    if members.keys().filter(|ordinal| is_primary(ordinal)).count() < cluster.primaries().count() {
+        return Err("a primary does not answer".into());
+    }
+    if let Some((_, pod)) = outdated.iter().find(|(ordinal, pod)| !pod.is_ready && !is_primary(ordinal)) {
+        print(format!("replacing {}, which is not ready", pod.name));
+        return api.delete(pod);
+    }
+    let is_up = |ordinal: &usize| members.contains_key(ordinal) && set.pods[ordinal].is_ready;
+    if let Some(ordinal) = (0..set.replicas).find(|ordinal| !is_up(ordinal)) {
+        return Err(format!("pod {ordinal} is not ready"));
+    }
+    let Some((ordinal, pod)) = outdated.iter().min_by_key(|(ordinal, _)| is_primary(ordinal)) else { return Ok(()) };
+    let member = &members[ordinal];
+    let node = cluster.get(&member.id).ok_or_else(|| format!("{} is not a member of the cluster", pod.name))?;
+    let mut problems = restart::problems(&cluster, node);
+    for (_, updated) in members.iter().filter(|(ordinal, _)| outdated.iter().all(|(old, _)| old != *ordinal)) {
+        if let Some(primary) = cluster.get(&updated.id).and_then(|node| cluster.primary_of(node)) {
+            problems.extend(lost_capacity(&primary.live()?.info()?, updated)?);
+        }
+    }
+    refuse(options, problems)?;
+    let _lock = Lock::take_at("restart", options, member.access(), &[], Some(member.to_string()))?;
+    // A former primary stays until the next step, so that it can redirect its clients.
+    if !restart::step_down(options, &mut Monitor::new(&cluster, HEALTH_TIMEOUT), &member.id)?.1 {
+        print(format!("replacing {}", pod.name));
+        api.evict(pod)?;
+    }
+    Ok(())
+}
