@@ -1,9 +1,9 @@
-# Three primaries and three replicas. Build the Dockerfile, push it, and put its name in both `image` lines. Then:
+# Three primaries and three replicas. Build the Dockerfile, push it, and put its name in each `image` line. Then:
 #
 #   kubectl create secret generic coreslot --from-literal=password=...
 #   kubectl apply -f tuning/kubernetes.yaml
 #
-# Cluster clients connect to coreslot:6379.
+# Cluster clients connect to coreslot:6379. The Helm chart in tuning/helm also scales, and checks each step of a rollout.
 apiVersion: v1
 kind: Service
 metadata: {name: coreslot}
@@ -36,10 +36,9 @@ kind: StatefulSet
 metadata: {name: coreslot}
 spec:
   serviceName: coreslot-nodes
+  # After adding nodes, raise this number here too. Applying a lower one stops pods without moving their slots.
   replicas: 6
   podManagementPolicy: Parallel
-  # Gives DNS caches time to learn a pod's new address before it may become a primary.
-  minReadySeconds: 30
   selector: {matchLabels: {app: coreslot}}
   template:
     metadata: {labels: {app: coreslot}}
@@ -93,7 +92,8 @@ spec:
             capabilities: {drop: [ALL]}
           resources: {requests: {cpu: "2", memory: 2Gi}, limits: {memory: 2Gi}}
           livenessProbe: {httpGet: {path: /livez, port: 9121}, timeoutSeconds: 5, failureThreshold: 6}
-          readinessProbe: {httpGet: {path: /readyz, port: 9121}, timeoutSeconds: 2, periodSeconds: 2}
+          # The delay gives DNS caches time to learn a pod's new address before it may become a primary.
+          readinessProbe: {httpGet: {path: /readyz, port: 9121}, initialDelaySeconds: 30, timeoutSeconds: 2, periodSeconds: 2}
           volumeMounts: [{name: data, mountPath: /data}]
   volumeClaimTemplates:
     - metadata: {name: data}
@@ -110,7 +110,8 @@ apiVersion: batch/v1
 kind: Job
 metadata: {name: coreslot-create}
 spec:
-  ttlSecondsAfterFinished: 600
+  # A Job cannot be changed, so it must be gone before the next image is applied.
+  ttlSecondsAfterFinished: 30
   template:
     spec:
       restartPolicy: OnFailure
@@ -133,3 +134,31 @@ spec:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
+---
+# Makes a pod that has lost its volume a replica again. It never removes a node, moves a slot or forms a cluster.
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: coreslot-repair}
+spec:
+  selector: {matchLabels: {app: coreslot-repair}}
+  template:
+    metadata: {labels: {app: coreslot-repair}}
+    spec:
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 1
+      securityContext: {runAsNonRoot: true, runAsUser: 999, fsGroup: 999, seccompProfile: {type: RuntimeDefault}}
+      containers:
+        - name: repair
+          image: coreslot
+          command: [bash, -c]
+          args:
+            - >-
+              while sleep 10; do REDISCLI_AUTH=$(</secret/password)
+              coreslot cluster apply --add-only --shards=3 --replicas=1 coreslot-{0..5}.coreslot-nodes:6379; done
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          resources: {requests: {cpu: 10m, memory: 32Mi}}
+          volumeMounts: [{name: secret, mountPath: /secret, readOnly: true}]
+      volumes: [{name: secret, secret: {secretName: coreslot}}]

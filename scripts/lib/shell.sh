@@ -52,12 +52,12 @@ apt_unpack() (
   rm -rf "$1" && mv "$work/files" "$1"
 )
 
-# conda_install DIRECTORY PACKAGE: creates an environment from conda-forge.
+# conda_install DIRECTORY PACKAGE...: creates an environment from conda-forge.
 conda_install() {
   local client rattler=${1%/*}/rattler
   for client in micromamba mamba conda; do
     if command -v $client >/dev/null; then
-      $client create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "$2"
+      $client create --quiet --yes --prefix "$1" --override-channels --channel conda-forge "${@:2}"
       return
     fi
   done
@@ -66,8 +66,8 @@ conda_install() {
 import asyncio, sys
 import rattler
 
-async def create(prefix: str, package: str) -> None:
-    records = await rattler.solve(["conda-forge"], [package], virtual_packages=rattler.VirtualPackage.detect())
+async def create(prefix: str, *packages: str) -> None:
+    records = await rattler.solve(["conda-forge"], list(packages), virtual_packages=rattler.VirtualPackage.detect())
     await rattler.install(records, prefix, show_progress=False)
 
 asyncio.run(create(*sys.argv[1:]))

@@ -1,0 +1,144 @@
+"""A release of the Helm chart, its certificates, and cluster clients that write to it. Runs inside the test's Kubernetes."""
+
+import itertools
+import json
+import subprocess
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from lib.node import ROOT, SLOTS, require
+
+redis = require("redis")
+CHART = ROOT / "tuning/helm"
+TIMEOUT = 300
+
+
+def run(*command: str | Path, text: str = "") -> str:
+    result = subprocess.run(command, input=text, capture_output=True, text=True, timeout=TIMEOUT + 30)
+    if result.returncode:
+        raise RuntimeError(f"{' '.join(map(str, command))}: {result.stderr.strip()}")
+    return result.stdout
+
+
+def get(*what: str) -> Any:
+    return json.loads(run("kubectl", "get", "--output=json", *what))
+
+
+def put_secret(name: str, keys: dict[str, str]) -> None:
+    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": keys}
+    exists = run("kubectl", "get", "secret", name, "--ignore-not-found")
+    run("kubectl", "replace" if exists else "create", "--filename=-", text=json.dumps(secret))
+
+
+class Authority:
+    """A CA, and a certificate that it has signed for both clients and servers."""
+
+    def __init__(self, folder: Path, name: str) -> None:
+        self.ca, self.cert, self.key = (folder / f"{name}.{kind}" for kind in ("ca", "crt", "key"))
+        request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "90"]
+        run(*request, "-subj", f"/CN={name}", "-keyout", f"{self.ca}.key", "-out", self.ca)
+        leaf = ["-subj", "/CN=node", "-addext", "basicConstraints=CA:FALSE"]
+        run(*request, *leaf, "-CA", self.ca, "-CAkey", f"{self.ca}.key", "-keyout", self.key, "-out", self.cert)
+
+
+class Release:
+    def __init__(self, name: str, authority: Authority, trusted: Path) -> None:
+        self.name = name
+        self.authority = authority
+        self.trusted = trusted
+        self.password = "first $(word)"
+        self.values = {"image.repository": "coreslot", "image.tag": "1", "auth.secret": "logins", "tls.secret": "tls"}
+        self.values |= {"resources.requests.cpu": "10m", "resources.requests.memory": "64Mi", "settings.pin-cores": "no"}
+        self.values |= {"backup.resources.requests.cpu": "10m", "backup.folder": "/backup/nightly", "storage.claim": "backups"}
+
+    def helm(self, *command: str, **changes: str) -> str:
+        settings = [f"--set={key}={value}" for key, value in (self.values | changes).items()]
+        return run("helm", *command, self.name, CHART, *settings)
+
+    def upgrade(self, changes: dict[str, str], wait: bool = True) -> None:
+        self.values |= changes
+        self.helm("upgrade", "--install", f"--timeout={TIMEOUT}s", *(["--wait"] if wait else []))
+
+    def pods(self) -> dict[str, Any]:
+        selector = f"--selector=app.kubernetes.io/instance={self.name},app.kubernetes.io/component=node"
+        return {pod["metadata"]["name"]: pod for pod in get("pods", selector)["items"]}
+
+    def uids(self) -> dict[str, str]:
+        return {name: pod["metadata"]["uid"] for name, pod in self.pods().items()}
+
+    def keeper_log(self) -> str:
+        with suppress(RuntimeError):
+            return run("kubectl", "logs", f"deployment/{self.name}-keeper", "--container=keeper")
+        return ""
+
+    def service(self) -> str:
+        return str(get("service", self.name)["spec"]["clusterIP"])
+
+    def options(self) -> dict[str, Any]:
+        files = {"ssl_ca_certs": self.trusted, "ssl_certfile": self.authority.cert, "ssl_keyfile": self.authority.key}
+        options = {"ssl": True, "ssl_check_hostname": False, "password": self.password, "decode_responses": True}
+        options |= {"socket_connect_timeout": 0.5, "socket_timeout": 3, "retry": redis.retry.Retry(redis.backoff.NoBackoff(), 0)}
+        return options | {name: str(path) for name, path in files.items()}
+
+    def node(self, pod: Any, **changes: object) -> Any:
+        return redis.Redis(pod["status"]["podIP"], **self.options() | changes)
+
+    def pod_with_role(self, role: str) -> str:
+        return next(name for name, pod in self.pods().items() if self.node(pod).info("replication")["role"] == role)
+
+    def is_whole(self, shards: int) -> bool:
+        """Returns whether exactly these pods form the cluster, and every shard has a replica that is in sync."""
+        pods = self.pods().values()
+        with suppress(KeyError, redis.RedisError):
+            for pod in pods:
+                is_ready = any(it["type"] == "Ready" and it["status"] == "True" for it in pod["status"]["conditions"])
+                if not is_ready or "deletionTimestamp" in pod["metadata"]:
+                    return False
+                with self.node(pod) as node:
+                    state = node.execute_command("CLUSTER INFO")
+                    info = node.info("replication")
+                if [int(state[key]) for key in ("cluster_known_nodes", "cluster_size")] != [2 * shards, shards]:
+                    return False
+                if info.get("connected_slaves") != 1 and info.get("master_link_status") != "up":
+                    return False
+            return len(pods) == 2 * shards
+        return False
+
+
+class Writer(threading.Thread):
+    """Appends numbers to one list with redis-py's cluster client, and records when each was acknowledged."""
+
+    def __init__(self, release: Release, first_slot: int) -> None:
+        super().__init__(daemon=True)
+        keys = (f"list{number}" for number in itertools.count())
+        self.key = next(key for key in keys if 0 <= redis.crc.key_slot(key.encode()) - first_slot < SLOTS // 100)
+        self.release = release
+        self.service = release.service()
+        self.acknowledged: list[tuple[float, int]] = []
+        self.start()
+
+    def run(self) -> None:
+        numbers = itertools.count()
+        while True:
+            with (
+                suppress(redis.RedisError, redis.exceptions.RedisClusterException),
+                redis.RedisCluster(self.service, **self.release.options()) as client,
+            ):
+                for number in numbers:
+                    client.rpush(self.key, number)
+                    self.acknowledged.append((time.monotonic(), number))
+                    time.sleep(0.05)
+            time.sleep(0.05)
+
+    def longest_pause(self, since: float) -> float:
+        times = [since, *(at for at, _ in self.acknowledged if at > since), time.monotonic()]
+        return max(end - start for start, end in itertools.pairwise(times))
+
+    def lost(self, release: Release, until: float) -> set[int]:
+        expected = {number for at, number in self.acknowledged if at < until}
+        assert expected, f"no write to {self.key} was acknowledged"
+        with redis.RedisCluster(release.service(), **release.options()) as client:
+            return expected - set(map(int, client.lrange(self.key, 0, -1)))

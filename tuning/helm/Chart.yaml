@@ -1,0 +1,7 @@
+apiVersion: v2
+name: coreslot
+description: A Redis-compatible cluster that forms, repairs, scales and upgrades itself
+type: application
+version: 0.4.0
+appVersion: 0.4.0
+kubeVersion: ">=1.27.0-0"
