@@ -4,6 +4,7 @@ use crate::common::{Node, eventually};
 use crate::http::get;
 use crate::status_page::render;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 /// It computes a key name, so that it locks all stores, and keeps them for a while.
 const SCRIPT: &str = "for i = 1, 50 do redis.call('incr', 'key' .. i) end";
@@ -14,14 +15,15 @@ fn the_status_page_names_a_script_that_locks_all_stores() {
     let port = node.spare_port(0);
     let mut control = node.connect();
     assert_eq!(control.run(&format!("CONFIG SET http-port {port}")), "+OK\r\n");
-    let sha = control.call(&["SCRIPT", "LOAD", SCRIPT]).text();
+    let sha = control.call(&["SCRIPT", "LOAD", SCRIPT]).text().lines().last().unwrap().to_owned();
     let cause = format!("mostly by the script {sha}");
     let is_done = AtomicBool::new(false);
+    let deadline = Instant::now() + Duration::from_secs(120);
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
                 let mut client = node.connect();
-                for _ in (0..200_000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                while !is_done.load(Ordering::Relaxed) && Instant::now() < deadline {
                     client.call(&["EVAL", SCRIPT, "0"]);
                 }
             });

@@ -13,6 +13,10 @@ pub(crate) struct GroupMember {
     pub command: Option<Vec<Vec<u8>>>,
     /// The bytes of further input that the client had sent before the locks were requested.
     pub pipelined: usize,
+    /// The shards that it has requested, as a bit set.
+    pub cores: u128,
+    /// Whether the command is a script. One that is suspended keeps all of its group's shards, so it must need them all.
+    pub is_script: bool,
 }
 
 /// The work to run once the locks are held.

@@ -38,14 +38,16 @@ pub(super) fn note_pipelines(purpose: &mut Purpose, clients: &Clients) {
     }
 }
 
-/// Moves the members of `other` to `host`, if both are groups and there is room. Returns whether they were moved.
+/// Moves the members of `other` to `host`, if both are groups and no script would hold shards that it does not need. Returns whether they were moved.
 pub(super) fn merge(host: &mut Purpose, other: &mut Purpose) -> bool {
     let (Purpose::Group(host), Purpose::Group(other)) = (host, other) else { return false };
-    let has_room = host.len() + other.len() <= MAX_GROUP;
-    if has_room {
+    let members = || host.iter().chain(other.iter());
+    let cores = members().fold(0, |cores, member| cores | member.cores);
+    let fits = host.len() + other.len() <= MAX_GROUP && members().all(|it| !it.is_script || it.cores == cores);
+    if fits {
         host.append(other);
     }
-    has_room
+    fits
 }
 
 impl Plane {
@@ -58,7 +60,10 @@ impl Plane {
         bump: &Bump,
     ) -> Flow {
         let client = self.clients[at].reference;
-        let group = Purpose::Group(vec![GroupMember { client, command, pipelined: 0 }]);
+        let name = command.as_ref().and_then(|args| self.registry.find(&[args.first()?]));
+        let is_script = name.is_some_and(|it| matches!(it.run, Run::Script));
+        let group =
+            Purpose::Group(vec![GroupMember { client, command, pipelined: 0, cores: bits_of(&cores), is_script }]);
         if cores == [self.core()] {
             return self.lock_shards(cores, group, bump);
         }
@@ -77,7 +82,7 @@ impl Plane {
         self.read_clocks();
         let deadline_ns = self.now.mono_ns + BUDGET_NS;
         while !is_suspended
-            && let Some(GroupMember { client, command, pipelined }) =
+            && let Some(GroupMember { client, command, pipelined, .. }) =
                 group.next_if(|next| served.is_empty() || !self.is_late_script(next, deadline_ns))
         {
             if self.clients.get(client).is_none() {
@@ -98,7 +103,10 @@ impl Plane {
         self.cross_core.quiesce.set_running_group(false);
         debug_assert!(!is_suspended || self.scripts.job.is_some(), "only a script continues in a later turn");
         if group.peek().is_some() {
-            let id = self.cross_core.requests.start(cores.to_vec(), (Purpose::Group(group.collect()), pass));
+            let id = self.cross_core.requests.start(
+                cores.to_vec(),
+                (Purpose::Group(group.map(|it| GroupMember { cores: bits_of(cores), ..it }).collect()), pass),
+            );
             self.cross_core.requests.send_later(id, true);
         }
         if !is_suspended {
@@ -112,8 +120,7 @@ impl Plane {
 
     /// Returns whether a member is a script for which the group has no time left. Each may take a whole time slice.
     fn is_late_script(&self, member: &GroupMember, deadline_ns: u64) -> bool {
-        let command = member.command.as_ref().and_then(|args| self.registry.find(&[args.first()?]));
-        command.is_some_and(|it| matches!(it.run, Run::Script)) && (self.options.clock)() >= deadline_ns
+        member.is_script && (self.options.clock)() >= deadline_ns
     }
 
     /// Executes the commands in the first `bytes` of a member's input, until one needs the general path. Returns [`Flow::Wait`] if
@@ -185,7 +192,7 @@ impl Plane {
                 let woken = cores_to_wake(&mut self.stores, self.options.hasher, db, spec, request.args);
                 !spec.is(flag::BLOCKING) && needed != 0 && (needed | woken) & !held == 0
             }
-            // A script that needs no locks does not extend them.
+            // A script may run for long, so it gets only the locks that it needs.
             Run::Script if self.clients[at].debugging().is_none() => {
                 let call = (command, request.args);
                 let mut slots = slots_of(request, command);
@@ -196,7 +203,7 @@ impl Plane {
                     return held.count_ones() as usize == self.options.cores;
                 }
                 let needed = bits_of(&self.routes.owners().of_all(&slots));
-                needed.count_ones() > 1 && (needed | 1 << self.core().0) & !held == 0
+                needed.count_ones() > 1 && needed | 1 << self.core().0 == held
             }
             _ => false,
         }

@@ -60,3 +60,24 @@ fn scripts_that_share_locks_stay_atomic_and_in_order() {
         node.assert_idle();
     }
 }
+
+#[test]
+fn a_long_script_holds_only_its_own_shards() {
+    for is_pipelined in [false, true] {
+        let mut node = Node::slow(4, 1, Settings::default());
+        let [a, b, c, d] = keys(&node);
+        let [wide, other, reader] = [0, 0, 3].map(|core| node.connect(core));
+        let script = encode_args(&["EVAL", "redis.call('get', KEYS[1]) for i = 1, 3e7 do end", "2", &a, &b]);
+        let sinter = encode_args(&["SINTER", &a, &b, &c, &d]);
+        let scripted = if is_pipelined { wide } else { other };
+        node.post(wide, if is_pipelined { [&sinter[..], &script].concat() } else { sinter }, false);
+        if !is_pipelined {
+            node.post(other, script, false);
+        }
+        (0..200).for_each(|_| _ = node.turn());
+        node.post(reader, encode_args(&["GET", &d]), false);
+        (0..100).for_each(|_| _ = node.turn());
+        assert_eq!(node.take_replies(reader), b"$-1\r\n");
+        assert!(!node.take_replies(scripted).ends_with(b"$-1\r\n"), "the script has already finished");
+    }
+}
