@@ -60,6 +60,9 @@ impl Plane {
         let is_plain = session.multi.is_none()
             && !session.ends.is_proxied
             && !self.role.state().loading
+            && !self.scripts.is_busy()
+            // A forwarded WATCH is not timed.
+            && !self.stats.is_slow(0)
             && session.watches.len() + keys.len() <= limits::MAX_WATCHES
             && keys[1..].iter().all(is_there);
         if !is_plain || core == self.core() && !client.has_hops() {
