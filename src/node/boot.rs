@@ -164,9 +164,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let _assignment = bus_cpu.and_then(|cpu| pinning::pin("The bus core", cpu));
     http.serve()?;
     super::recorder::start(resizer.recorder().clone())?;
-    if config.number::<u16>(key!("http-port")) != 0 {
-        crate::http::history::start_saving(resizer.recorder().downgrade(), config.dir())?;
-    }
+    crate::http::history::start_saving(resizer.recorder().downgrade(), &config)?;
     process.attach(bus_waker.try_clone()?, heap.clone())?;
     let resources =
         Resources { heap, cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, resizer };

@@ -48,7 +48,7 @@ fn stalls_are_metrics_and_survive_a_kill() {
     });
     node.signal("KILL");
     node.wait();
-    node.relaunch(&args);
+    node.restart(&args);
     assert!(has_stall(get(port, "/history?previous").split_once("\r\n\r\n").unwrap().1));
 }
 

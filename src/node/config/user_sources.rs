@@ -1,7 +1,7 @@
 //! Decides which definition of a user applies: that of the main file, of an included file, or of the command line.
 //!
-//! Invariant: no change of a user is undone silently. CONFIG REWRITE leaves a user to the include or argument that defines it,
-//! unless it was changed at runtime. The main file then gets an *override*: a `user` line, and a comment with the digest of the
+//! Invariant: no change of a user is undone silently. CONFIG REWRITE leaves a user to the include that defines it, and copies
+//! that of an argument, as Redis does. If either was changed at runtime, the main file gets an *override*: a `user` line, and a comment with the digest of the
 //! definition that it replaces. If that definition changes too, the node refuses to start, because either could be a revocation.
 
 use coreslot_base::{escape, text_file};
@@ -15,6 +15,8 @@ use std::path::PathBuf;
 const MARK: &[u8] = b"# Overrides user ";
 /// The only rule of an override that deletes its user. Servers that do not know overrides create a disabled user.
 const DELETED: &[u8] = b"reset";
+/// The prefix of the digest of an argument. Dropping an argument after CONFIG REWRITE is no revocation.
+const ARGUMENT: &[u8] = b"argument:";
 
 type Name = Vec<u8>;
 type Rules = Vec<Vec<u8>>;
@@ -56,7 +58,7 @@ impl UserSources {
                 None => self.last(name, |_| true).map(|(_, rules)| rules),
                 Some((own, digest)) => {
                     let rules = external.map(|(_, rules)| rules);
-                    let is_unchanged = rules.is_some_and(|rules| digest_of(rules) == digest);
+                    let is_unchanged = external.map_or(digest.starts_with(ARGUMENT), |it| digest_of(it) == digest);
                     if !is_unchanged && meaning(name, rules, all_channels) != meaning(name, own, all_channels) {
                         return Err(conflict(name, external.map(|(source, _)| source)));
                     }
@@ -100,12 +102,13 @@ impl UserSources {
             let current = running.get(name);
             let wanted = meaning(name, current.map(|(rules, _)| rules), all_channels);
             let is_current = |rules: Option<&Rules>| meaning(name, rules, all_channels) == wanted;
-            let external = stored.external(name).map(|(_, rules)| rules);
+            let external = stored.external(name);
             let kept = stored.override_of(name).filter(|(own, _)| only.is_none() && is_current(*own));
             // An edit of the include then awaits a restart.
             let is_as_loaded = only.is_none() && is_current(self.external(name).map(|(_, rules)| rules));
-            if is_current(external) || (kept.is_none() && is_as_loaded) {
-                return Vec::new();
+            if is_current(external.map(|(_, rules)| rules)) || (kept.is_none() && is_as_loaded) {
+                let is_argument = external.is_some_and(|(source, _)| *source == Source::Argument);
+                return Vec::from_iter(current.filter(|_| is_argument).map(|(_, line)| line.to_vec()));
             }
             let digest = kept.map(|(_, digest)| digest.to_vec()).or(external.map(digest_of));
             let quoted = quote_if_needed(name);
@@ -178,9 +181,10 @@ fn parse_user(line: &[u8]) -> Option<(Name, Rules)> {
     directive.eq_ignore_ascii_case(b"user").then(|| (name.clone(), rules))
 }
 
-fn digest_of(rules: &Rules) -> Vec<u8> {
+fn digest_of((source, rules): (&Source, &Rules)) -> Vec<u8> {
     let digest = Sha256::digest(rules.join(&b'\n'));
-    digest[..8].iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect()
+    let hex = String::from_iter(digest[..8].iter().map(|byte| format!("{byte:02x}")));
+    [if *source == Source::Argument { ARGUMENT } else { b"" }, hex.as_bytes()].concat()
 }
 
 /// Returns a text that is equal for definitions with the same effect.
@@ -195,7 +199,7 @@ fn conflict(name: &[u8], source: Option<&Source>) -> String {
     let change = match source {
         Some(Source::Include(path)) => format!("changed in {}", path.display()),
         Some(_) => "changed on the command line".into(),
-        None => "removed from the include or argument that defined it".into(),
+        None => "removed from the include that defined it".into(),
     };
     format!(
         "The user '{}' was changed at runtime, and later {change}. To apply the later change, delete its line from the main \

@@ -183,5 +183,7 @@ fn failover_to_an_empty_replica_is_not_advised() {
 #[test]
 #[allow(deprecated)]
 fn the_former_list_of_rules_is_unchanged() {
-    assert!(ALL_RULES.iter().filter(|rule| !["rollback", "store-locks"].contains(rule)).eq(&super::RULES));
+    assert!(
+        ALL_RULES.iter().filter(|rule| !["rollback", "certificate", "store-locks"].contains(rule)).eq(&super::RULES)
+    );
 }

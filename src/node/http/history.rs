@@ -1,6 +1,7 @@
 //! `/history`: the flight recorder's samples and stalls as JSON. A file keeps the last minutes for the next process.
 
 use super::refusal::Refusal;
+use crate::config::{Config, key};
 use coreslot_cores::{clock, unpinned};
 use coreslot_plane::recorder::{KEPT_SECONDS, Recorder, SECOND, Sample, WeakRecorder};
 use serde_json::json;
@@ -20,8 +21,12 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The file that the previous process has left.
 static PREVIOUS: OnceLock<PathBuf> = OnceLock::new();
 
-/// Starts a thread that keeps the last minutes in a file in `dir`. A slow disk then delays nothing else.
-pub(crate) fn start_saving(recorder: WeakRecorder, dir: &Path) -> io::Result<()> {
+/// Starts a thread that keeps the last minutes in a file in `dir`, if there is an HTTP port. A slow disk then delays nothing else.
+pub(crate) fn start_saving(recorder: WeakRecorder, config: &Config) -> io::Result<()> {
+    if config.number::<u16>(key!("http-port")) == 0 {
+        return Ok(());
+    }
+    let dir = config.dir();
     let path = dir.join("history.json");
     let previous = PREVIOUS.get_or_init(|| dir.join("history.previous.json"));
     // The file is created only under load, so a process that crashes at startup does not displace it.

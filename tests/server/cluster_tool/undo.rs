@@ -249,7 +249,7 @@ fn until_needs_timestamps_around_the_time() {
     let fleet = Fleet::new();
     let nodes = fleet.cluster(1, 0, &["--appendonly yes", "--aof-timestamp-enabled yes"]);
     let restore = |aof, options| restore_texts(&fleet, &nodes[0], &[aof], options);
-    prints(restore("#TS:10,SET k 1", "--until 20"), "no timestamp after 1970-01-01T00:00:10Z");
+    prints(restore("#TS:10,SET k 1", "--until 20 --dry-run"), "no timestamp after 1970-01-01T00:00:10Z");
     fails(restore("#TS:10,SELECT 0,SET k 1,SELECT 0,INCR k,#TS:30,INCR k", "--until 20"), "timestamps stop at");
     assert!(contents(&nodes, "*").is_empty());
     let restarted = "#TS:10,SELECT 0,SET k 1,#TS:10,SELECT 0,INCR k,#TS:30,INCR k";
