@@ -31,6 +31,7 @@ spec:
                 readOnlyRootFilesystem: true
                 allowPrivilegeEscalation: false
                 capabilities: {drop: [ALL]}
+              # Large or many shards need more: see docs/backup.md.
               resources: {requests: {cpu: 500m, memory: 512Mi}}
               volumeMounts: [{name: tmp, mountPath: /tmp}]
           volumes: [{name: tmp, emptyDir: {}}]

@@ -15,7 +15,8 @@ from lib.node import ROOT, SLOTS
 
 MAX_PLANNED_PAUSE = 2
 WRITERS = 6
-CLAIM = """{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: backups},
+CLAIM = """---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: backups},
   spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}"""
 
 
