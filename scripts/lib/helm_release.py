@@ -80,7 +80,8 @@ class Release:
     def options(self) -> dict[str, Any]:
         files = {"ssl_ca_certs": self.trusted, "ssl_certfile": self.authority.cert, "ssl_keyfile": self.authority.key}
         options = {"ssl": True, "ssl_check_hostname": False, "password": self.password, "decode_responses": True}
-        options |= {"socket_connect_timeout": 0.5, "socket_timeout": 3, "retry": redis.retry.Retry(redis.backoff.NoBackoff(), 0)}
+        options |= {"socket_connect_timeout": 0.5, "socket_timeout": 3}
+        options |= {"retry": redis.retry.Retry(redis.backoff.NoBackoff(), 0)}
         return options | {name: str(path) for name, path in files.items()}
 
     def node(self, pod: Any, **changes: object) -> Any:

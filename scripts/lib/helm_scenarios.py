@@ -138,7 +138,7 @@ class Scenarios:
         run("kubectl", "delete", "pod", broken)
         before = {name: uid for name, uid in self.release.uids().items() if name != broken}
         self.release.upgrade({"settings.timeout": "600"}, wait=False)
-        wait_until("the rollout waits", lambda: f"waiting: pod {broken.split('-')[1]} is not ready" in self.release.keeper_log())
+        wait_until("the keeper waits", lambda: f"waiting: pod {broken.split('-')[1]} is not ready" in self.release.keeper_log())
         time.sleep(10)
         assert before.items() <= self.release.uids().items()
         assert all(fails(lambda: evict(pod)) for pod in before)  # noqa: B023
