@@ -59,7 +59,8 @@ impl UserSources {
                 Some((own, digest)) => {
                     let rules = external.map(|(_, rules)| rules);
                     let is_unchanged = external.map_or(digest.starts_with(ARGUMENT), |it| digest_of(it) == digest);
-                    if !is_unchanged && meaning(name, rules, all_channels) != meaning(name, own, all_channels) {
+                    let [theirs, ours] = [rules, own].map(|rules| meaning(name, rules, all_channels));
+                    if !is_unchanged && theirs != ours && [theirs, ours].iter().flatten().any(|(is_on, _)| *is_on) {
                         return Err(conflict(name, external.map(|(source, _)| source)));
                     }
                     own
@@ -110,7 +111,9 @@ impl UserSources {
                 let is_argument = external.is_some_and(|(source, _)| *source == Source::Argument);
                 return Vec::from_iter(current.filter(|_| is_argument).map(|(_, line)| line.to_vec()));
             }
-            let digest = kept.map(|(_, digest)| digest.to_vec()).or(external.map(digest_of));
+            // A user that still exists derives from the loaded definition, and lacks any later edit of it.
+            let replaced = self.external(name).filter(|_| current.is_some()).or(external);
+            let digest = kept.map(|(_, digest)| digest.to_vec()).or(replaced.map(digest_of));
             let quoted = quote_if_needed(name);
             let line = current.map_or([b"user ", &*quoted, b" ", DELETED].concat(), |(_, line)| line.to_vec());
             digest.map(|digest| [MARK, &*quoted, b" ", &digest].concat()).into_iter().chain([line]).collect()
@@ -119,7 +122,7 @@ impl UserSources {
     }
 
     /// Returns what the sources contain now. An include that cannot be read is taken to be unchanged.
-    fn read_again(&self, main: &[u8]) -> UserSources {
+    pub fn read_again(&self, main: &[u8]) -> UserSources {
         let mut stored = UserSources::default();
         stored.add_text(&Source::Main, main);
         for lines in self.lines.chunk_by(|one, other| one.0 == other.0) {
@@ -187,12 +190,14 @@ fn digest_of((source, rules): (&Source, &Rules)) -> Vec<u8> {
     [if *source == Source::Argument { ARGUMENT } else { b"" }, hex.as_bytes()].concat()
 }
 
-/// Returns a text that is equal for definitions with the same effect.
-fn meaning(name: &[u8], rules: Option<&Rules>, all_channels: bool) -> Option<Vec<u8>> {
+/// Returns whether a user is enabled, and its rules in a form that is equal for definitions with the same effect.
+fn meaning(name: &[u8], rules: Option<&Rules>, all_channels: bool) -> Option<(bool, Rules)> {
     let mut user = User::new(name, 0, all_channels).reset(all_channels);
     rules?.iter().for_each(|rule| _ = user.apply(rule, all_channels));
     user.finish();
-    Some(user.line())
+    let mut words = Vec::from_iter(user.line().split(|byte| *byte == b' ').map(<[u8]>::to_vec));
+    words.chunk_by_mut(|one, next| one.starts_with(b"#") && next.starts_with(b"#")).for_each(<[_]>::sort);
+    Some((user.is_enabled(), words))
 }
 
 fn conflict(name: &[u8], source: Option<&Source>) -> String {

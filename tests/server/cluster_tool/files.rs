@@ -62,6 +62,33 @@ fn revoked_access_stays_revoked() {
 }
 
 #[test]
+fn a_save_does_not_hide_an_edit_of_an_include() {
+    for edited in ["user app on >new", "user app off", ""] {
+        let files = Files::new("include USERS\n", "user app on >old");
+        let node = files.start(&[]);
+        files.set_users(edited);
+        fails(tool(&format!("acl {} setuser app +set", plain(&node)), &[]), "both at runtime and in its include");
+        assert!(node.connect().run("CONFIG REWRITE").starts_with(b"-ERR"));
+        assert!(!logs_in(&files.start(&[]), "app old"));
+    }
+    let files = Files::new("include USERS\n", "user app on >old");
+    change(&files.start(&[]), "acl", "setuser app >new");
+    files.set_users("user app on >new >old");
+    assert!(logs_in(&files.start(&[]), "app new"));
+}
+
+#[test]
+fn saved_save_points_replace_those_of_an_include() {
+    let files = Files::new("include USERS\n", "save 900 1");
+    let node = files.start(&[]);
+    node.connect().call(&["CONFIG", "SET", "save", "60 5"]);
+    node.connect().run_all("CONFIG REWRITE ONLY save");
+    let mut config = coreslot::node::config::Config::default();
+    config.load_file(files.path("main.conf").as_ref(), b"").unwrap();
+    assert_eq!(config.get(&[b"save"])[&b"save"[..]], b"60 5");
+}
+
+#[test]
 fn only_the_change_is_saved() {
     let files = Files::new("hz 12\ninclude USERS\n", "hz 13\n");
     let node = files.start(&["--enable-debug-command yes", "--timeout 5"]);
