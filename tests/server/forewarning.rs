@@ -44,7 +44,7 @@ fn stalls_are_metrics_and_survive_a_kill() {
         document["stalls"].as_array().is_some_and(|all| all.iter().any(|it| it["duration_ms"].as_u64() >= Some(300)))
     };
     eventually("it is saved", || {
-        std::fs::read_to_string(node.folder().join("history.json")).is_ok_and(|it| has_stall(&it))
+        std::fs::read_to_string(node.folder().join(format!("history-{port}.json"))).is_ok_and(|it| has_stall(&it))
     });
     node.signal("KILL");
     node.wait();

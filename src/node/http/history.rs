@@ -23,12 +23,13 @@ static PREVIOUS: OnceLock<PathBuf> = OnceLock::new();
 
 /// Starts a thread that keeps the last minutes in a file in `dir`, if there is an HTTP port. A slow disk then delays nothing else.
 pub(crate) fn start_saving(recorder: WeakRecorder, config: &Config) -> io::Result<()> {
-    if config.number::<u16>(key!("http-port")) == 0 {
+    let port = config.number::<u16>(key!("http-port"));
+    if port == 0 {
         return Ok(());
     }
     let dir = config.dir();
-    let path = dir.join("history.json");
-    let previous = PREVIOUS.get_or_init(|| dir.join("history.previous.json"));
+    let path = dir.join(format!("history-{port}.json"));
+    let previous = PREVIOUS.get_or_init(|| dir.join(format!("history-{port}.previous.json")));
     // The file is created only under load, so a process that crashes at startup does not displace it.
     _ = fs::rename(&path, previous);
     unpinned::spawn_light("history", move || {
