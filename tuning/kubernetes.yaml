@@ -36,7 +36,7 @@ kind: StatefulSet
 metadata: {name: coreslot}
 spec:
   serviceName: coreslot-nodes
-  # After adding nodes, raise this number here too. Applying a lower one stops pods without moving their slots.
+  # After adding nodes, raise this number, and those of coreslot-repair. Applying a lower one stops pods without moving their slots.
   replicas: 6
   podManagementPolicy: Parallel
   selector: {matchLabels: {app: coreslot}}

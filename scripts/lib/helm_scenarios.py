@@ -95,6 +95,11 @@ class Scenarios:
         self.release.upgrade({"image.tag": "2"})
         assert {pod["spec"]["containers"][0]["image"] for pod in self.release.pods().values()} == {"coreslot:2"}
 
+    def undo_a_setting_that_locks_out_clients(self) -> None:
+        self.release.helm("upgrade", **{"settings.maxmemory-clients": "10"})
+        wait_until("the rollout stops", lambda: "connection was closed" in self.release.keeper_log())
+        self.release.upgrade({})
+
     def rotate_password(self) -> None:
         old = self.release.password
         put_secret("logins", {"password": "second", "previous-password": old, "users.acl": "user app nonsense"})
@@ -155,7 +160,12 @@ class Scenarios:
         run("kubectl", "wait", "--for=condition=complete", "job/backup", f"--timeout={TIMEOUT}s")
         copy = Release("copy", self.release.authority, self.release.trusted)
         copy.password = self.release.password
-        copy.upgrade({"restore.folder": "/backup/nightly", "backup.folder": ""})
+        # The first attempts fail, and meanwhile the new release's own backup joins the series.
+        copy.upgrade({"restore.folder": "/backup/nightly", "settings.maxmemory": "1"}, wait=False)
+        wait_until("the restore fails", lambda: "stopped for the reasons above" in copy.keeper_log())
+        run("kubectl", "create", "job", "empty", "--from=cronjob/copy-backup")
+        run("kubectl", "wait", "--for=condition=complete", "job/empty", f"--timeout={TIMEOUT}s")
+        copy.upgrade({"settings.maxmemory": "100mb"})
         assert not any(writer.lost(copy, started) for writer in self.writers)
         run("helm", "uninstall", "copy", "--wait")
 
@@ -190,6 +200,7 @@ SCENARIOS = [
     Scenarios.grow_and_roll_back,
     Scenarios.grow_and_shrink_without_helm,
     Scenarios.upgrade_image,
+    Scenarios.undo_a_setting_that_locks_out_clients,
     Scenarios.rotate_password,
     Scenarios.rotate_certificate,
     Scenarios.evict_every_pod,
@@ -199,8 +210,8 @@ SCENARIOS = [
     Scenarios.back_up_and_restore,
     Scenarios.plain_manifest_repairs_a_lost_volume,
 ]
-# The scenarios during which the cluster is not there.
-OUTAGES = [Scenarios.install, Scenarios.delete_all_pods]
+# The scenarios in which clients cannot be served.
+OUTAGES = [Scenarios.install, Scenarios.undo_a_setting_that_locks_out_clients, Scenarios.delete_all_pods]
 
 
 def main() -> None:

@@ -150,8 +150,9 @@ impl Run<'_> {
     /// `is_last` is whether the time to wait is over.
     fn decide_now(&self, is_last: bool) -> Result<Option<Action>> {
         let seen = Observation::take(&self.goal.hosts, self.access)?;
-        let silence = seen.silent.iter().chain(&self.goal.absent).next();
-        let silence = silence.map(|error| format!("{error}. Start that host, or list another in its place"));
+        let silence =
+            seen.silent.first().map(|error| format!("{error}. Start that host, or list another in its place"));
+        let silence = silence.or(self.goal.absent.first().cloned());
         let Some(entry) = seen.entry().cloned() else {
             let refusal = "all hosts are empty, but a cluster was expected: check their addresses and volumes";
             return silence.or((!self.goal.may_create).then(|| refusal.into())).map_or(Ok(Some(Action::Create)), Err);
@@ -166,7 +167,8 @@ impl Run<'_> {
         let layout = seen.layout(&cluster)?;
         let shape = shape(self.options);
         if silence.is_some() || !self.goal.may_remove {
-            return match layout.repair(shape).filter(|_| is_last || silence.is_none()) {
+            let shards = if self.goal.may_remove { shape.shards } else { layout.shards.len() };
+            return match layout.repair(Shape { shards, ..shape }).filter(|_| is_last || silence.is_none()) {
                 Some(step) => Ok(Some(Action::Change(entry, layout, step))),
                 None => silence.map_or(Ok(None), Err),
             };

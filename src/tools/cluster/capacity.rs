@@ -61,12 +61,12 @@ pub fn slot_sizes(node: &Member) -> Result<Vec<f64>> {
     Ok(sizes)
 }
 
-/// Returns an error message if `node` has too little memory for its data, and less than a node that reported `reference`. A full
+/// Returns an error message if `node` has too little memory for its data, and over 5% less than a node that reported `reference`. A full
 /// cache is always at its limit, so that alone is no problem.
 pub fn lost_capacity(reference: &Info, node: &Member) -> Result<Option<String>> {
     let info = node.info()?;
     let bytes = |info| limit(info).map_or(u64::MAX, |(bytes, _)| bytes);
-    Ok(memory_shortfall(node, &info, 0).filter(|_| bytes(&info) < bytes(reference)))
+    Ok(memory_shortfall(node, &info, 0).filter(|_| bytes(&info) < bytes(reference) / 20 * 19))
 }
 
 /// Returns a node's lowest memory limit, and its name.

@@ -25,9 +25,10 @@ use std::time::Duration;
 const PORT: u16 = 6379;
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
-/// The values of the key `phase` in the keeper's Secret. It is missing in a new release.
-const RESTORING: &[u8] = b"restoring";
-const FORMED: &[u8] = b"formed";
+/// A key of the keeper's Secret: the value of `--restore`, and the backup that it meant.
+const RESTORING: &str = "restoring";
+/// A key that exists once the cluster has been formed and restored.
+const FORMED: &str = "formed";
 
 pub fn command() -> Command {
     Command::new("keep")
@@ -92,7 +93,7 @@ impl Keeper<'_> {
         let goal = Goal {
             hosts: members.range(..wanted).map(|(_, member)| member.to_string()).collect(),
             absent: absent.range(..wanted).map(|(_, reason)| reason.clone()).collect(),
-            may_create: state.get("phase").is_none_or(|phase| phase != FORMED),
+            may_create: !state.contains_key(FORMED),
             may_remove: true,
             // A rollout moves the primaries itself.
             may_promote: outdated == 0,
@@ -185,29 +186,43 @@ impl Keeper<'_> {
         members: &BTreeMap<usize, Member>,
         access: &Access,
     ) -> Result<usize> {
-        let set_phase =
-            |phase: &[u8]| self.api.update_secret(&self.state_name(), &[("phase".into(), phase.into())].into());
-        let mut backup = self.options.get_one::<String>("restore").filter(|_| goal.may_create);
-        if backup.is_some() && !state.contains_key("phase") {
-            goal.absent.first().cloned().map_or(Ok(()), Err)?;
-            // Decide this before clients can write, and remember it, because an interrupted restore leaves keys.
-            if in_parallel(&Vec::from_iter(members.values()), |member| member.has_keys())?.contains(&true) {
-                print("warning: the volumes already have keys, so the backup is not restored");
-                backup = None;
-            } else {
-                set_phase(RESTORING)?;
-            }
-        }
+        let backup = if goal.may_create { self.choose_backup(goal, state, members)? } else { None };
         let steps = apply::converge(goal, self.options, access)?;
-        if let Some(backup) = backup {
-            let newest = newest_of_series(&Location::parse(Path::new(backup))?, Backup::is_complete)?;
-            let folder = newest.map_or(backup.clone(), |newest| newest.to_string());
+        if let Some(folder) = backup {
             print(format!("restoring {folder}"));
             invoke((restore::command, restore::run), vec![goal.hosts[0].clone(), folder], self.options, access)?;
         }
         if goal.may_create {
-            set_phase(FORMED)?;
+            self.api.update_secret(&self.state_name(), &[(FORMED.into(), b"yes".into())].into())?;
         }
         Ok(steps)
+    }
+
+    /// Returns the backup to load. The choice is stored before clients can write, because an interrupted restore leaves keys,
+    /// and the new cluster's own backups may join the series.
+    fn choose_backup(
+        &self,
+        goal: &Goal,
+        state: &SecretData,
+        members: &BTreeMap<usize, Member>,
+    ) -> Result<Option<String>> {
+        let Some(source) = self.options.get_one::<String>("restore") else { return Ok(None) };
+        let stored = state.get(RESTORING).and_then(|it| serde_json::from_slice::<[String; 2]>(it).ok());
+        match stored {
+            Some([earlier, folder]) if earlier == *source => return Ok(Some(folder)),
+            Some(_) => {}
+            None => {
+                goal.absent.first().cloned().map_or(Ok(()), Err)?;
+                if in_parallel(&Vec::from_iter(members.values()), |member| member.has_keys())?.contains(&true) {
+                    print("warning: the volumes already have keys, so the backup is not restored");
+                    return Ok(None);
+                }
+            }
+        }
+        let newest = newest_of_series(&Location::parse(Path::new(source))?, Backup::is_complete)?;
+        let folder = newest.map_or(source.clone(), |newest| newest.to_string());
+        let choice = serde_json::json!([source, folder]).to_string();
+        self.api.update_secret(&self.state_name(), &[(RESTORING.into(), choice.into())].into())?;
+        Ok(Some(folder))
     }
 }

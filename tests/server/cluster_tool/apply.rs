@@ -73,7 +73,8 @@ fn a_lost_node_is_replaced_but_a_lost_shard_needs_a_flag() {
     fails(apply(&fleet, &nodes, 3, "--wait 0"), "Start that host");
     assert!(admin(&nodes[0]).run("CLUSTER INFO").contains("cluster_known_nodes:6\r"));
     nodes[4] = fleet.start(&[]);
-    prints(apply(&fleet, &nodes, 3, "--add-only"), "as a replica of");
+    // The cluster may have grown beyond the hosts that a repair job lists.
+    prints(apply(&fleet, &nodes[2..], 2, "--add-only"), "as a replica of");
     assert!(admin(&nodes[0]).run("CLUSTER INFO").contains("cluster_known_nodes:7\r"));
     prints(apply(&fleet, &nodes, 3, ""), "is dead, and is forgotten");
     assert_shape(&nodes, 3);

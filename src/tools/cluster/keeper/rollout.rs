@@ -3,6 +3,7 @@
 //! Invariant: a running pod is stopped only as a replica or outside the cluster, and a ready one only if all pods are ready.
 
 use super::api::{Api, Pod, StatefulSet};
+use crate::base::limits::SLOTS;
 use crate::tools::Result;
 use crate::tools::cluster::capacity::lost_capacity;
 use crate::tools::cluster::lock::Lock;
@@ -31,16 +32,20 @@ pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, 
         print(format!("replacing {}, which is not running", pod.name));
         return api.delete(pod);
     }
-    let entry = members.iter().find(|(ordinal, _)| set.pods[ordinal].is_ready).ok_or("no pod is ready")?.1;
-    let cluster = Survey::take_settled(entry)?;
-    let has_slots = |id: &String| cluster.primaries().any(|node| node.row.id == *id);
-    let is_primary = |ordinal: &usize| members.get(ordinal).is_some_and(|member| has_slots(&member.id));
-    if members.keys().filter(|ordinal| is_primary(ordinal)).count() < cluster.primaries().count() {
-        return Err("a primary does not answer".into());
+    // A survey would fail at a node that a bad setting has made unusable, so ask only those that answer.
+    let slots = members.iter().map(|(ordinal, member)| Ok((*ordinal, member.myself()?.slots.len())));
+    let slots = slots.collect::<Result<BTreeMap<_, _>>>()?;
+    let is_primary = |ordinal: &usize| slots.get(ordinal).is_some_and(|count| *count > 0);
+    if slots.values().sum::<usize>() != SLOTS {
+        return Err("not every shard has one primary that answers".into());
     }
     if let Some((_, pod)) = outdated.iter().find(|(ordinal, pod)| !pod.is_ready && !is_primary(ordinal)) {
         print(format!("replacing {}, which is not ready", pod.name));
         return api.delete(pod);
+    }
+    if let Some((_, pod)) = outdated.iter().find(|(ordinal, _)| !members.contains_key(ordinal)) {
+        print(format!("replacing {}, which does not answer", pod.name));
+        return api.evict(pod);
     }
     let is_up = |ordinal: &usize| members.contains_key(ordinal) && set.pods[ordinal].is_ready;
     if let Some(ordinal) = (0..set.replicas).find(|ordinal| !is_up(ordinal)) {
@@ -48,6 +53,7 @@ pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, 
     }
     let Some((ordinal, pod)) = outdated.iter().min_by_key(|(ordinal, _)| is_primary(ordinal)) else { return Ok(()) };
     let member = &members[ordinal];
+    let cluster = Survey::take_settled(member)?;
     let node = cluster.get(&member.id).ok_or_else(|| format!("{} is not a member of the cluster", pod.name))?;
     let mut problems = restart::problems(&cluster, node);
     for (_, updated) in members.iter().filter(|(ordinal, _)| outdated.iter().all(|(old, _)| old != *ordinal)) {
