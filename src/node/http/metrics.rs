@@ -140,7 +140,7 @@ pub(super) fn recorded(recorder: &Recorder, now_ns: u64) -> String {
     for (index, column) in Sample::COLUMNS.into_iter().enumerate() {
         if let Some(statistic) = column.strip_suffix("_us") {
             let seconds = f64::from(samples.iter().map(|sample| sample.values[index]).max().unwrap_or(0)) / 1e6;
-            let help = "Latency including all waiting, in the worst second of the last minute.";
+            let help = "Latency in seconds, including all waiting, in the worst second of the last minute.";
             metrics.add("coreslot_request_latency_seconds", Gauge, help, &[("statistic", statistic)], seconds);
         }
     }
