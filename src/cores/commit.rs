@@ -6,7 +6,7 @@
 //! thread, which writes all pending data. If a writer is idle and little is pending, the core does the write itself, which saves two
 //! context switches. Replies wait until their position is *committed*: written to the AOF and sent to the replicas.
 //!
-//! When many cores write at once, they leave all this to the [`keeper`].
+//! When many cores write at once, they leave all this to the `keeper`.
 
 mod keeper;
 
