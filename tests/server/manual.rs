@@ -36,13 +36,34 @@ fn tutorial_output_matches_docs() {
     };
     let page: String =
         read("docs/tutorial.md").split_inclusive(|c: char| !c.is_ascii_digit()).map(substitute).collect();
-    let blocks = |tag| page.split("```").filter_map(|block| block.strip_prefix(tag)).collect::<String>();
-    let output = shell(&blocks("sh\n")).current_dir(dir.path()).output().unwrap();
+    assert_output(&page, shell(&blocks(&page, "sh")).current_dir(dir.path()));
+}
+
+#[test]
+fn the_cluster_of_the_readme_survives_a_kill() {
+    let ports = Ports::reserve();
+    let dir = tempfile::tempdir().unwrap();
+    let port = |offset: u16| format!("-p {}", ports.base() + offset);
+    let page = read("README.md").replace("-p 7000", &port(0)).replace("-p 7001", &port(1));
+    let mut command = shell(&format!("trap 'scripts/local-cluster clean' EXIT\n{}", blocks(&page, "sh")));
+    command.env("CORESLOT", fs::canonicalize(program()).unwrap()).env("DIR", dir.path());
+    // The core ports would be outside the reserved block.
+    command.env("PORT", ports.base().to_string()).env("ARGS", "--core-port-base 0 --pin-cores no");
+    assert_output(&page, &mut command);
+}
+
+/// Joins the code blocks of a page that have this tag.
+fn blocks(page: &str, tag: &str) -> String {
+    page.split("```").filter_map(|block| block.strip_prefix(tag)?.strip_prefix('\n')).collect()
+}
+
+fn assert_output(page: &str, command: &mut Command) {
+    let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8_lossy(&output.stdout);
     let mut lines = printed.lines();
     // Check only the `output` blocks. The tutorial puts output that varies between runs in `text` blocks.
-    for expected in blocks("output\n").lines() {
+    for expected in blocks(page, "output").lines() {
         assert!(lines.any(|line| line.trim_end() == expected), "no {expected:?} in {printed}");
     }
 }
