@@ -10,11 +10,13 @@ import io
 import json
 import os
 import re
+import resource
 import shlex
 import shutil
 import subprocess
 import tempfile
 import time
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -84,6 +86,8 @@ class Sample:
     p99: float | None
     p999: float | None
     errors: int = 0
+    # The load generator's CPU time, as a fraction of what its threads could use.
+    generator_busy: float = 0
 
     def as_json(self) -> dict[str, Any]:
         return asdict(self)
@@ -100,6 +104,28 @@ def memtier_command(program: str, address: str, port: int, scenario: Scenario, t
         command += ["--command", line, "--command-key-pattern", pattern]
     command += [] if scenario.commands else ["--ratio", "1:0" if scenario.write else "0:1"]
     return command
+
+
+def children_cpu_seconds() -> float:
+    """Returns the CPU time of the child processes that have exited, which are the load generators."""
+    return float(sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]))
+
+
+def redis_benchmark(
+    port: int, requests: int, clients: int, pipeline: int, keys: int, arguments: Sequence[str], cpus: Sequence[int] = ()
+) -> dict[str, str]:
+    """Runs redis-benchmark, and returns the last row of its CSV output."""
+    command = ["taskset", "-c", ",".join(map(str, cpus))] if cpus else []
+    command += ["redis-benchmark", *f"--csv -p {port} -n {requests} -c {clients} -P {pipeline} -r {keys}".split(), *arguments]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=600)
+    except subprocess.TimeoutExpired as expired:
+        raise RuntimeError(f"the load generator timed out: {' '.join(command)[:400]}") from expired
+    _, header, table = done.stdout.partition('"test"')
+    rows = list(csv.DictReader(io.StringIO(header + table)))
+    if done.returncode or not rows:
+        raise RuntimeError(f"redis-benchmark failed: {' '.join(command)[:400]}\n{(done.stdout + done.stderr)[-400:]}")
+    return rows[-1]
 
 
 class Generator:
@@ -139,10 +165,13 @@ class Generator:
         count = scenario.rate and scenario.rate * self.seconds
         self.prepare(node, scenario)
         cpu_before = node.cpu_seconds()
+        client_before = children_cpu_seconds()
+        began = time.monotonic()
         timed = self._timed_memtier if self.memtier else self._timed_redis_benchmark
         requests, seconds, (p50, p99, p999), errors = timed(node.port, scenario, count)
         cpu_us = (node.cpu_seconds() - cpu_before) / requests * 1e6
-        return Sample(requests, seconds, requests / seconds, cpu_us, p50, p99, p999, errors)
+        busy = (children_cpu_seconds() - client_before) / (time.monotonic() - began) / min(self.threads, scenario.clients)
+        return Sample(requests, seconds, requests / seconds, cpu_us, p50, p99, p999, errors, busy)
 
     def _timed_memtier(self, port: int, scenario: Scenario, count: int | None) -> Timed:
         length = ["-n", str(count // scenario.clients)] if count else ["--test-time", str(self.seconds)]
@@ -176,17 +205,12 @@ class Generator:
 
     def _redis_benchmark(self, port: int, scenario: Scenario, requests: int) -> dict[str, str]:
         size = scenario.size or self.size
-        command = ["redis-benchmark", "-p", str(port), "-c", str(scenario.clients), "-P", str(scenario.pipeline)]
-        command += ["-n", str(requests), "-d", str(size), "-r", str(scenario.keys or self.keys), "--csv"]
-        command += ["--cluster"] * self.cluster + (["--threads", str(self.threads)] if self.threads > 1 else [])
+        options = ["-d", str(size)] + ["--cluster"] * self.cluster + ["--threads", str(self.threads)] * (self.threads > 1)
         placeholders = {"__key__": f"{scenario.prefix}__rand_int__", "__data__": "x" * size}
         args = [placeholders.get(arg, arg) for line in scenario.commands for arg in shlex.split(line)]
-        out = self._run(command + (args or ["-t", "set" if scenario.write else "get"]))
-        table = out[out.index('"test"') :] if '"test"' in out else ""
-        rows = list(csv.DictReader(io.StringIO(table)))
-        if not rows:
-            raise RuntimeError(f"redis-benchmark produced no results: {' '.join(command)}\n{out[-400:]}")
-        return rows[-1]
+        options += args or ["-t", "set" if scenario.write else "get"]
+        keys = scenario.keys or self.keys
+        return redis_benchmark(port, requests, scenario.clients, scenario.pipeline, keys, options, self.cpus or ())
 
     def _call(self, command: list[str]) -> subprocess.CompletedProcess[str]:
         pinned = ["taskset", "-c", ",".join(map(str, self.cpus)), *command] if self.cpus else command

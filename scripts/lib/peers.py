@@ -1,7 +1,10 @@
 """Starts coreslot or a reference server with the same settings."""
 
+import os
+import shlex
+import shutil
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
@@ -19,6 +22,19 @@ def redis() -> str:
     return str(Path(valkey()).with_name("redis-server"))
 
 
+def find_valkey() -> str:
+    """Returns the command line of the Valkey to benchmark: $VALKEY, or else the one on PATH, or else 9.1."""
+    if command := os.environ.get("VALKEY") or shutil.which("valkey-server"):
+        program, *arguments = shlex.split(command)
+        if not (path := shutil.which(program)):
+            raise RuntimeError(f"cannot run {program}: set $VALKEY to the path of valkey-server")
+        return shlex.join([os.path.abspath(path), *arguments])
+    try:
+        return shlex.quote(valkey())
+    except subprocess.CalledProcessError as error:
+        raise RuntimeError("cannot install Valkey: put valkey-server on PATH, or set $VALKEY") from error
+
+
 def locate(server: str) -> str:
     """Resolves a `--server` option. Paths become absolute, because a node starts in its own directory."""
     return valkey() if server == "valkey" else str(Path(server).absolute()) if "/" in server else server
@@ -26,14 +42,28 @@ def locate(server: str) -> str:
 
 @cache
 def is_coreslot(program: str) -> bool:
-    return "coreslot" in subprocess.check_output([program, "--version"], text=True).lower()
+    """coreslot is always given as a path. Only a peer can be a command line with arguments."""
+    path, *arguments = shlex.split(program)
+    return not arguments and "coreslot" in subprocess.check_output([path, "--version"], text=True).lower()
 
 
-def start(program: str, name: str, settings: Mapping[str, object], cores: int = 1, copy_of: Path | None = None) -> Node:
-    port = free_port()
-    extra = [word for key, value in {"bind": "127.0.0.1", **settings}.items() for word in (f"--{key}", str(value))]
+def start(
+    program: str,
+    name: str,
+    settings: Mapping[str, object],
+    cores: int = 1,
+    copy_of: Path | None = None,
+    *,
+    cluster: bool = False,
+    cpus: Sequence[int] = (),
+) -> Node:
+    """Starts a server on loopback, restricted to `cpus` if given. In a setting, {next_port} stands for a second free port."""
+    port = free_port(following=1)
+    extra = []
+    for key, value in {"bind": "127.0.0.1", **settings}.items():
+        extra += [f"--{key}", str(value).replace("{next_port}", str(port + 1))]
     if is_coreslot(program):
-        command = node_command(program, port, cores, extra=[*extra, "--pin-cores", "no"])
+        command = node_command(program, port, cores, cluster, extra=[*extra, "--pin-cores", "no"])
     else:
-        command = peer_command(program, port, extra=extra)
-    return Node(command, port, name=name, copy_of=copy_of)
+        command = peer_command(program, port, cluster, extra)
+    return Node(command, port, cpus, name, copy_of)

@@ -6,7 +6,6 @@ import os
 import shlex
 import shutil
 import socket
-import subprocess
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -15,22 +14,10 @@ from lib.bench.sweep import latency, throughput
 from lib.bench.sweep.hosts import Host, format_cpus, place
 from lib.bench.sweep.testbed import LOOPBACK, Testbed, log
 from lib.load import Scenario
-from lib.node import ROOT
+from lib.peers import find_valkey
 from lib.record import origin, save
 
 PARTS = {"latency": latency.WORKLOADS, "throughput": throughput.WORKLOADS}
-
-
-def find_valkey() -> str:
-    if command := os.environ.get("VALKEY") or shutil.which("valkey-server"):
-        program, *arguments = shlex.split(command)
-        if not (path := shutil.which(program)):
-            raise RuntimeError(f"cannot run {program}: set $VALKEY to the path of valkey-server")
-        return shlex.join([os.path.abspath(path), *arguments])
-    installed = subprocess.run([ROOT / "scripts/check/newer-servers"], stdout=subprocess.PIPE, text=True)
-    if installed.returncode:
-        raise RuntimeError("cannot install Valkey: put valkey-server on PATH, or set $VALKEY")
-    return shlex.quote(f"{installed.stdout.strip()}/valkey-server")
 
 
 def check_address(text: str) -> None:
