@@ -168,6 +168,11 @@ impl Outbox {
         }
     }
 
+    /// Records that the receiver of a batch has divided it, so that one more will return.
+    pub(crate) fn expect_batch(&mut self) {
+        self.in_flight += 1;
+    }
+
     /// Returns whether a batch is open or in flight.
     pub fn has_hops(&self) -> bool {
         !self.opened.is_empty() || self.in_flight > 0

@@ -193,3 +193,38 @@ fn a_replica_publishes_events_in_the_order_of_the_stream() {
     send(&mut writer, &Vec::from_iter((0..2000).map(write)).join("; "));
     (0..2000).for_each(|number| assert_eq!(subscriber.reply().strings()[2], number.to_string()));
 }
+
+/// Invariant: EXEC fails if and only if a watched key has changed since WATCH was answered.
+#[test]
+fn a_watch_that_waits_for_a_busy_script_guards_its_key() {
+    let node = start(&["--busy-reply-threshold", "1000"]);
+    let key = key_of(0, "k");
+    let mut caller = node.connect();
+    let script = "redis.call('get', KEYS[1]) while ARGV[1] do end";
+    prove(&mut caller, script);
+    let mut unchanged = clients(&node);
+    let mut changed = clients(&node);
+    let mut probe = node.connect();
+    caller.send(&encode(&["EVAL", script, "1", &key, "loop"]));
+    eventually("the script runs", || {
+        probe.begin(&format!("GET {key}"));
+        !probe.is_readable_within(Duration::from_millis(200)) || probe.reply().starts_with(b"-BUSY")
+    });
+    unchanged.iter_mut().for_each(|client| send(client, &format!("WATCH {key}; GET {key}")));
+    changed.iter_mut().for_each(|client| send(client, &format!("WATCH {key}")));
+    let mut admin = node.connect();
+    eventually("the script is busy", || admin.run("PING").starts_with(b"-BUSY"));
+    admin.run_all("SCRIPT KILL");
+    assert!(caller.reply().contains("killed"));
+    let commit = |client: &mut Client| {
+        client.run_all(&format!("MULTI; EXISTS {key}"));
+        client.run("EXEC")
+    };
+    unchanged.iter_mut().chain(&mut changed).for_each(|client| assert_eq!(client.reply(), "+OK\r\n"));
+    for client in &mut unchanged {
+        client.reply();
+        assert_eq!(commit(client), "*1\r\n:0\r\n");
+    }
+    admin.run_all(&format!("SET {key} 1"));
+    changed.iter_mut().for_each(|client| assert_eq!(commit(client), "*-1\r\n"));
+}

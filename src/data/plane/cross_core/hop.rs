@@ -207,15 +207,15 @@ impl Plane {
 
     /// Executes another core's batch and sends it back.
     #[inline(never)]
-    pub(crate) fn execute_batch(&mut self, from: ThreadId, batch: Box<HopBatch>, bump: &Bump) {
+    pub(crate) fn execute_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         debug_assert!(!batch.may_wake || batch.commands.len() <= 1, "a command that may wake a waiter is sent alone");
         debug_assert!(batch.share.is_none() || batch.round.is_some(), "only a round has shares");
         if batch.is_remainder {
             return self.execute_remainder(from, batch, bump);
         }
         if self.scripts.refuses(from, &batch) {
-            let error = self.scripts.busy_error();
-            return self.refuse_batch(from, batch, &error);
+            let Some(watches) = self.refuse_all_but_watches(from, batch, bump) else { return };
+            batch = watches;
         }
         if self.must_stall() {
             self.cross_core.stall(from, Message::Hop(batch));
@@ -258,7 +258,7 @@ impl Plane {
     fn execute_admitted(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         if self.role.state().loading {
             // The sender did not know yet that loading had begun. Reject the batch, because the data may already be flushed.
-            return self.refuse_batch(from, batch, &Error::Loading);
+            return self.refuse_batch(from, batch, &Error::Loading, bump);
         }
         self.begin_share(&mut batch);
         if let [entry] = batch.commands.as_slice()

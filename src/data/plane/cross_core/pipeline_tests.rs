@@ -1,6 +1,7 @@
 //! Tests that WATCH and SCAN continue a pipeline, and give the replies of a single core.
 
 use crate::testing::{Node, count_replies, encode, replies};
+use bumpalo::Bump;
 use coreslot_contract::settings::Settings;
 use coreslot_slot::Slot;
 
@@ -66,6 +67,38 @@ fn a_client_that_leaves_during_a_watch_leaves_no_watcher() {
     node.disconnect(client);
     node.settle();
     node.assert_idle();
+}
+
+#[test]
+fn a_busy_script_refuses_a_batch_but_for_its_watches() {
+    // The batch reaches the script's core before or after the script becomes busy.
+    for (is_early, is_changed) in [(true, true), (true, false), (false, true), (false, false)] {
+        let mut node = Node::slow(2, 1, Settings { busy_reply_threshold: 200, ..Settings::default() });
+        let [caller, watcher, reader] = [1, 0, 0].map(|core| node.connect(core));
+        let key = key_of(&node, 1);
+        let script = "EVAL redis.call('get',KEYS[1])while\tARGV[1]\tdo\tend 1";
+        node.call(caller, &format!("{script} {key}"));
+        node.send(caller, &encode(&format!("{script} {key} loop")));
+        while !is_early && !node.planes[1].has_busy_script() {
+            node.whole_turn(1);
+        }
+        for (connection, name) in [(watcher, "WATCH"), (reader, "GET")] {
+            node.planes[0].received(connection.client.index, &encode(&format!("{name} {key}")), &Bump::new());
+        }
+        node.whole_turn(0);
+        node.whole_turn(1);
+        while !node.planes[1].has_busy_script() {
+            node.whole_turn(1);
+        }
+        node.whole_turn(0);
+        assert!(node.take_replies(reader).starts_with(b"-BUSY"));
+        assert_eq!(node.call(reader, "SCRIPT KILL"), "+OK\r\n");
+        assert_eq!(node.take_replies(watcher), b"+OK\r\n");
+        node.call(reader, &format!("SET {} 1", if is_changed { &key } else { "other" }));
+        node.call(watcher, "MULTI");
+        assert_eq!(node.call(watcher, "EXEC"), if is_changed { "*-1\r\n" } else { "*0\r\n" });
+        node.assert_idle();
+    }
 }
 
 #[test]

@@ -4,9 +4,13 @@
 //!
 //! **Invariant:** each watcher in a store belongs to one watch of a client that is not pending, or to a hop in flight. EXEC waits
 //! for pending watches. The simulated nodes of `testing.rs` check that no watcher outlives its client's watches.
+//!
+//! **Invariant:** a WATCH replies OK only after the store has its watchers. It is therefore never refused with its batch, but waits
+//! for a busy script that has the store. `tests/server/several_cores/one_server.rs` checks that.
 
 use crate::Plane;
 use crate::client::transaction::Watch;
+use crate::message::ThreadId;
 use crate::message::hop::{HopBatch, HopCommand};
 use crate::request::{Command, Flow, Outcome, Request};
 use bumpalo::Bump;
@@ -17,9 +21,6 @@ use coreslot_slot::Slot;
 /// No version has this bit.
 const PENDING: u64 = 1 << 63;
 
-/// The version of a key whose store was unavailable. Its watch stays pending, and so makes EXEC fail.
-const UNKNOWN: u64 = u64::MAX;
-
 impl Watch {
     pub(crate) fn is_pending(&self) -> bool {
         self.version & PENDING != 0
@@ -27,15 +28,6 @@ impl Watch {
 
     fn pending(db: Db, key: &[u8], number: u32) -> Watch {
         Watch { db, key: key.into(), version: PENDING | u64::from(number) }
-    }
-}
-
-impl HopBatch {
-    /// Answers the next command, a WATCH, while a busy script or a load has the store. Redis accepts WATCH at such times.
-    pub(crate) fn skip_watch(&mut self) {
-        let keys = self.commands[self.ends.len()].argc as usize - 1;
-        self.versions.push((self.ends.len(), vec![UNKNOWN; keys]));
-        self.replies.extend_from_slice(b"+OK\r\n");
     }
 }
 
@@ -88,9 +80,43 @@ impl Plane {
         Some(flow)
     }
 
+    /// Replies BUSY to the commands of a batch, except for WATCH. Returns a batch of those, which takes the place of `batch`.
+    #[cold]
+    pub(crate) fn refuse_all_but_watches(
+        &mut self,
+        from: ThreadId,
+        mut batch: Box<HopBatch>,
+        bump: &Bump,
+    ) -> Option<Box<HopBatch>> {
+        let is_watch = |entry: &HopCommand| self.registry.by_id(entry.command).is_watch();
+        if batch.has_watch && batch.commands.iter().all(is_watch) {
+            return Some(batch);
+        }
+        let mut watches = None;
+        if batch.commands.iter().any(is_watch) {
+            debug_assert!(batch.round.is_none(), "a round with a WATCH waits whole");
+            let kept: &mut Box<HopBatch> = watches.insert(Box::default());
+            kept.stamp = batch.stamp;
+            kept.acl_version = batch.acl_version;
+            kept.pass = batch.pass.clone();
+            kept.has_watch = true;
+            let mut rest = batch.args(bump);
+            for entry in &batch.commands {
+                let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
+                if is_watch(entry) {
+                    kept.push_from(*entry, args, &batch.long_arguments);
+                }
+            }
+            batch.drop_commands(is_watch);
+            batch.has_left_watches = true;
+        }
+        self.refuse_batch(from, batch, &self.scripts.busy_error(), bump);
+        watches
+    }
+
     /// Runs a forwarded WATCH. Returns the versions of its keys, unless it is rejected.
     #[inline(never)]
-    pub(super) fn watch_for_hop(&mut self, entry: &HopCommand, args: &[&[u8]], out: &mut Vec<u8>) -> Option<Vec<u64>> {
+    pub(crate) fn watch_for_hop(&mut self, entry: &HopCommand, args: &[&[u8]], out: &mut Vec<u8>) -> Option<Vec<u64>> {
         if let Err(error) = self.admit_hop(entry, self.registry.by_id(entry.command), args) {
             out.extend(self.stats.rejection(entry.command, &error));
             return None;
@@ -106,6 +132,9 @@ impl Plane {
     /// Ends the pending watches of the commands that a returned batch has answered.
     #[inline(never)]
     pub(super) fn settle_watches(&mut self, batch: &HopBatch, bump: &Bump) {
+        if batch.has_left_watches {
+            self.outbox.expect_batch();
+        }
         let mut rest = batch.args(bump);
         let mut versions = batch.versions.iter().peekable();
         for (index, entry) in batch.commands[..batch.ends.len()].iter().enumerate() {
@@ -127,7 +156,7 @@ impl Plane {
             let watches = watches.and_then(|watches| watches.remove(&pending).then_some(watches));
             match (watches, versions.get(index)) {
                 (Some(watches), Some(&version)) => _ = watches.insert(Watch { version, ..pending }),
-                (None, Some(&UNKNOWN)) | (_, None) => {}
+                (_, None) => {}
                 (None, Some(_)) => unneeded.push((entry.db, pending.key)),
             }
         }

@@ -131,6 +131,8 @@ pub struct HopBatch {
     pub(crate) calls: VecDeque<LoggedCall>,
     /// Whether one of its commands is WATCH.
     pub(crate) has_watch: bool,
+    /// Whether it was refused without its WATCH commands, which return later as a batch of their own.
+    pub(crate) has_left_watches: bool,
     /// For each WATCH that has run, its index and the versions of its keys.
     pub(crate) versions: Vec<(usize, Vec<u64>)>,
 }
@@ -234,6 +236,7 @@ impl HopBatch {
         }
         (self.run_as, self.share) = (None, None);
         self.has_watch = false;
+        self.has_left_watches = false;
         (self.is_remainder, self.is_special, self.may_wake) = (false, false, false);
     }
 

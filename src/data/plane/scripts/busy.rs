@@ -22,6 +22,7 @@ use bumpalo::Bump;
 use coreslot_base::ids::ClientRef;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::Error;
+use coreslot_resp::parse::Span;
 use std::sync::Arc;
 
 /// One core's view of the busy scripts on all cores.
@@ -189,24 +190,37 @@ impl Plane {
         } else if matches!(status, BusyStatus::Ending) && from != self.core().into() {
             self.outbox.notify(from, Notice::BusyScript(BusyStatus::Acked));
         } else if matches!(status, BusyStatus::Busy(_)) {
-            let is_refused =
-                |it: &Stalled| matches!(&it.message, Message::Hop(batch) if self.scripts.refuses(it.from, batch));
-            for Stalled { from, message, .. } in self.cross_core.lock.take_deferred(is_refused) {
-                if let Message::Hop(batch) = message {
-                    self.refuse_batch(from, batch, &self.scripts.busy_error());
-                }
-            }
+            self.refuse_deferred(bump);
             self.release_held(bump);
         }
     }
 
-    /// Replies with `error` to all commands of a batch.
-    pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error) {
+    /// Replies BUSY to the deferred commands that need not wait. The other messages keep their order.
+    fn refuse_deferred(&mut self, bump: &Bump) {
+        for Stalled { from, stamp, message } in self.cross_core.lock.take_deferred(|_| true) {
+            let rest = match message {
+                Message::Hop(batch) if self.scripts.refuses(from, &batch) => {
+                    self.refuse_all_but_watches(from, batch, bump).map(Message::Hop)
+                }
+                other => Some(other),
+            };
+            rest.into_iter().for_each(|message| self.cross_core.lock.defer(Stalled { from, stamp, message }));
+        }
+    }
+
+    /// Replies with `error` to the commands of a batch. As in Redis, a WATCH runs instead, which needs the store.
+    pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error, bump: &Bump) {
         batch.parts.iter_mut().for_each(|part| part.refuse(error.clone()));
+        let mut first = 0;
         for index in 0..batch.commands.len() {
             let entry = batch.commands[index];
+            let spans = first..first + entry.argc as usize;
+            first = spans.end;
             if self.registry.by_id(entry.command).is_watch() {
-                batch.skip_watch();
+                let read = |span: &Span| batch.long_arguments.read(&batch.bytes, span.start, span.len);
+                let args = bump.alloc_slice_fill_iter(batch.spans[spans].iter().map(read));
+                let versions = self.watch_for_hop(&entry, args, &mut batch.replies);
+                batch.versions.extend(Some(index).zip(versions));
             } else if !entry.is_part() {
                 batch.replies.extend(self.stats.error_reply(error));
             }
