@@ -51,6 +51,7 @@ impl Plane {
         let (users, version, state) = (self.access.users().clone(), self.access.version(), self.role.state().clone());
         let (pauses, hotkeys) = (Vec::from_iter(self.holds.node_pauses()), self.stats.hotkeys_plan());
         let functions = self.scripts.runtime.sources();
+        let confinement = self.scripts.confinement.clone();
         let (monitors, prefixes) =
             (self.push.monitors.cores.clone(), self.push.invalidations.prefixes_by_core().to_vec());
         let debug = [self.cron.paused, self.cron.keeps_expired, self.scripts.allows_noscript];
@@ -61,6 +62,8 @@ impl Plane {
             [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.allows_noscript] = debug;
             monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
             functions.into_iter().for_each(|it| plane.scripts.follow(Change::Load(it.into(), false), &plane.settings));
+            // Other cores send confined scripts in rounds. One that restarted here would run after its client's later commands.
+            plane.scripts.confinement = confinement;
             for (core, prefixes) in (0..).map(CoreId).zip(prefixes) {
                 plane.push.invalidations.set_prefixes(&mut plane.stores, core, prefixes);
             }

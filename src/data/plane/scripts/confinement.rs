@@ -15,7 +15,7 @@ use std::collections::HashSet;
 const LOG_INTERVAL_NS: u64 = 600_000_000_000;
 
 /// A bounded set of script SHA-1s and function names. It is cleared when full, which is safe: the scripts are classified again.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Names(HashSet<Box<[u8]>>);
 
 impl Names {
@@ -38,7 +38,7 @@ impl Names {
 }
 
 /// One core's record of the scripts in each class.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Confinement {
     /// Scripts that lock all shards before running.
     multi_core: Names,
