@@ -4,6 +4,8 @@
 pub mod ack_policy;
 #[doc(hidden)]
 pub mod audit;
+#[doc(hidden)]
+pub mod footprint;
 pub mod log;
 pub mod node_state;
 pub mod publications;

@@ -91,7 +91,8 @@ pub enum LogPart {
     },
     /// The cut of the snapshot with this number. The snapshot contains all earlier writes and no later ones.
     Cut(u64),
-    /// Sets the node-wide position of the following parts. The sequencer orders them by this position.
+    /// Sets the node-wide position of the following parts. The sequencer orders them by this position. A stamp with the highest
+    /// bit is not a position, but describes those parts (`footprint.rs`).
     At(Place),
     /// The commands up to the next `At` are one step of a write that was split among cores.
     Step(Joint),

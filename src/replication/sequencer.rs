@@ -18,7 +18,7 @@
 //!
 //! A command can execute too late for its place if another core had locked its shard, or if it is a script that runs for several
 //! turns. It then gets a later place, and its round is *tangled*: everything from the round's stamp to that place is released as
-//! one transaction, so truncation cannot split it.
+//! one transaction, so truncation cannot split it. `untangle.rs` restores each client's order within that transaction.
 //!
 //! **Cost.** On many cores, a share has about one command. The cores therefore collect their shares in the [`Round`], and the
 //! sequencer hears only that it has opened and that it is complete. A share that is interrupted or late is sent as ordinary batches.
@@ -28,6 +28,7 @@
 
 pub mod assembly;
 pub(crate) mod batch;
+mod untangle;
 
 use assembly::{Assembly, Released, Source};
 use batch::Prepared;

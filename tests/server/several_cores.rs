@@ -10,6 +10,7 @@ mod multi_key;
 mod one_interpreter;
 mod one_server;
 mod proven_scripts;
+mod replica_order;
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};

@@ -27,10 +27,7 @@ def check_events(log: Log, messages: Sequence[tuple[str, str]]) -> None:
     for index, operation in sorted(causes.items()):
         before, previous = latest.get(operation.client, (index, operation))
         latest[operation.client] = index, operation
-        # A replica cannot know the order of the operations within a unit.
-        if previous.number > operation.number and (
-            on_primary or log.unit.get(previous.writes[0]) != log.unit.get(operation.writes[0])
-        ):
+        if previous.number > operation.number:
             log.report("event-client-order", f"{messages[before]} of {previous}", f"{messages[index]} of {operation}")
 
 

@@ -5,8 +5,10 @@
 //! own.
 
 use coreslot_base::ids::{CoreId, Db};
+use coreslot_contract::footprint::Footprint;
 use coreslot_contract::log::{Audience, Joint, LogBatch, LogEnd, LogEntry, LogPart, Place, Share, extend_parts};
 use coreslot_resp::{Proto, Reply};
+use coreslot_storage::origin::Origin;
 use std::sync::Arc;
 
 /// The maximum bytes preallocated for each of a new batch's two buffers, `Text::bytes` and `Text::parts`.
@@ -22,6 +24,26 @@ pub struct Publication {
     pub sharded: bool,
 }
 
+/// For whom commands are logged, and which stores they use. The default is no commands.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Author {
+    pub client: Option<Origin>,
+    /// A bit set. The sequencer may exchange commands that have no common store.
+    pub stores: u128,
+    /// Whether the command was blocked, and so runs at the place of another.
+    pub is_woken: bool,
+}
+
+impl Author {
+    pub(crate) const UNKNOWN: Author = Author { client: None, stores: u128::MAX, is_woken: false };
+
+    fn add(&mut self, other: Author) {
+        self.client = self.client.or(other.client);
+        self.stores |= other.stores;
+        self.is_woken |= other.is_woken;
+    }
+}
+
 /// Commands that must be applied atomically.
 #[derive(Default)]
 pub struct Unit {
@@ -30,6 +52,7 @@ pub struct Unit {
     pub(crate) messages: Vec<Publication>,
     /// The bit set of the shards from which those messages came.
     pub(crate) shards: u128,
+    author: Author,
 }
 
 /// Commands encoded in RESP. `parts` records their databases and destinations (the AOF, the replicas or both), and markers
@@ -94,10 +117,14 @@ pub struct Log {
     assigned: Option<Place>,
     /// The split write that the current command is a step of.
     joint: Option<Joint>,
+    /// The author of the commands being logged. Whoever sets it must reset it to `Author::UNKNOWN`.
+    pub(crate) author: Author,
     /// The lower bound on the positions of later commands.
     last: Place,
     /// The last position and step recorded in `text`.
     recorded: Option<(Place, Option<Joint>)>,
+    /// The footprint that applies at the end of `text`.
+    footprint: Footprint,
     /// The number of bytes that were preallocated for `text`.
     reserved: usize,
 }
@@ -120,8 +147,10 @@ impl Log {
             now: 0,
             assigned: None,
             joint: None,
+            author: Author::UNKNOWN,
             last: Place::default(),
             recorded: None,
+            footprint: Footprint::UNKNOWN,
             reserved: 0,
         }
     }
@@ -182,6 +211,12 @@ impl Log {
         self.command_for(excluded, db, args);
     }
 
+    /// Returns whether there are several cores, so that commands need an [`Author`].
+    #[inline(always)]
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.is_ordered
+    }
+
     /// Returns whether logging is enabled and the current destinations include the replicas.
     pub(crate) fn reaches_replicas(&self) -> bool {
         self.on && matches!(self.audience, Some(Audience::All | Audience::Replicas))
@@ -193,9 +228,10 @@ impl Log {
             Some(unit) => {
                 unit.text.push(db, audience, args);
                 unit.commands += 1;
+                unit.author.add(self.author);
             }
             None => {
-                self.record_place();
+                self.record_place(self.author);
                 self.text.push(db, audience, args);
             }
         }
@@ -221,7 +257,7 @@ impl Log {
     /// Records in `text` the node-wide position of what is logged next. Positions never decrease: if the assigned position is
     /// below `last`, the command is instead placed after the round that `last` belongs to.
     #[inline]
-    fn record_place(&mut self) {
+    fn record_place(&mut self, author: Author) {
         if !self.is_ordered {
             return;
         }
@@ -237,6 +273,23 @@ impl Log {
         if self.recorded.replace((self.last, step)) != Some((self.last, step)) {
             self.text.parts.push(LogPart::At(self.last));
             self.text.parts.extend(step.map(LogPart::Step));
+            self.footprint = Footprint::UNKNOWN;
+        }
+        self.record_footprint(author, wanted);
+    }
+
+    /// Records what the sequencer needs to restore the order of `author`'s client, whose next command was due at `wanted`.
+    #[inline]
+    fn record_footprint(&mut self, author: Author, wanted: Place) {
+        let step = self.joint.map_or(u64::MAX, |(Joint::Command(step) | Joint::Transaction(step))| step);
+        let footprint = Footprint {
+            client: author.client.map_or(0, |Origin { core, client }| Footprint::client_number(core, client)),
+            stores: author.stores,
+            due: (wanted != self.last && author.client.is_some() && !author.is_woken).then_some((wanted, step)),
+        };
+        if footprint != self.footprint {
+            footprint.write(&mut self.text.parts);
+            self.footprint = footprint;
         }
     }
 
@@ -284,7 +337,7 @@ impl Log {
 
     /// Logs the cut (the point in time) of snapshot `number`.
     pub fn cut(&mut self, number: u64) {
-        self.record_place();
+        self.record_place(Author::UNKNOWN);
         self.text.parts.push(LogPart::Cut(number));
     }
 
@@ -324,7 +377,7 @@ impl Log {
         };
         let parts = &unit.text.parts;
         let (first, last) = (db(parts.first()), db(parts.last()));
-        self.record_place();
+        self.record_place(unit.author);
         if unit.commands > 1 {
             self.text.push(first, Audience::All, &[b"MULTI"]);
         }

@@ -5,11 +5,13 @@
 
 use super::Piece;
 use super::batch::Prepared;
+use super::untangle::untangle;
 use crate::stream::LARGE_BUFFER;
 use bytes::{Bytes, BytesMut};
 use coreslot_base::ids::Db;
 use coreslot_base::simulation::Threshold;
-use coreslot_contract::log::{Audience, Content, Joint, LogPart, Round};
+use coreslot_contract::footprint::Footprint;
+use coreslot_contract::log::{Audience, Content, Joint, LogPart, Place, Round};
 use coreslot_resp::parse::{self, Args, Limits, ParseState, Parsed};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -43,10 +45,13 @@ pub(super) struct Released {
     pub in_transaction: bool,
 }
 
-/// A part of a batch, with its index in its round and its offset in the batch.
+/// A part of a batch, with its place and its offset in the batch.
+#[derive(Clone, Copy)]
 struct Located<'a> {
-    order: u64,
+    place: Place,
     joint: Option<&'a Joint>,
+    /// The parts that start with its footprint, if it has one.
+    notes: &'a [LogPart],
     content: &'a Content,
     start: usize,
     part: &'a LogPart,
@@ -54,7 +59,7 @@ struct Located<'a> {
 
 impl Located<'_> {
     fn sort_key(&self) -> (u64, u64) {
-        (self.order, self.joint.map_or(u64::MAX, |(Joint::Command(step) | Joint::Transaction(step))| *step))
+        (self.place.order, self.joint.map_or(u64::MAX, |(Joint::Command(step) | Joint::Transaction(step))| *step))
     }
 
     fn text(&self) -> &[u8] {
@@ -67,18 +72,35 @@ impl Located<'_> {
     }
 }
 
+/// Restores each client's order among the parts of one transaction.
+#[cold]
+fn restore_client_order(parts: &mut [Located<'_>]) {
+    for parts in parts.split_mut(|located| matches!(located.part, LogPart::Cut(_))) {
+        let describe = |located: &Located<'_>| (Footprint::read(located.notes), (located.place, located.sort_key().1));
+        if let Some(order) = untangle(&Vec::from_iter(parts.iter().map(describe))) {
+            let sorted = Vec::from_iter(order.into_iter().map(|index| parts[index]));
+            parts.copy_from_slice(&sorted);
+        }
+    }
+}
+
 impl Source {
-    fn locate<'a>(&'a self, out: &mut Vec<Located<'a>>) {
-        let mut add = |content: &'a Content, parts: &'a [LogPart], mut order: u64, mut start: usize| {
+    fn locate<'a>(&'a self, stamp: u64, out: &mut Vec<Located<'a>>) {
+        let mut add = |content: &'a Content, parts: &'a [LogPart], order: u64, mut start: usize| {
+            let mut place = Place { stamp, order };
             let mut joint = None;
-            for part in parts {
+            let mut notes = &parts[..0];
+            for (index, part) in parts.iter().enumerate() {
                 match *part {
-                    LogPart::At(place) => (order, joint) = (place.order, None),
+                    LogPart::At(note) if Footprint::starts_at(note) => notes = &parts[index..],
+                    LogPart::At(note) if Footprint::is_note(note) => {}
+                    LogPart::At(next) => (place.order, joint, notes) = (next.order, None, &[]),
                     LogPart::Step(ref of) => joint = Some(of),
                     LogPart::Commands { end, .. } => {
-                        out.push(Located { order, joint, content, start: std::mem::replace(&mut start, end), part })
+                        let start = std::mem::replace(&mut start, end);
+                        out.push(Located { place, joint, notes, content, start, part });
                     }
-                    LogPart::Cut(_) => out.push(Located { order, joint: None, content, start, part }),
+                    LogPart::Cut(_) => out.push(Located { place, joint: None, notes, content, start, part }),
                 }
             }
         };
@@ -112,9 +134,12 @@ impl Assembly {
         let (mut parts, mut groups) = (Vec::with_capacity(16 * self.released.len()), Vec::new());
         for group in self.released.chunk_by(|one, next| one.stamp == next.stamp) {
             let start = parts.len();
-            group.iter().for_each(|released| released.source.locate(&mut parts));
+            group.iter().for_each(|released| released.source.locate(released.stamp, &mut parts));
             parts[start..].sort_by_key(Located::sort_key);
             groups.push((start..parts.len(), group[0].in_transaction));
+        }
+        for tangle in groups.chunk_by(|one, next| one.1 && next.1).filter(|groups| groups[0].1) {
+            restore_client_order(&mut parts[tangle[0].0.start..tangle[tangle.len() - 1].0.end]);
         }
         let copied = parts.iter().map(Located::copied_bytes).sum();
         let (open, pieces) = (BytesMut::with_capacity(copied), VecDeque::new());
@@ -124,7 +149,7 @@ impl Assembly {
                 out.end_transaction();
             }
             let is_joined = |one: &Located<'_>, next: &Located<'_>| {
-                one.joint.is_some() && next.joint.is_some() && one.order == next.order && !in_transaction
+                one.joint.is_some() && next.joint.is_some() && one.place == next.place && !in_transaction
             };
             for steps in parts[range].chunk_by(is_joined) {
                 match steps {

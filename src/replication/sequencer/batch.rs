@@ -2,7 +2,9 @@
 
 use super::Piece;
 use crate::stream::LARGE_BUFFER;
+use coreslot_base::ids::Db;
 use coreslot_base::simulation::Threshold;
+use coreslot_contract::footprint::Footprint;
 use coreslot_contract::log::{Audience, Content, LogBatch, LogPart, Place};
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -14,6 +16,9 @@ pub(crate) struct Prepared {
     /// Whether the backlog can keep the batch's buffer whole. This requires that the batch is at most `LARGE_BUFFER` bytes, and
     /// contains no snapshot cut and no AOF-only commands.
     pub(crate) is_plain: bool,
+    /// The database and destinations, if all commands have the same. A batch that bypasses the sequencer then enters the log
+    /// without a look at its parts.
+    uniform: Option<(Db, Audience)>,
 }
 
 /// Consecutive parts of a batch with the same stamp (sequence number).
@@ -49,7 +54,7 @@ impl Prepared {
             is_plain &= !matches!(part, LogPart::Cut(_) | LogPart::Commands { to: Audience::Disk, .. });
             let size = if let LogPart::Commands { end, .. } = part { end - start } else { 0 };
             match (part, runs.last_mut()) {
-                (LogPart::At(next), _) => place = *next,
+                (LogPart::At(next), _) if !Footprint::is_note(*next) => place = *next,
                 (_, Some(run)) if run.place.stamp == place.stamp => {
                     (run.parts.end, run.size) = (index + 1, run.size + size)
                 }
@@ -57,12 +62,18 @@ impl Prepared {
             }
             start += size;
         }
-        Prepared { content, runs, is_plain }
+        let mut targets = (content.parts.iter())
+            .filter_map(|part| if let LogPart::Commands { db, to, .. } = *part { Some((db, to)) } else { None });
+        let uniform = targets.next().filter(|first| targets.all(|target| target == *first));
+        Prepared { content, runs, is_plain, uniform }
     }
 
     /// Passes the batch's commands to `emit`, in as few `Piece`s as possible. Only for a batch that bypasses the sequencer.
     pub(crate) fn for_each_piece(&self, mut emit: impl FnMut(Piece)) {
         let Content { bytes, parts, of_replica, .. } = &self.content;
+        if let Some((db, to)) = self.uniform {
+            return emit(Piece::Commands { db, to, of_replica: *of_replica, bytes: bytes.clone() });
+        }
         let mut commands = (parts.iter())
             .filter_map(|part| if let LogPart::Commands { db, to, end } = *part { Some((db, to, end)) } else { None })
             .peekable();

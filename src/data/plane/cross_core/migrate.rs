@@ -142,7 +142,7 @@ impl Plane {
             self.replication.confirmations.add_deletion();
         }
         self.effects.changed += keys.len() as u64;
-        self.executor().propagate(db, &[vec![&b"DEL"[..]], borrowed(keys)].concat());
+        self.executor().propagate(db, &[vec![&b"DEL"[..]], borrowed(keys)].concat(), None);
         self.deliver_notices(None);
     }
 }

@@ -229,7 +229,7 @@ impl Executor<'_> {
             }
             _ => {}
         }
-        let has_notices = self.propagate(db, args);
+        let has_notices = self.propagate(db, args, Some(call));
         if modes.tracks
             && command.spec.is(flag::READONLY)
             && let Some(reader) = call.origin()

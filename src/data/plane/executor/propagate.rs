@@ -1,9 +1,9 @@
 //! Passes a command's effects on to the log, to tracking and to the queue of keyspace events.
 
-use super::Executor;
+use super::{Call, Executor, Path};
 use crate::message::Notice;
 use crate::request::Command;
-use crate::write_log::{Log, Unit};
+use crate::write_log::{Author, Log, Unit};
 use coreslot_base::ids::Db;
 use coreslot_base::limits;
 use coreslot_base::notify::Class;
@@ -12,8 +12,9 @@ use coreslot_contract::audit;
 use coreslot_contract::log::Audience;
 use coreslot_contract::settings::Settings;
 use coreslot_slot::Slot;
+use coreslot_slot::owner::OwnerMap;
 use coreslot_storage::origin::Origin;
-use coreslot_storage::store::Removed;
+use coreslot_storage::store::{Removed, Stores};
 use std::collections::HashSet;
 
 /// The keys that clients of a writable replica have given a TTL.
@@ -28,30 +29,40 @@ pub(crate) fn track_local_ttl(keys: &mut LocalTtls, db: Db, key: Box<[u8]>) {
 
 impl Executor<'_> {
     /// Propagates a command's effects, and the expirations and evictions that occurred while it ran. Returns whether there may be
-    /// invalidations or keyspace events to deliver.
+    /// invalidations or keyspace events to deliver. Without a `call`, all arguments of the command are keys.
     #[inline(always)]
-    pub fn propagate(&mut self, db: Db, args: &[&[u8]]) -> bool {
+    pub fn propagate(&mut self, db: Db, args: &[&[u8]], call: Option<&Call<'_>>) -> bool {
         if self.stores.has_pending_events() {
-            self.reborrow().propagate_observed(db, args);
+            self.reborrow().propagate_observed(db, args, call.map(caller_of));
             return true;
         }
-        self.propagate_changes(db, args, &[]);
+        self.propagate_changes(db, args, || call.map(caller_of), &[]);
         !self.effects.events.is_empty()
     }
 
     /// The slow path of `propagate`, for tracked, expired or evicted keys.
     #[cold]
     #[inline(never)]
-    fn propagate_observed(mut self, db: Db, args: &[&[u8]]) {
+    fn propagate_observed(mut self, db: Db, args: &[&[u8]], caller: Option<Caller<'_>>) {
         let removed = self.stores.take_removed();
-        self.propagate_changes(db, args, &removed);
+        self.propagate_changes(db, args, || caller, &removed);
         self.effects.events.splice(..0, removal_events(self.settings, removed));
     }
 
     #[inline(always)]
-    fn propagate_changes(&mut self, db: Db, args: &[&[u8]], removed: &[Removed]) {
+    fn propagate_changes<'c>(
+        &mut self,
+        db: Db,
+        args: &[&[u8]],
+        caller: impl FnOnce() -> Option<Caller<'c>>,
+        removed: &[Removed],
+    ) {
         if self.log.on && (self.effects.changed != 0 || !removed.is_empty()) {
-            log_effects(self.log, self.settings, self.effects, db, args, removed);
+            if self.log.is_ordered() && !*self.applying {
+                self.log.author = author_of(self.stores, caller(), args);
+            }
+            log_effects(self.log, (self.settings, self.stores.owners()), self.effects, db, args, removed);
+            self.log.author = Author::UNKNOWN;
         }
         if self.effects.changed != 0 {
             if !*self.applying {
@@ -73,7 +84,7 @@ impl Executor<'_> {
     pub fn propagate_removed(self) -> Vec<Event> {
         let removed = self.stores.take_removed();
         if self.log.on {
-            log_removed(self.log, self.settings, &removed);
+            log_removed(self.log, (self.settings, self.stores.owners()), &removed);
         }
         removal_events(self.settings, removed)
     }
@@ -111,9 +122,46 @@ impl Executor<'_> {
     }
 }
 
+/// A command, its client, and whether it was woken. Passing a whole [`Call`] would force the fast path to build it in memory.
+type Caller<'c> = (&'c Command, Option<Origin>, bool);
+
+#[inline(always)]
+fn caller_of<'c>(call: &Call<'c>) -> Caller<'c> {
+    (call.command, call.origin(), matches!(call.path, Path::Woken))
+}
+
+#[inline]
+fn author_of(stores: &Stores, caller: Option<Caller<'_>>, args: &[&[u8]]) -> Author {
+    let command = caller.map(|(command, ..)| command);
+    Author {
+        client: caller.and_then(|(_, client, _)| client),
+        stores: if stores.has_lent() { stores_used(stores.owners(), command, args) } else { 1 << stores.home_core().0 },
+        is_woken: caller.is_some_and(|(.., is_woken)| is_woken),
+    }
+}
+
+/// Returns the bit set of the stores that a command may have read or written.
+#[inline(never)]
+fn stores_used(owners: &OwnerMap, command: Option<&Command>, args: &[&[u8]]) -> u128 {
+    let add = |stores: u128, key: &[u8]| stores | 1 << owners.of(Slot::of_key(key)).0;
+    let stores = match command {
+        Some(command) if command.spec.reaches_any_key(args) => 0,
+        Some(command) => command.spec.keys_in(args).into_iter().fold(0, add),
+        None => args[1..].iter().copied().fold(0, add),
+    };
+    if stores == 0 { u128::MAX } else { stores }
+}
+
 /// Logs removed keys and then the command's effects, as one atomic unit if that takes several commands.
 #[cold]
-fn log_effects(log: &mut Log, settings: &Settings, effects: &mut Effects, db: Db, args: &[&[u8]], removed: &[Removed]) {
+fn log_effects(
+    log: &mut Log,
+    node: (&Settings, &OwnerMap),
+    effects: &mut Effects,
+    db: Db,
+    args: &[&[u8]],
+    removed: &[Removed],
+) {
     let own = match (effects.changed, effects.rewritten.len()) {
         (0, _) => 0,
         (_, 0) => 1,
@@ -123,7 +171,7 @@ fn log_effects(log: &mut Log, settings: &Settings, effects: &mut Effects, db: Db
     if unit {
         log.resume(Unit::default());
     }
-    log_removed(log, settings, removed);
+    log_removed(log, node, removed);
     if let Some(deletion) = effects.implied_expiry.take() {
         log.command_for_excluded(db, &deletion);
     }
@@ -141,8 +189,10 @@ fn log_effects(log: &mut Log, settings: &Settings, effects: &mut Effects, db: Db
 /// Logs deletions for expired and evicted keys, because replicas do not expire or evict on their own. The deletions are logged
 /// even if a script has turned replication off with `redis.set_repl`. Otherwise a replica would keep a key that expired during
 /// the script.
-fn log_removed(log: &mut Log, settings: &Settings, removed: &[Removed]) {
+fn log_removed(log: &mut Log, (settings, owners): (&Settings, &OwnerMap), removed: &[Removed]) {
+    let stores = log.author.stores;
     for removed in removed {
+        log.author.stores = 1 << owners.of(Slot::of_key(&removed.key)).0;
         if !removed.fields.is_empty() {
             let fields = removed.fields.iter().map(|field| &**field);
             let arguments: Vec<&[u8]> = [&b"HDEL"[..], &removed.key].into_iter().chain(fields).collect();
@@ -153,6 +203,7 @@ fn log_removed(log: &mut Log, settings: &Settings, removed: &[Removed]) {
         let name: &[u8] = if lazy { b"UNLINK" } else { b"DEL" };
         log.command_for(Audience::All, removed.db, &[name, &removed.key]);
     }
+    log.author.stores = stores;
 }
 
 /// Returns the keyspace events for expired and evicted keys.

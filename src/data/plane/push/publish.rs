@@ -11,7 +11,7 @@ use crate::message::{Message, Notice, ThreadId};
 use crate::outbox::Outbox;
 use crate::request::{Done, Request};
 use crate::subscribers::{Receivers, cores_in};
-use crate::write_log::Publication;
+use crate::write_log::{Author, Publication};
 use coreslot_base::ids::ClientSlot;
 use coreslot_base::simulation::Threshold;
 use coreslot_command::exec::Event;
@@ -134,7 +134,10 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
     } else if !plane.settings.cluster_enabled && plane.replication.log.reaches_replicas() {
         // Log the command for replicas only. If it were in the AOF, loading the AOF would publish the message again.
-        plane.replication.log.command_for(Audience::Replicas, plane.clients[at].session.db, request.args);
+        let log = &mut plane.replication.log;
+        log.author = Author { client: Some(origin), stores: shards, is_woken: false };
+        log.command_for(Audience::Replicas, plane.clients[at].session.db, request.args);
+        log.author = Author::UNKNOWN;
     }
     let count = plane.publish_here(source, published) as i64;
     let (bytes, cores) = plane.push.publisher.unconfirmed;

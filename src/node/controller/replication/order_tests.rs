@@ -1,4 +1,5 @@
-//! Tests that any prefix of the merged log contains a prefix of each client's writes, treating transactions as atomic.
+//! Tests that any prefix of the merged log contains a prefix of each client's writes, treating transactions as atomic. The
+//! primary's log must keep each client's order within a transaction too.
 
 use super::tests::{digest, execute, logging_replica, put_in_state, sequenced, settings};
 use coreslot_contract::node_state::NodeState;
@@ -13,13 +14,15 @@ fn write(node: &mut Node, mark: &str, plain: bool) -> Vec<u8> {
     let (one, other) = (node.draw(8), node.draw(8));
     let in_cluster = node.planes[0].settings.cluster_enabled;
     let slow = "for\ti=1,20000\tdo\tend\tredis.call('append',KEYS[1],ARGV[1])";
-    let lines = match node.draw(if plain { 6 } else { 10 }) {
+    let lines = match node.draw(if plain { 6 } else { 12 }) {
         0..=3 => format!("APPEND s{one} {mark}"),
         4 => format!("GET s{other};APPEND s{one} {mark}"),
         5 => format!("RPUSH l{one} {mark}"),
         6 if !in_cluster => format!("MSET s{one} {mark} s{other} x"),
         7 => format!("EVAL {slow} 1 s{one} {mark}"),
         8 => format!("EVAL redis.call('append',KEYS[1],ARGV[1]) 1 s{one} {mark}"),
+        9 if !in_cluster => format!("COPY s{one} s{other} REPLACE;APPEND s{one} {mark}"),
+        10 if !in_cluster => format!("EVAL redis.call('append',KEYS[1],ARGV[1]) 2 s{one} s{other} {mark}"),
         _ => format!("MULTI;APPEND s{one} {mark};APPEND s{one} x;EXEC"),
     };
     lines.split(';').flat_map(encode).collect()
@@ -54,6 +57,16 @@ fn run_workload(seed: u64, plain: bool) -> (Node, [usize; CLIENTS]) {
     (node, sent)
 }
 
+fn assert_strictly_in_order(stream: &[u8], seed: u64) {
+    let text = String::from_utf8_lossy(stream);
+    let mut counts = [0; CLIENTS];
+    for (client, number) in text.lines().filter_map(|line| line.strip_prefix('@')?.split_once(':')) {
+        let count = &mut counts[client.parse::<usize>().unwrap()];
+        *count += 1;
+        assert_eq!(number, count.to_string(), "seed {seed}, client {client}");
+    }
+}
+
 fn assert_in_order(stream: &[u8], sent: [usize; CLIENTS], seed: u64) {
     let text = String::from_utf8_lossy(stream);
     let (mut counts, mut highest, mut in_transaction) = ([0; CLIENTS], [0; CLIENTS], false);
@@ -81,6 +94,7 @@ fn primary_and_replica_logs_preserve_client_order() {
         let (mut primary, sent) = run_workload(seed, false);
         let (stream, _) = sequenced(&mut primary, CommitLog::default());
         assert_in_order(&stream, sent, seed);
+        assert_strictly_in_order(&stream, seed);
         let mut replica = logging_replica(3, seed);
         let log = execute(&mut replica, &stream);
         assert_in_order(&sequenced(&mut replica, log).0, sent, seed);
