@@ -2,7 +2,7 @@
 
 Each run produces a `Sample`: the request count, the client latencies and the server's CPU time.
 Throughput is the request count divided by the requested duration. memtier_benchmark's own `Ops/sec` uses a duration that can be
-off by up to a second, which distorts short runs.
+off by up to a second, which distorts short runs. The duration of a fixed count comes from its latencies (Little's law).
 """
 
 import csv
@@ -23,11 +23,13 @@ from typing import Any
 # The result of a run: request count, duration in seconds, latencies (p50, p99, p99.9) and error count.
 Timed = tuple[int, float, list[float | None], int]
 
-HOW_TO_GET_MEMTIER = """memtier_benchmark is not installed; redis-benchmark is used instead (no p99.9, and in cluster mode
-  it does not use the core ports). To get memtier_benchmark, from its repository redis/memtier_benchmark on GitHub:
-    apt-get install build-essential autoconf automake libpcre3-dev libevent-dev pkg-config zlib1g-dev libssl-dev
-    git clone <that repository> && cd memtier_benchmark && autoreconf -ivf && ./configure && make
-  then put it on PATH, or set MEMTIER=/where/it/is/memtier_benchmark"""
+HOW_TO_GET_MEMTIER = """memtier_benchmark is not installed. Without it, redis-benchmark or a built-in generator is used,
+  and some workloads are left out. To install it, follow https://github.com/redis/memtier_benchmark.
+  Then put it on PATH, or set MEMTIER=/path/to/memtier_benchmark"""
+
+
+def find_memtier() -> str | None:
+    return os.environ.get("MEMTIER") or shutil.which("memtier_benchmark")
 
 
 def split_cpus(text_server: str | None, text_load: str | None) -> tuple[list[int], list[int]]:
@@ -133,7 +135,7 @@ class Generator:
 
     def __init__(self, cpus: list[int] | None, keys: int, size: int, cluster: bool, seconds: int) -> None:
         self.cpus, self.keys, self.size, self.cluster, self.seconds = cpus, keys, size, cluster, seconds
-        self.memtier = os.environ.get("MEMTIER") or shutil.which("memtier_benchmark")
+        self.memtier = find_memtier()
         if not self.memtier and not shutil.which("redis-benchmark"):
             raise SystemExit(f"no load generator: apt-get install redis-tools, or\n{HOW_TO_GET_MEMTIER}")
         self.threads = len(cpus) if cpus else 1
@@ -178,7 +180,9 @@ class Generator:
         stats = self._memtier(port, scenario, [*length, "--distinct-client-seed", "--print-percentiles", "50,99,99.9"])
         totals = stats["Totals"]
         latencies = [totals["Percentile Latencies"].get(name) for name in ("p50.00", "p99.00", "p99.90")]
-        seconds = stats["Runtime"]["Total duration"] / 1000 if count else self.seconds
+        # Older versions do not report the sum of the latencies.
+        waited = totals.get("Accumulated Latency", 0) / (scenario.clients * scenario.pipeline)
+        seconds = (waited or stats["Runtime"]["Total duration"]) / 1000 if count else self.seconds
         return int(totals["Count"]), seconds, latencies, int(totals.get("Connection Errors") or 0)
 
     def _memtier(self, port: int, scenario: Scenario, more: list[str]) -> Any:

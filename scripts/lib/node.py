@@ -76,7 +76,7 @@ def require(module: str, package: str | None = None) -> Any:
     try:
         return importlib.import_module(module)
     except ImportError:
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--root-user-action=ignore"]
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-warn-conflicts", "--root-user-action=ignore"]
         subprocess.run([*pip, "--target", packages, package or PINNED.get(module, module)], check=True, stdout=sys.stderr)
         importlib.invalidate_caches()
         return importlib.import_module(module)

@@ -65,6 +65,8 @@ def load_pyplot() -> Any:
     pyplot = require("matplotlib.pyplot")
     pyplot.rcParams.update({"font.size": 10, "axes.spines.top": False, "axes.spines.right": False, "axes.axisbelow": True})
     pyplot.rcParams["svg.hashsalt"] = "coreslot"  # makes SVG files reproducible
+    pyplot.rcParams["svg.fonttype"] = "none"  # keeps them small
+    pyplot.rcParams["text.parse_math"] = False  # a server's name is plain text
     return pyplot
 
 

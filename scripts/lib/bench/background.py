@@ -114,6 +114,8 @@ def make_command(name: str, args: list[str]) -> bytes:
 def measure_memory(contest: Contest) -> None:
     """Measures memory per key from the growth of RSS."""
     hash_of_100 = make_command("HSET", [arg for n in range(100) for arg in (f"field:{n}", f"value-{n:04}")])
+    pairs = [arg for n in range(5) for arg in (f"field:{n}", f"value-{n:04}")]
+    expiring_hash = make_command("HSETEX", ["EX", "100000", "FIELDS", "5", *pairs])
     set_of_100 = make_command("SADD", [f"member:{n}" for n in range(100)])
     for name in contest.list_servers():
         for size in (8, 64, 256):
@@ -121,3 +123,7 @@ def measure_memory(contest: Contest) -> None:
             contest.record("memory", f"bytes beyond key and value of {size}", server, grown - 16 - size)
         for kind, command in (("hash", hash_of_100), ("set", set_of_100)):
             contest.record("memory", f"bytes of a {kind} of 100", *rss_per_key(contest, name, command, 30_000))
+        with contest.start(name) as node:
+            has_field_ttls = node.call("COMMAND", "INFO", "HSETEX")[0]
+        if has_field_ttls:
+            contest.record("memory", "bytes of a hash of 5 with TTLs", *rss_per_key(contest, name, expiring_hash, 300_000))

@@ -49,7 +49,7 @@ class Contest:
         """Starts one server. Servers other than coreslot get one I/O thread per core. Redis and Valkey are labelled with their
         version."""
         port, cluster, program = free_port(following=self.cores + 1), self.generator.cluster, self.programs[name]
-        extra = [arg.format(next_port=port + 1) for arg in extra]
+        extra = ["--bind", "127.0.0.1", *(arg.format(next_port=port + 1) for arg in extra)]
         if name == OWN:
             command = node_command(program, port, self.cores, cluster, port + 1 if cluster else None, extra)
         else:
@@ -158,6 +158,7 @@ def compete(setups: Sequence[Setup], scenarios: Sequence[Scenario], rounds: int,
                 with suspended(node for other in setups if other.spins and other is not setup for node in other.nodes):
                     sample = setup.load.run(setup, scenario)
                 samples[setup.name][turn] |= {f"{scenario.name} us": sample.cpu_us, f"{scenario.name} k/s": sample.ops / 1000}
+                samples[setup.name][turn][f"{scenario.name} busy"] = sample.generator_busy
         for setup in setups if latency_command else ():
             samples[setup.name][turn]["latency us"] = measure_latency(setup.port, latency_command)
     return take_medians(samples)
@@ -186,11 +187,11 @@ def measure_latency(port: int, command: Sequence[str]) -> float:
     return median(times) * 1e6
 
 
-def publish(table: Table, kind: str, args: argparse.Namespace) -> None:
-    """Prints the table and saves it to a file."""
+def publish(table: Table, kind: str, args: argparse.Namespace, **more: object) -> None:
+    """Prints the table and saves it to a file, along with `more`."""
     print(" " * 36, *(f"{what:>12}" for what in next(iter(table.values()))))
     for name, row in table.items():
         print(f"{name:36}", *(f"{figure:12.2f}" for figure in row.values()))
     measured = {name: {what: figure for what, figure in row.items() if not isnan(figure)} for name, row in table.items()}
-    result = {**origin(), "rounds": args.rounds, "results": measured}
+    result = {**origin(), "rounds": args.rounds, "results": measured, **more}
     print(f"raw result: {save(result, args.out, kind)}")

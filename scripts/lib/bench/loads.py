@@ -1,5 +1,6 @@
 """The benchmark suites that measure CPU cost and throughput under load."""
 
+import os
 import resource
 import selectors
 import ssl
@@ -8,7 +9,9 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from lib.bench import scenarios
 from lib.bench.contest import OWN, Contest
@@ -73,6 +76,16 @@ def measure_values(contest: Contest) -> None:
             contest.compete("values", nodes, scenario)
 
 
+def measure_cross_core(contest: Contest) -> None:
+    """Compares four data cores with one thread of each peer. Nothing is pinned, so that two CPUs are enough."""
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(replace(contest, cores=4).start(OWN, ["--pin-cores", "no"], pinned=False))]
+        for name in contest.list_main_servers()[1:]:
+            nodes.append(stack.enter_context(replace(contest, cores=1).start(name, pinned=False)))
+        for scenario in contest.choose(scenarios.CROSS_CORE_SCENARIOS):
+            contest.compete("cross-core", nodes, scenario)
+
+
 def measure_durability(contest: Contest) -> None:
     # Disable automatic rewrites, which would slow down some rounds and not others.
     with contest.start_all(["--appendonly", "yes", "--auto-aof-rewrite-percentage", "0"]) as nodes:
@@ -111,8 +124,17 @@ def measure_long_reply(node: Node) -> float:
     return float(fields(node.call("INFO", "coreslot"))["longest_turn_cpu_usec"])
 
 
+@contextmanager
+def use_x25519(folder: str) -> Iterator[None]:
+    """Gives all programs the same key exchange. The system's OpenSSL configuration, which not all of them read, may differ."""
+    path = Path(folder) / "openssl.cnf"
+    path.write_text("openssl_conf = init\n[init]\nssl_conf = ssl\n[ssl]\nsystem_default = tls\n[tls]\nGroups = X25519\n")
+    with patch.dict(os.environ, OPENSSL_CONF=str(path)):
+        yield
+
+
 def measure_tls(contest: Contest) -> None:
-    with tempfile.TemporaryDirectory() as folder, contest.start_all(make_tls_options(folder)) as nodes:
+    with tempfile.TemporaryDirectory() as folder, use_x25519(folder), contest.start_all(make_tls_options(folder)) as nodes:
         fill(contest, nodes)
         for scenario in contest.choose(scenarios.make_tls_scenarios()):
             contest.compete("tls", nodes, scenario, TlsPort)

@@ -118,6 +118,16 @@ VALUE_SCENARIOS = [
 DURABLE_SCENARIOS = [
     Scenario(f"SET P{pipeline} C{clients}", True, pipeline, clients) for clients in (1, 50) for pipeline in (1, 16)
 ]
+# Each key is random, so most commands span several cores.
+FOUR_KEYS = " ".join(["__key__"] * 4)
+CROSS_CORE_ROWS = [
+    make_row("MGET_4", f"MGET {FOUR_KEYS}", before=STRINGS, cost=2),
+    make_row("EXISTS_4", f"EXISTS {FOUR_KEYS}", before=STRINGS, cost=2),
+    make_row("MSET_4", "MSET " + " ".join(["__key__ __data__"] * 4), before=STRINGS, cost=2),
+    make_row("MULTI_4", "MULTI", *["SET __key__ __data__"] * 4, "EXEC", before=STRINGS),
+    make_row("EVAL_4", f"""EVAL "return redis.call('mget', unpack(KEYS))" 4 {FOUR_KEYS}""", before=STRINGS, cost=8),
+]
+CROSS_CORE_SCENARIOS = [replace(scenario, goal=1.0) for row in CROSS_CORE_ROWS for scenario in add_pipelines(row)]
 
 
 def make_tls_scenarios() -> list[Scenario]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from lib.bench.sweep import latency, throughput
-from lib.bench.sweep.hosts import Host, format_cpus, place
+from lib.bench.sweep.hosts import Host, Placement, format_cpus, place
 from lib.bench.sweep.testbed import LOOPBACK, Testbed, log
 from lib.load import Scenario
 from lib.peers import find_valkey
@@ -44,20 +44,43 @@ def choose_workloads(part: str, only: Sequence[str]) -> dict[str, list[Scenario]
     return {name: [each for each in workloads if not only or names[each] & {*only}] for name, workloads in parts.items()}
 
 
+def parse_peers(specs: Sequence[str]) -> dict[str, str]:
+    """Parses each --server NAME=COMMAND. Programs become absolute paths, because each server starts in its own directory."""
+    peers: dict[str, str] = {}
+    for spec in specs:
+        name, _, command = spec.partition("=")
+        try:
+            program, *arguments = shlex.split(command)
+        except ValueError as error:
+            raise RuntimeError(f"--server {spec}: expected NAME=COMMAND, with balanced quotes") from error
+        if not name or name in peers or name.lower().partition(",")[0] in ("coreslot", "valkey"):
+            raise RuntimeError(f"--server {spec}: give it a name that no other server has")
+        if not (path := shutil.which(program)):
+            raise RuntimeError(f"--server {name}: cannot run {program}; give its path")
+        peers[name] = shlex.join([os.path.abspath(path), *arguments])
+    return peers
+
+
+def place_on(load_host: Host, args: argparse.Namespace) -> Placement:
+    local = Host()
+    remote = load_host.topology() if load_host.boot_id() != local.boot_id() else None
+    return place(local.topology(), remote, args.server_cpus, args.load_cpus)
+
+
 def run(args: argparse.Namespace, build_coreslot: Callable[[], str]) -> Path:
     """Runs the sweep and returns the path of the result file. The file is saved after each part, so that a later failure does
     not lose earlier results."""
     workloads, address = choose_workloads(args.sweep, args.only), args.address or LOOPBACK
     check_address(address)
-    local, load_host = Host(), Host(args.load_prefix or "")
-    remote = load_host.topology() if load_host.boot_id() != local.boot_id() else None
-    placement = place(local.topology(), remote, args.server_cpus, args.load_cpus)
+    peers = parse_peers(args.server)
+    load_host = Host(args.load_prefix or "")
+    placement = place_on(load_host, args)
     log(f"server CPUs {format_cpus(placement.server_cpus)}; load generator CPUs {format_cpus(placement.load_cpus)}")
     # The paths must be absolute, because each server starts in its own directory.
     valkey, coreslot = find_valkey(), shlex.quote(os.path.abspath(str(shutil.which(build_coreslot()))))
     kind = "sweep" if args.sweep == "all" else f"sweep-{args.sweep}"
     with load_host.temporary_directory() as directory:
-        testbed = Testbed(coreslot, valkey, address, load_host, directory, placement, args.keys, args.size)
+        testbed = Testbed(coreslot, valkey, address, load_host, directory, placement, args.keys, args.size, peers)
         if placement.shares_with_generator(placement.server_cpus):
             testbed.warn(
                 "the servers and the generator share CPUs; use disjoint --server-cpus and --load-cpus, or --load-prefix"
@@ -71,6 +94,7 @@ def run(args: argparse.Namespace, build_coreslot: Callable[[], str]) -> Path:
             path = save(result, args.out, kind)
         if chosen := workloads.get("throughput"):
             counts = sorted({*map(int, args.cores or ())})
-            result["throughput"] = throughput.measure(testbed, memtier, chosen, counts, args.rounds or 3, args.seconds or 3)
+            plan = throughput.Plan(memtier, chosen, args.rounds or 3, args.seconds or 3, args.replicas)
+            result["throughput"] = throughput.measure(testbed, plan, counts)
             path = save(result, args.out, kind)
     return path

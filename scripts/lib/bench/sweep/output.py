@@ -1,6 +1,8 @@
 """The tables and SVG plots of a sweep."""
 
 from collections.abc import Sequence
+from itertools import cycle
+from math import ceil
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -18,6 +20,7 @@ STYLES = {
     IO_THREADS: ("#d1495b", "^", "--"),
     PROCESSES: ("#c98a1b", "D", "--"),
 }
+PEER_STYLES = (("#8e4ec6", "v", ":"), ("#333333", "P", ":"), ("#0e9aa7", "X", ":"))
 
 
 def print_tables(result: Result) -> None:
@@ -44,12 +47,14 @@ def median_of(row: Result, metric: str) -> float:
 
 
 def plot_lines(axes: Any, rows: Sequence[Result], x: str, metric: str) -> None:
-    for server, (color, marker, line) in STYLES.items():
+    peers = dict.fromkeys(row["server"] for row in rows if row["server"] not in STYLES)
+    styles = STYLES | dict(zip(peers, cycle(PEER_STYLES)))
+    for server, (color, marker, line) in styles.items():
         if points := [(row[x], median_of(row, metric)) for row in rows if row["server"] == server]:
             axes.plot(*zip(*points, strict=True), color=color, marker=marker, linestyle=line, markersize=5, label=server)
     for row in rows:
         if row.get("generator_limited"):
-            color, marker, _ = STYLES[row["server"]]
+            color, marker, _ = styles[row["server"]]
             axes.plot(row[x], median_of(row, metric), color=color, marker=marker, markerfacecolor="white")
     axes.grid(color="#e5e5e5")
 
@@ -101,20 +106,28 @@ def draw_throughput(part: Result) -> tuple[Any, str]:
     return figure, f"Higher is better. Cluster mode, {part['generator']}. Hollow markers: the generator was the bottleneck."
 
 
+def draw_part(result: Result, name: str) -> Any:
+    """Returns the figure of a sweep's latency or throughput."""
+    part = result[name]
+    figure, caption = draw_latency(part) if name == "latency" else draw_throughput(part)
+    host, inch = result["host"], 1 / figure.get_figheight()
+    where = "the same" if result["placement"]["same_machine"] else "another"
+    caption += f"\nMedians of {part['rounds']} round(s) of {part['seconds']:g} s; load generator on {where} host."
+    if shared := [row["cores"] for row in part["results"] if row.get("shares_cpus")]:
+        caption += f" From {min(shared)} core(s) on, it shares the servers' CPUs."
+    caption += f"\n{host['cpu']}, {host['cpus']} CPUs. Valkey {result['versions']['valkey']}, commit {result['commit']}."
+    figure.text(0.015, 0.1 * inch, caption, fontsize=8.5, color="#555555")
+    handles, labels = figure.axes[0].get_legend_handles_labels()
+    figure.legend(handles, labels, loc="upper center", ncol=4, frameon=False)
+    figure.tight_layout(rect=(0, 0.55 * inch, 1, 1 - (0.15 + 0.2 * ceil(len(labels) / 4)) * inch))
+    return figure
+
+
 def draw(result: Result, path: Path) -> list[Path]:
     """Writes one SVG per part next to `path`, and returns their paths."""
     written = []
-    for name, draw_part in {"latency": draw_latency, "throughput": draw_throughput}.items():
-        if not (part := result.get(name)):
-            continue
-        figure, caption = draw_part(part)
-        host, inch = result["host"], 1 / figure.get_figheight()
-        where = "the same" if result["placement"]["same_machine"] else "another"
-        caption += f"\nMedians of {part['rounds']} round(s) of {part['seconds']:g} s; load generator on {where} host."
-        caption += f"\n{host['cpu']}, {host['cpus']} CPUs. Valkey {result['versions']['valkey']}, commit {result['commit']}."
-        figure.text(0.015, 0.1 * inch, caption, fontsize=8.5, color="#555555")
-        figure.legend(*figure.axes[0].get_legend_handles_labels(), loc="upper center", ncol=4, frameon=False)
-        figure.tight_layout(rect=(0, 0.55 * inch, 1, 1 - 0.35 * inch))
-        written.append(path.with_name(f"{path.stem.removesuffix(f'-{name}')}-{name}.svg"))
-        figure.savefig(written[-1], metadata={"Date": None})
+    for name in ("latency", "throughput"):
+        if result.get(name):
+            written.append(path.with_name(f"{path.stem.removesuffix(f'-{name}')}-{name}.svg"))
+            draw_part(result, name).savefig(written[-1], metadata={"Date": None})
     return written

@@ -40,6 +40,8 @@ class Testbed:
     placement: Placement
     keys: int
     value_bytes: int
+    # The command lines of further servers, by name.
+    peers: dict[str, str] = field(default_factory=dict)
     versions: dict[str, str] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
 
@@ -62,13 +64,25 @@ class Testbed:
         extra = [*self._network_options(cluster), "--io-threads", str(len(cpus)), *extra]
         return Node(peer_command(self.valkey, port, cluster, extra), port, cpus, "valkey")
 
+    def start_peer(self, name: str, template: str, cpus: list[int]) -> Node:
+        """Starts a server of `--server`. Only its port is added, because it may not know Redis's options."""
+        port = free_port()
+        command = shlex.split(template) + ["--port", str(port)] * ("{port}" not in template)
+        for placeholder, value in {"{port}": port, "{cores}": len(cpus), "{address}": self.address}.items():
+            command = [word.replace(placeholder, str(value)) for word in command]
+        try:
+            return Node(command, port, cpus, "peer")
+        except RuntimeError as error:
+            raise RuntimeError(f"--server {name}: it must stay in the foreground and listen on 127.0.0.1\n{error}") from error
+
     def _network_options(self, cluster: bool) -> list[str]:
         exposed = [] if self.address == LOOPBACK else [self.address, "--protected-mode", "no"]
         return ["--bind", LOOPBACK, *exposed] + ["--cluster-announce-ip", self.address] * cluster
 
-    def record_version(self, node: Node) -> None:
+    def record_version(self, node: Node, name: str = "") -> None:
         info = fields(node.call("INFO"))
-        self.versions[node.name] = info.get(f"{node.name}_version") or f"(Redis {info['redis_version']})"
+        version = info.get(f"{(name or node.name).lower()}_version")
+        self.versions[name or node.name] = version or f"(Redis {info.get('redis_version', 'unknown')})"
 
     def fill(self, ranges: Ranges) -> None:
         """Writes every key that a load generator can request."""

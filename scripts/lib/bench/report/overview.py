@@ -1,0 +1,94 @@
+"""The report's summary: what was measured, and one plot of gains and losses."""
+
+from collections.abc import Iterator
+from functools import partial
+from statistics import median
+
+from lib.bench import plots
+from lib.bench.contest import OWN
+from lib.bench.report.blocks import Block, Plot, Text
+from lib.bench.report.sections import (
+    compare_latency,
+    compare_rounds,
+    name_scenario,
+    plural,
+    read_figures,
+    read_production,
+    read_sweep,
+)
+from lib.bench.sweep.output import median_of
+from lib.bench.sweep.throughput import CORE_PORTS, ONE_PORT, PROCESSES
+from lib.report import Result
+
+Costs = Iterator[tuple[str, float]]
+AXIS = "ratio to Valkey; left of 1 is better"
+
+
+def describe_run(report: Result) -> Text:
+    host = report["host"]
+    versions = report["versions"]
+    text = f"Measured on {report['date'][:10]} with coreslot {versions[OWN]} (commit {report['commit']}), "
+    text += f"Valkey {versions['Valkey']} and Redis {versions['Redis']}. "
+    text += f"The machine has {plural(host['cpus'], 'CPU')} ({host['cpu']}), {host['memory_gib']} GiB of memory, "
+    return Text(text + f"and Linux {host['kernel'].partition('-')[0]}.")
+
+
+def list_sweep_costs(report: Result) -> Costs:
+    """Compares the largest core count with one Valkey process per core."""
+    rows = read_sweep(report, "throughput")["throughput"]["results"]
+    cores = max(row["cores"] for row in rows)
+    costs = {(it["workload"], it["server"]): it for it in rows if it["cores"] == cores}
+    for server, route in ((CORE_PORTS, "core ports"), (ONE_PORT, "one port")):
+        for workload in ("SET P1", "SET P16"):
+            ratio = median_of(costs[workload, server], "cpu_us") / median_of(costs[workload, PROCESSES], "cpu_us")
+            yield f"CPU: {workload}, {plural(cores, 'core')}, {route}", ratio
+
+
+def list_extremes(ratios: dict[str, float], label: str) -> Costs:
+    worst = max(ratios, key=ratios.__getitem__)
+    yield f"CPU: {label}, median", median(ratios.values())
+    yield f"… and the worst: {name_scenario(worst)}", ratios[worst]
+
+
+def list_request_costs(report: Result) -> Costs:
+    steps = report["steps"]
+    if "throughput" in steps:
+        yield from list_sweep_costs(report)
+    for step, label in (("commands", "other commands"), ("cross-core", "keys on several cores")):
+        if step in steps:
+            yield from list_extremes(compare_rounds(steps[step], "cpu_us"), label)
+    if "latency" in steps:
+        server = steps["latency"]["latency"]["results"][0]["server"]
+        for metric in ("p50", "p99"):
+            yield f"Latency: {metric}, median of all loads", median(compare_latency(report, server, f"{metric}_us"))
+
+
+def list_operating_costs(report: Result) -> Costs:
+    steps = report["steps"]
+    for step, row, label in (
+        ("loading", "an RDB file", "Time: loading an RDB file"),
+        ("memory", "overhead of a string of 64 bytes", "Memory: overhead of a string"),
+        ("memory", "a set of 100 members", "Memory: a set of 100"),
+    ):
+        if step in steps:
+            figures = read_figures(report, step)
+            yield label, figures[row, OWN] / figures[row, "Valkey"]
+    if results := steps.get("churn", {}).get("results"):
+        own, valkey = (results[f"allkeys-lru, {server}"]["peak/limit"] for server in ("coreslot x1", "Valkey"))
+        yield "Memory: peak RSS under churn", own / valkey
+    for step, label in (("crash", "Outage: a process crashes"), ("freeze", "Outage: a machine is unreachable")):
+        if results := steps.get(step, {}).get("results"):
+            yield label, results[OWN]["median"] / results["valkey-server"]["median"]
+
+
+def show_overview(report: Result) -> Iterator[Block]:
+    panels = {}
+    if "production" in report["steps"]:
+        ratios = plots.find_production_ratios(read_production(report), "of Valkey")
+        panels["CPU per request, with a replica and the AOF", AXIS] = ratios
+    if costs := dict([*list_request_costs(report), *list_operating_costs(report)]):
+        panels["Other costs", AXIS] = {"": costs}
+    caption = f"Valkey {report['versions']['Valkey']}, {plural(report['host']['cpus'], 'CPU')}. P is the pipeline depth."
+    caption += "\nRows that name a port compare with one Valkey process per core."
+    if panels:
+        yield Plot("overview.svg", "coreslot's costs relative to Valkey's", partial(plots.draw_ratios, panels, caption))
