@@ -11,6 +11,7 @@ mod one_interpreter;
 mod one_server;
 mod proven_scripts;
 mod replica_order;
+mod script_order;
 
 use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};

@@ -8,7 +8,7 @@ use super::split::{self, PartRun};
 use crate::Plane;
 use crate::client::PendingReply;
 use crate::executor::{Call, Executed, Modes, Path};
-use crate::message::hop::{HopBatch, HopCommand, detach_last};
+use crate::message::hop::{ConfinedBy, HopBatch, HopCommand, detach_last};
 use crate::message::push::RoundPosition;
 use crate::message::{Message, ThreadId};
 use crate::request::{Command, Flow, Request, Run, StallReason};
@@ -35,6 +35,18 @@ const UNTIMED_INPUT: usize = 256;
 impl Plane {
     /// Forwards a command to `core` by adding it to this turn's batch for that core.
     pub(crate) fn hop(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
+        self.hop_confined(at, request, slot_access, core, ConfinedBy::Nothing)
+    }
+
+    /// Like [`hop`](Self::hop), and tells the receiver what confines a script.
+    pub(crate) fn hop_confined(
+        &mut self,
+        at: ClientSlot,
+        request: &Request<'_>,
+        slot_access: SlotAccess,
+        core: CoreId,
+        confined_by: ConfinedBy,
+    ) -> Flow {
         let command = request.admitted();
         let client = &mut self.clients[at];
         if client.queue.len() >= Threshold::MaxOwedReplies.get() {
@@ -92,6 +104,7 @@ impl Plane {
         batch.push_from(entry, request.args, &self.stores.arguments);
         if is_alone {
             (batch.run_as, batch.flags, batch.may_wake) = (run_as, flag::MAY_REPLICATE, may_wake);
+            batch.confined_by = confined_by;
             self.outbox.flush_batch(core);
         }
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }

@@ -16,6 +16,7 @@ pub(super) fn admit_batch(plane: &mut Plane, mut batch: Box<HopBatch>, bump: &Bu
     (allowed.has_begun, allowed.may_wake, allowed.is_special) = (batch.has_begun, batch.may_wake, true);
     (allowed.shares_time, allowed.steps) = (batch.shares_time, std::mem::take(&mut batch.steps));
     allowed.has_watch = batch.has_watch;
+    allowed.confined_by = batch.confined_by;
     allowed.reply_limits = std::mem::take(&mut batch.reply_limits);
     let (mut parts, mut rest) = (std::mem::take(&mut batch.parts).into_iter(), batch.args(bump));
     for entry in &batch.commands {

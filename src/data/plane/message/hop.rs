@@ -64,6 +64,18 @@ impl HopCommand {
     }
 }
 
+/// What keeps a forwarded script on its core, as its sender saw it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ConfinedBy {
+    /// It may need other cores, so its client has no other command in flight.
+    #[default]
+    Nothing,
+    /// Its source shows its keys.
+    Proof,
+    /// `cluster-confine-scripts` applies to it.
+    Directive,
+}
+
 /// Commands that one core forwards to another. The batch returns with their replies.
 ///
 /// The owner of a batch with a slip reads only the first cache line and the slip.
@@ -104,6 +116,8 @@ pub struct HopBatch {
     pub slow: Vec<(usize, u64)>,
     /// If the batch consists of one script: the ACL identity that the script runs as. `None` for an unrestricted user.
     pub run_as: Option<Box<RunAs>>,
+    /// If the batch consists of one script: why its client's later commands did not have to wait for it.
+    pub(crate) confined_by: ConfinedBy,
     /// For each client with a command that may block, a record of the ACL check that the command passed.
     pub grants: HashMap<ClientRef, Grant>,
     /// The commands that blocked, by index.
@@ -235,6 +249,7 @@ impl HopBatch {
             self.reply_limits.clear();
         }
         (self.run_as, self.share) = (None, None);
+        self.confined_by = ConfinedBy::Nothing;
         self.has_watch = false;
         self.has_left_watches = false;
         (self.is_remainder, self.is_special, self.may_wake) = (false, false, false);

@@ -1,7 +1,12 @@
 //! Classifies scripts by the shards that they need. A *confined* script is proven to stay in the slot of its declared keys. An
 //! *unconfined* script has run, but has no such proof. A *multi-core* script has actually needed another core's shard.
 //! [`late_lock`](super::late_lock) explains how each class is run.
+//!
+//! Each core has its own record, and can lose it at any time. **Invariant:** a script that its sender found to be confined is also
+//! run as confined, because a restart would put it behind its client's later commands. The hop therefore carries [`ConfinedBy`].
+//! `confinement_tests.rs` checks that.
 
+use crate::message::hop::ConfinedBy;
 use crate::request::CommandLine;
 use crate::scripts::job::{Job, Reach};
 use crate::scripts::runtime::Runtime;
@@ -14,7 +19,7 @@ use std::collections::HashSet;
 /// The minimum interval between log lines about scripts that accessed keys outside their slot.
 const LOG_INTERVAL_NS: u64 = 600_000_000_000;
 
-/// A bounded set of script SHA-1s and function names. It is cleared when full, which is safe: the scripts are classified again.
+/// A bounded set of script SHA-1s and function names. It is cleared when full, and the scripts are classified again.
 #[derive(Clone, Default)]
 struct Names(HashSet<Box<[u8]>>);
 
@@ -103,6 +108,17 @@ impl Confinement {
             _ => _ = self.unconfined.insert(job.name()),
         }
         false
+    }
+}
+
+/// Marks a forwarded script as confined if its sender's proof still holds. A SHA-1 fixes the code, but a function may have been
+/// replaced. On a standalone node, a function already has a proof from its current code, if there is one.
+pub(super) fn adopt_senders_proof(job: &mut Job, runtime: &Runtime, is_cluster: bool) {
+    if job.progress.reach != Reach::Known
+        && job.caller.confined_by() == ConfinedBy::Proof
+        && (!job.script.is_function || is_cluster && is_provably_confined(job, runtime))
+    {
+        job.progress.reach = Reach::Known;
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::client::session::Debugging;
 use crate::client::transaction::WriteChecks;
 use crate::message::ThreadId;
-use crate::message::hop::{HopBatch, RunAs};
+use crate::message::hop::{ConfinedBy, HopBatch, RunAs};
 use crate::message::script::{Priority, SlowScript};
 use crate::request::{Command, Run};
 use crate::round_lock::NoRounds;
@@ -47,6 +47,10 @@ impl Caller {
     /// Returns the client, if it is on this core.
     pub fn client(&self) -> Option<ClientRef> {
         if let Caller::Client(client) = self { Some(*client) } else { None }
+    }
+
+    pub(crate) fn confined_by(&self) -> ConfinedBy {
+        if let Caller::Batch(_, batch) = self { batch.confined_by } else { ConfinedBy::Nothing }
     }
 }
 

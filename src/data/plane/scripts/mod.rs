@@ -13,6 +13,8 @@ pub mod runtime;
 mod verbatim;
 
 #[cfg(test)]
+mod confinement_tests;
+#[cfg(test)]
 mod debugger_tests;
 #[cfg(test)]
 mod exploit_tests;
@@ -22,6 +24,7 @@ mod late_lock_tests;
 use crate::client::Client;
 use crate::client::table::Clients;
 use crate::message::ThreadId;
+use crate::message::hop::ConfinedBy;
 use crate::message::query::Query;
 use crate::message::script::Change;
 use crate::request::CommandLine;
@@ -133,11 +136,22 @@ impl Scripts {
 
     /// Returns whether a script is known to need only the shards that own its declared keys and its `undeclared_keys`.
     pub(crate) fn is_confined(&self, call: CommandLine<'_>, settings: &Settings) -> bool {
-        self.is_confined_by_directive(call, settings)
-            || match settings.cluster_enabled {
-                true => self.confinement.is_confined(call, &self.runtime.known),
-                false => self.proofs.of(call, &self.runtime, |_| true) == Proof::Keys,
-            }
+        self.confined_by(call, settings, |_| true) != ConfinedBy::Nothing
+    }
+
+    /// Returns what keeps a script to its declared keys, and to undeclared ones that `holds` accepts.
+    pub(crate) fn confined_by(
+        &self,
+        call: CommandLine<'_>,
+        settings: &Settings,
+        holds: impl Fn(&[u8]) -> bool,
+    ) -> ConfinedBy {
+        match settings.cluster_enabled {
+            _ if self.is_confined_by_directive(call, settings) => ConfinedBy::Directive,
+            true if self.confinement.is_confined(call, &self.runtime.known) => ConfinedBy::Proof,
+            false if self.proofs.of(call, &self.runtime, holds) == Proof::Keys => ConfinedBy::Proof,
+            _ => ConfinedBy::Nothing,
+        }
     }
 
     /// Returns the keys that a script's source names besides its declared ones. They matter only on a standalone node, and unless

@@ -15,9 +15,10 @@
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
 use crate::client::transaction::WriteChecks;
-use crate::message::hop::{HopBatch, LoggedCall};
+use crate::message::hop::{ConfinedBy, HopBatch, LoggedCall};
 use crate::message::{Notice, ThreadId};
 use crate::request::{Command, Flow, Outcome, Request, StallReason, borrowed, owned};
+use crate::scripts::confinement::adopt_senders_proof;
 use crate::scripts::debugger;
 use crate::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
 use crate::scripts::late_lock::{restart_reply, slots_of};
@@ -118,11 +119,13 @@ impl Plane {
     /// shards or restart, so its client must have no other commands in flight. That also keeps MONITOR's lines in order.
     fn hop_script(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
         let command = request.admitted();
-        let is_known = self.scripts.is_confined((command, request.args), &self.settings) && !self.push.monitors.is_on();
+        let holds = |key: &[u8]| self.routes.owners().of(Slot::of_key(key)) == core;
+        let confined_by = self.scripts.confined_by((command, request.args), &self.settings, holds);
+        let is_known = confined_by != ConfinedBy::Nothing && !self.push.monitors.is_on();
         if !is_known && self.clients[at].has_hops() {
             return Flow::Retry(StallReason::Drain);
         }
-        let flow = self.hop(at, request, slot_access, core);
+        let flow = self.hop_confined(at, request, slot_access, core, confined_by);
         if !is_known {
             self.clients[at].hops.seal();
         }
@@ -335,6 +338,7 @@ impl Plane {
             write_checks,
             session: call.debugging.map(Session::new),
         };
+        adopt_senders_proof(&mut job, &self.scripts.runtime, is_cluster);
         let engine = self.scripts.runtime.engine();
         if job.session.is_some() {
             let threshold = self.settings.busy_reply_threshold;
@@ -360,10 +364,11 @@ impl Plane {
         Ok(ended)
     }
 
-    /// Returns whether `cluster-confine-scripts` applies. A transaction uses the value captured at EXEC.
+    /// Returns whether `cluster-confine-scripts` applies. A transaction uses the value captured at EXEC, and a hop its sender's.
     fn confines(&self, caller: &Caller) -> bool {
         let transaction = caller.client().and_then(|client| self.clients[client.index].session.multi.as_ref());
-        transaction.map_or(self.settings.confines_scripts(), |transaction| transaction.confines_scripts)
+        let applies = self.settings.confines_scripts() || caller.confined_by() == ConfinedBy::Directive;
+        transaction.map_or(applies, |transaction| transaction.confines_scripts)
     }
 
     /// Returns a bit set of the shards that a script holds when it starts.
