@@ -20,8 +20,13 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from lib.bench.sweep.hosts import Host, place
+
 # The result of a run: request count, duration in seconds, latencies (p50, p99, p99.9) and error count.
 Timed = tuple[int, float, list[float | None], int]
+
+# redis-benchmark gets each value as an argument, which Linux limits to 128 KiB.
+MAX_ARGUMENT_BYTES = 131_071
 
 HOW_TO_GET_MEMTIER = """memtier_benchmark is not installed. Without it, redis-benchmark or a built-in generator is used,
   and some workloads are left out. To install it, follow https://github.com/redis/memtier_benchmark.
@@ -33,12 +38,9 @@ def find_memtier() -> str | None:
 
 
 def split_cpus(text_server: str | None, text_load: str | None) -> tuple[list[int], list[int]]:
-    """Returns the CPUs for the servers and for the load generator: half each by default. A single CPU is shared."""
-    own = sorted(os.sched_getaffinity(0))
-    half = max(1, len(own) // 2)
-    server = [int(cpu) for cpu in text_server.split(",")] if text_server else own[:half]
-    load = [int(cpu) for cpu in text_load.split(",")] if text_load else [c for c in own if c not in server] or own
-    return server, load
+    """Returns the CPUs for the servers and for the load generator: half of the physical cores each. A single CPU is shared."""
+    placement = place(Host().topology(), None, text_server, text_load)
+    return placement.server_cpus, placement.load_cpus
 
 
 @dataclass(frozen=True)
@@ -66,7 +68,7 @@ class Scenario:
     goal: float | None = None
 
     def needs_memtier(self) -> bool:
-        return bool(self.options) or len(self.commands) > 1
+        return bool(self.options) or len(self.commands) > 1 or (self.write and (self.size or 0) > MAX_ARGUMENT_BYTES)
 
 
 SCENARIOS = [

@@ -261,6 +261,9 @@ class Node:
         """Returns the last lines of the server's log."""
         return "\n".join((self.folder / "log").read_text(errors="replace").splitlines()[-lines:])
 
+    def send_signal(self, number: int) -> None:
+        self.process.send_signal(number)
+
     def kill(self) -> None:
         """Kills the process as a crash would (SIGKILL)."""
         self.process.kill()

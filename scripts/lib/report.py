@@ -120,6 +120,10 @@ def bars(axes: Any, result: Result, figures: Figures, cores: int, measure: str) 
     axes.yaxis.set_major_formatter(lambda value, _: short(value))
 
 
+def plural(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"
+
+
 def short(value: float) -> str:
     """A number as people say it."""
     for limit, unit in ((1e6, "M"), (1e3, "k")):

@@ -93,6 +93,11 @@ install_compilers() {
     apt_install build-essential libssl-dev pkg-config
 }
 
+# Makes build_node use the profile that builds fastest, unless a release build exists.
+prefer_existing_build() {
+  [[ -x ${CARGO_TARGET_DIR:-$root/target}/release/coreslot ]] || profile=first
+}
+
 # Builds the binary and sets $node to its path. If $CORESLOT is set, uses that binary without building.
 build_node() {
   node=${CORESLOT:-}

@@ -172,8 +172,8 @@ def take_medians(samples: dict[str, list[dict[str, float]]]) -> Table:
 def suspended(nodes: Iterable[Node]) -> Iterator[None]:
     with ExitStack() as stack:
         for node in nodes:
-            stack.callback(node.process.send_signal, signal.SIGCONT)
-            node.process.send_signal(signal.SIGSTOP)
+            stack.callback(node.send_signal, signal.SIGCONT)
+            node.send_signal(signal.SIGSTOP)
         yield
 
 

@@ -106,7 +106,8 @@ def draw_churn(curves: Mapping[str, Sequence[float]], phases: Sequence[str], meg
     """Draws RSS over the phases of scripts/measure/rss. Each curve has the same number of points in every phase."""
     figure, axes = load_pyplot().subplots(figsize=(8, 3.6), layout="tight")
     for server, sizes in curves.items():
-        axes.plot([index * len(phases) / len(sizes) for index in range(len(sizes))], sizes, label=name_cores(server))
+        places = [index * len(phases) / len(sizes) for index in range(len(sizes))]
+        axes.plot(places, sizes, label=server.removesuffix(" x1"))
     axes.axhline(megabytes, color="grey", linestyle=":", label="maxmemory")
     axes.set_xticks([phase + 0.5 for phase in range(len(phases))], phases)
     axes.set(title=f"A full cache, {policy}", xlabel="values being written", ylabel="RSS (MiB)", ylim=0)

@@ -85,7 +85,7 @@ def add_pipelines(row: Scenario) -> Iterator[Scenario]:
 
 
 def make_sized(label: str, size: int, keys: int, rates: dict[int, int]) -> Iterator[Scenario]:
-    before = make_once(label, keys, f"redis.call('set', '{label}:' .. n, string.rep('x', {size}))")
+    before = make_once(label, keys, f"redis.call('set', '{label}:' .. number(n), string.rep('x', {size}))")
     for write in (False, True):
         for pipeline, rate in rates.items():
             name, clients = f"{'SET' if write else 'GET'}_{label} P{pipeline}", min(CLIENTS[pipeline], rate // 100)

@@ -57,7 +57,7 @@ class Table:
             figures = "".join(f"<td{' class=limited' * cell.endswith(CLIENT_MARK)}>{escape(cell)}</td>" for cell in cells)
             lines.append(f"<tr><td>{inline_html(label)}</td>{figures}</tr>")
         notes = [f"<p class=note>{escape(note)}</p>" for note in self.list_notes()]
-        return "\n".join(["<div class=table><table>", *lines, "</table></div>", *notes])
+        return "\n".join(["<div class=wide><table>", *lines, "</table></div>", *notes])
 
 
 @dataclass(frozen=True)
@@ -80,7 +80,7 @@ class Plot:
 
     def html(self) -> str:
         data = base64.b64encode(self.svg().encode()).decode()
-        return f'<img alt="{escape(self.description)}" src="data:image/svg+xml;base64,{data}">'
+        return f'<div class=wide><img alt="{escape(self.description)}" src="data:image/svg+xml;base64,{data}"></div>'
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from lib.bench.report.blocks import Block, Plot, Text
 from lib.bench.report.overview import describe_run, show_overview
-from lib.bench.report.sections import SECTIONS
+from lib.bench.report.sections import SECTIONS, list_steps
 from lib.node import ROOT
 from lib.record import RESULTS
 from lib.report import Result
@@ -20,9 +20,7 @@ LINE_WIDTH = 150
 
 
 def collect_blocks(report: Result) -> dict[str, list[Block]]:
-    # The second step of a sweep exists only if the client is local.
-    steps = [step for section in SECTIONS.values() for step in section.steps if not step.endswith("all cores")]
-    if missing := [step for step in steps if step not in report["steps"]] + list(report["failures"]):
+    if missing := [part for part in SECTIONS if not list_steps(report, part)] + list(report["failures"]):
         raise RuntimeError(f"the manual is unchanged, because the result lacks: {', '.join(dict.fromkeys(missing))}")
     blocks = {name: list(section.show(report)) for name, section in SECTIONS.items()}
     return blocks | {"machine": [describe_run(report)], "overview": list(show_overview(report))}

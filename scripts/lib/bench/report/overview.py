@@ -6,22 +6,24 @@ from statistics import median
 
 from lib.bench import plots
 from lib.bench.contest import OWN
-from lib.bench.report.blocks import Block, Plot, Text
+from lib.bench.report.blocks import Block, Plot, Text, number
 from lib.bench.report.sections import (
     compare_latency,
     compare_rounds,
+    list_steps,
     name_scenario,
-    plural,
     read_figures,
     read_production,
     read_sweep,
 )
 from lib.bench.sweep.output import median_of
 from lib.bench.sweep.throughput import CORE_PORTS, ONE_PORT, PROCESSES
-from lib.report import Result
+from lib.report import Result, plural
 
 Costs = Iterator[tuple[str, float]]
 AXIS = "ratio to Valkey; left of 1 is better"
+STRING = "overhead of a string of 64 bytes"
+RDB = "an RDB file"
 
 
 def describe_run(report: Result) -> Text:
@@ -29,7 +31,8 @@ def describe_run(report: Result) -> Text:
     versions = report["versions"]
     text = f"Measured on {report['date'][:10]} with coreslot {versions[OWN]} (commit {report['commit']}), "
     text += f"Valkey {versions['Valkey']} and Redis {versions['Redis']}. "
-    text += f"The machine has {plural(host['cpus'], 'CPU')} ({host['cpu']}), {host['memory_gib']} GiB of memory, "
+    cores = f" on {plural(host['cores'], 'core')}" if host["cores"] != host["cpus"] else ""
+    text += f"The run had {plural(host['cpus'], 'CPU')}{cores} ({host['cpu']}), {host['memory_gib']} GiB of memory, "
     return Text(text + f"and Linux {host['kernel'].partition('-')[0]}.")
 
 
@@ -52,7 +55,7 @@ def list_extremes(ratios: dict[str, float], label: str) -> Costs:
 
 def list_request_costs(report: Result) -> Costs:
     steps = report["steps"]
-    if "throughput" in steps:
+    if list_steps(report, "throughput"):
         yield from list_sweep_costs(report)
     for step, label in (("commands", "other commands"), ("cross-core", "keys on several cores")):
         if step in steps:
@@ -66,8 +69,8 @@ def list_request_costs(report: Result) -> Costs:
 def list_operating_costs(report: Result) -> Costs:
     steps = report["steps"]
     for step, row, label in (
-        ("loading", "an RDB file", "Time: loading an RDB file"),
-        ("memory", "overhead of a string of 64 bytes", "Memory: overhead of a string"),
+        ("loading", RDB, "Time: loading an RDB file"),
+        ("memory", STRING, "Memory: overhead of a string"),
         ("memory", "a set of 100 members", "Memory: a set of 100"),
     ):
         if step in steps:
@@ -75,19 +78,34 @@ def list_operating_costs(report: Result) -> Costs:
             yield label, figures[row, OWN] / figures[row, "Valkey"]
     if results := steps.get("churn", {}).get("results"):
         own, valkey = (results[f"allkeys-lru, {server}"]["peak/limit"] for server in ("coreslot x1", "Valkey"))
-        yield "Memory: peak RSS under churn", own / valkey
+        yield "Memory: RSS under churn, by default", own / valkey
     for step, label in (("crash", "Outage: a process crashes"), ("freeze", "Outage: a machine is unreachable")):
         if results := steps.get(step, {}).get("results"):
             yield label, results[OWN]["median"] / results["valkey-server"]["median"]
 
 
+def list_headlines(report: Result) -> Iterator[str]:
+    steps = report["steps"]
+    if results := steps.get("crash", {}).get("results"):
+        own, valkey = (number(results[server]["median"]) for server in (OWN, "valkey-server"))
+        yield f"With default settings, writes resume {own} s after a primary crashes (Valkey: {valkey} s)."
+    if "memory" in steps:
+        own, valkey = (number(round(read_figures(report, "memory")[STRING, server])) for server in (OWN, "Valkey"))
+        yield f"A small string has {own} bytes of overhead (Valkey: {valkey})."
+    if "loading" in steps:
+        own, valkey = (number(read_figures(report, "loading")[RDB, server]) for server in (OWN, "Valkey"))
+        yield f"One core loads 10 million keys in {own} s (Valkey: {valkey} s)."
+
+
 def show_overview(report: Result) -> Iterator[Block]:
+    if headlines := " ".join(list_headlines(report)):
+        yield Text(headlines)
     panels = {}
-    if "production" in report["steps"]:
+    if list_steps(report, "production"):
         ratios = plots.find_production_ratios(read_production(report), "of Valkey")
         panels["CPU per request, with a replica and the AOF", AXIS] = ratios
     if costs := dict([*list_request_costs(report), *list_operating_costs(report)]):
-        panels["Other costs", AXIS] = {"": costs}
+        panels["Other costs" if panels else "Costs", AXIS] = {"": costs}
     caption = f"Valkey {report['versions']['Valkey']}, {plural(report['host']['cpus'], 'CPU')}. P is the pipeline depth."
     caption += "\nRows that name a port compare with one Valkey process per core."
     if panels:

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from lib.bench.report.blocks import CLIENT_MARK, Console, Detail, Text
 from lib.bench.report.overview import describe_run, show_overview
-from lib.bench.report.sections import SECTIONS, Section, read_sweep
+from lib.bench.report.sections import SECTIONS, Section, list_steps, read_sweep
+from lib.bench.report.steps import ALL_CORES
 from lib.report import Result
 
 HEAD = """<!doctype html>
@@ -20,9 +21,9 @@ HEAD = """<!doctype html>
 body { max-width: 62rem; margin: 2rem auto; padding: 0 1rem; font: 16px/1.5 system-ui, sans-serif }
 html { color: #1c2430; background: white }
 h2 { margin-top: 2.5rem; border-bottom: 1px solid #d5dae1 }
-img { display: block; max-width: 100%; margin: 1rem 0 }
+img { display: block; max-width: 100%; min-width: 40rem }
 nav a { display: inline-block; margin-right: 1rem; color: #2f62c4 }
-.table { overflow-x: auto; margin: 1rem 0 }
+.wide { overflow-x: auto; margin: 1rem 0 }
 table { border-collapse: collapse; font-variant-numeric: tabular-nums }
 th, td { padding: .2rem .8rem; text-align: right; border-bottom: 1px solid #e6e9ee }
 th { vertical-align: bottom; border-color: #8893a2 }
@@ -42,43 +43,49 @@ def warn(*paragraphs: str) -> str:
 
 def list_caveats(report: Result) -> Iterator[str]:
     """Yields what a reader must know before trusting the figures."""
-    sweeps = [read_sweep(report, name) for name in ("throughput", "replicated") if name in report["steps"]]
+    sweeps = [read_sweep(report, name) for name in ("throughput", "replicated") if list_steps(report, name)]
     rows = [row for sweep in sweeps for row in sweep["throughput"]["results"]]
     if limited := sum(row["generator_limited"] for row in rows):
+        is_local = sweeps[0]["placement"]["same_machine"]
+        advice = 'another machine: --load-prefix "ssh HOST" --address IP' if is_local else "a machine with more CPUs"
         yield (
             f"The client was the bottleneck in {limited} of {len(rows)} throughput measurements, marked {CLIENT_MARK}. "
-            'To find the servers\' limits, run it on another machine: --load-prefix "ssh HOST" --address IP.'
+            f"To find the servers' limits, run it on {advice}."
         )
     if shared := sum(row["shares_cpus"] for row in rows):
-        yield f"In {shared} of {len(rows)} throughput measurements, the client took CPU time from the servers."
-    if rows and sweeps[0]["throughput"]["generator"] != "memtier_benchmark":
-        yield "memtier_benchmark was not available, so a built-in generator was used."
+        yield f"In {shared} of {len(rows)} throughput measurements, the client competed with the servers for their cores."
+    if not report["memtier"]:
+        yield (
+            "memtier_benchmark is not installed on this machine. Where a method names no load generator, it was "
+            "redis-benchmark. Transactions, TLS and the largest writes were left out."
+        )
     if report["failures"]:
         yield f"These steps failed: {', '.join(report['failures'])}. Run the same command again to repeat only them."
 
 
 def render_section(name: str, section: Section, report: Result) -> Iterator[str]:
-    steps = [report["steps"][step] for step in section.steps if step in report["steps"]]
+    steps = list_steps(report, name)
     yield f'<h2 id="{name}">{escape(section.title)}</h2>'
     yield Text(section.purpose).html()
-    for step in section.steps:
-        if step in report["failures"]:
-            yield warn(f"The step '{step}' failed:") + Console([report["failures"][step]]).html()
-    if section.steps[0] in report["steps"]:
+    for step, failure in report["failures"].items():
+        if failure["part"] == name:
+            yield warn(f"The step '{step}' failed:") + Console([failure["error"]]).html()
+    if steps:
         yield from (block.html() for block in section.show(report))
-    # A sweep's second step warns that it shares CPUs, which it does on purpose.
-    if warnings := report["steps"].get(section.steps[0], {}).get("warnings"):
+    # The step on all cores warns that it shares them, which it does on purpose.
+    warned = (step for label, step in steps.items() if not label.endswith(ALL_CORES))
+    if warnings := dict.fromkeys(text for step in warned for text in step.get("warnings", ())):
         yield warn(*(f"Warning: {text}." for text in warnings))
     if steps:
-        versions = {f"# {server} {version}" for step in steps for server, version in step.get("versions", {}).items()}
-        commands = [shlex.join(step["command"]).replace("'$VALKEY'", '"$VALKEY"') for step in steps]
-        yield Detail(Console([*sorted(versions), *commands]), "Commands").html()
+        versions = {f"# {server} {version}" for step in steps.values() for server, version in step.get("versions", {}).items()}
+        commands = [shlex.join(step["command"]).replace("'$VALKEY'", '"$VALKEY"') for step in steps.values()]
+        yield Detail(Console([*sorted(versions), *commands]), "How to repeat this").html()
 
 
 def write(report: Result, path: Path) -> Path:
     """Writes the page next to the result file `path`, and returns its path."""
-    attempted = {*report["steps"], *report["failures"]}
-    sections = {name: section for name, section in SECTIONS.items() if attempted & {*section.steps}}
+    attempted = {step["part"] for step in [*report["steps"].values(), *report["failures"].values()]}
+    sections = {name: section for name, section in SECTIONS.items() if name in attempted}
     parts = [HEAD, describe_run(report).html()]
     parts.append("<p>Figures are medians of alternating rounds, unless a method says otherwise. P is the pipeline depth. ")
     parts.append("CPU time includes all of a server's threads and the kernel.</p>")

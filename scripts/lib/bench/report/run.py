@@ -23,11 +23,12 @@ from lib.bench.report import steps
 from lib.bench.report.sections import SECTIONS
 from lib.bench.report.steps import Step
 from lib.bench.sweep.command import check_address, parse_peers
+from lib.bench.sweep.hosts import Host
 from lib.bench.sweep.testbed import LOOPBACK, log
 from lib.load import HOW_TO_GET_MEMTIER, find_memtier
 from lib.node import ROOT, target_dir
 from lib.record import git, origin, save
-from lib.report import Result, load_pyplot
+from lib.report import Result, load_pyplot, plural
 
 PROGRESS_SECONDS = 10
 # A step that takes this many times its estimate, plus ten minutes, is considered hung.
@@ -39,7 +40,9 @@ def choose_steps(args: argparse.Namespace) -> list[Step]:
     if unknown := {*args.only} - {*SECTIONS}:
         raise RuntimeError(f"--only {','.join(sorted(unknown))}: choose from {', '.join(SECTIONS)}")
     parts = args.only or list(SECTIONS)
-    if not find_memtier():
+    if (memtier := find_memtier()) and not shutil.which(memtier) and not args.load_prefix:
+        raise RuntimeError(f"$MEMTIER: cannot run {memtier}; correct or unset it")
+    if not memtier:
         if args.publish or args.only == ["example"]:
             raise RuntimeError(f"this needs memtier_benchmark.\n{HOW_TO_GET_MEMTIER}")
         log(HOW_TO_GET_MEMTIER)
@@ -61,7 +64,7 @@ def read_version(program: str, pattern: str) -> str:
 
 
 def describe(environment: dict[str, str]) -> Result:
-    """Returns the machine and the programs. A checkpoint is valid only while they stay the same."""
+    """Returns the machine and the programs."""
     binary = shlex.quote(environment["CORESLOT"])
     versions = {"coreslot": read_version(binary, r"build=coreslot-(\S+)")}
     versions["Valkey"] = read_version(environment["VALKEY"], r"v=(\S+)")
@@ -69,11 +72,12 @@ def describe(environment: dict[str, str]) -> Result:
     commit, _, dirty = read_version(binary, r"sha=(\S+)").partition(":")
     with open(environment["CORESLOT"], "rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
+    memtier = shutil.which(find_memtier() or "memtier_benchmark")
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     result: Result = {**origin(), "kind": "report", "commit": commit + "-changed" * (dirty != "0"), "sha256": digest}
-    result["host"] = {**result["host"], "memory_gib": round(memory / 2**30)}
+    result["host"] = {**result["host"], "cores": len(Host().topology()), "memory_gib": round(memory / 2**30)}
     del result["host"]["name"]
-    return result | {"versions": versions, "memtier": bool(find_memtier())}
+    return result | {"versions": versions, "memtier": memtier and read_version(shlex.quote(memtier), r"(.+)")}
 
 
 def check_build(commit: str) -> None:
@@ -81,29 +85,24 @@ def check_build(commit: str) -> None:
         raise RuntimeError(f"--publish: build {commit} is not of the current, committed source; commit, and unset $CORESLOT")
 
 
-def resume(checkpoint: Path, result: Result) -> Result:
-    """Returns the finished steps of an earlier run with the same build and machine."""
+def find_checkpoint(folder: Path, result: Result, args: argparse.Namespace) -> Path:
+    """Returns the checkpoint's path. Each build, machine, set of programs and selection of parts has its own."""
+    identity = [result[name] for name in ("sha256", "host", "versions", "memtier")]
+    identity += [sorted(args.only), os.environ.get("MEMTIER"), os.environ.get("VALKEY")]
+    return folder / f"checkpoint-{hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:12]}.json"
+
+
+def resume(checkpoint: Path) -> Result:
+    """Returns the finished steps of an earlier run."""
     if not checkpoint.exists():
         return {}
     try:
-        earlier = json.loads(checkpoint.read_text())
-    except ValueError:
-        earlier = {}
-    if changed := [name for name in ("sha256", "host", "versions", "memtier") if earlier.get(name) != result[name]]:
-        log(f"starting again, because the unfinished run had another {' and '.join(changed).replace('sha256', 'build')}")
+        finished = dict(json.loads(checkpoint.read_text())["steps"])
+    except (ValueError, TypeError, KeyError):
+        log(f"starting again, because {checkpoint} is damaged")
         return {}
-    log(f"resuming the run of {earlier['date']}; to start again, delete {checkpoint}")
-    result["date"] = earlier["date"]
-    return dict(earlier["steps"])
-
-
-def save_checkpoint(checkpoint: Path, result: Result, finished: Result) -> None:
-    if not finished:
-        checkpoint.unlink(missing_ok=True)
-        return
-    draft = checkpoint.with_suffix(".new")
-    draft.write_text(json.dumps(result | {"steps": finished}))
-    draft.replace(checkpoint)
+    log(f"resuming an unfinished run; to start again, delete {checkpoint}")
+    return finished
 
 
 @contextmanager
@@ -144,7 +143,8 @@ def run_step(step: Step, environment: dict[str, str], log_path: Path) -> Result:
             for line in process.stdout:
                 print(line, end="", file=log_file, flush=True)
                 tail.append(line.rstrip())
-                if time.monotonic() > shown + PROGRESS_SECONDS:
+                # The rows of a step's own table mean nothing without its header.
+                if ":" in line and time.monotonic() > shown + PROGRESS_SECONDS:
                     shown = time.monotonic()
                     log(f"    {line.strip().removeprefix('bench: ')[:110]}")
             process.wait()
@@ -157,7 +157,7 @@ def run_step(step: Step, environment: dict[str, str], log_path: Path) -> Result:
 
 def run_steps(chosen: Sequence[Step], result: Result, environment: dict[str, str], checkpoint: Path) -> None:
     """Adds the steps to `result`. A step that fails does not stop the others."""
-    finished = resume(checkpoint, result)
+    finished = resume(checkpoint)
     remaining = [step for step in chosen if finished.get(step.name, {}).get("command") != list(step.command)]
     log_path = checkpoint.with_name("log")
     log_path.write_text("")
@@ -172,15 +172,19 @@ def run_steps(chosen: Sequence[Step], result: Result, environment: dict[str, str
             measured = run_step(step, environment, log_path)
         except RuntimeError as error:
             log(f"{step.name} failed, see {log_path}: {error}")
-            result["failures"][step.name] = str(error)
+            result["failures"][step.name] = {"part": step.part, "error": str(error)}
             continue
-        finished[step.name] = measured | {"command": list(step.command), "took": round(time.monotonic() - began)}
-        save_checkpoint(checkpoint, result, finished)
+        took = round(time.monotonic() - began)
+        finished[step.name] = measured | {"part": step.part, "command": list(step.command), "took": took}
+        draft = checkpoint.with_suffix(".new")
+        draft.write_text(json.dumps({"steps": finished}))
+        draft.replace(checkpoint)
     result["steps"] = {step.name: finished[step.name] for step in chosen if step.name in finished}
-    # Steps that only another selection ran stay in the checkpoint until that selection is complete.
-    if not result["failures"]:
-        others = {name: step for name, step in finished.items() if name not in result["steps"]}
-        save_checkpoint(checkpoint, result, others)
+
+
+def save_beside_others(result: Result, folder: Path) -> Path:
+    earlier = len([*folder.glob(f"{result['date']}-{result['commit']}-*report.json")])
+    return save(result, folder, *[str(earlier + 1)] * bool(earlier), "report", indent=None)
 
 
 def run(args: argparse.Namespace, build_coreslot: Callable[[], str]) -> Path:
@@ -199,7 +203,7 @@ def run(args: argparse.Namespace, build_coreslot: Callable[[], str]) -> Path:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise RuntimeError("another report is being measured: wait for it, or stop it") from error
-        log(f"{len(chosen)} steps, about {max(1, sum(step.minutes for step in chosen)):.0f} min after the build")
+        log(f"{plural(len(chosen), 'step')}, about {max(1, sum(step.minutes for step in chosen)):.0f} min after the build")
         # Install first, so that sudo asks for a password now.
         for package in dict.fromkeys(package for step in chosen for package in step.needs):
             install(package)
@@ -213,5 +217,9 @@ def run(args: argparse.Namespace, build_coreslot: Callable[[], str]) -> Path:
         result = describe(environment)
         if args.publish:
             check_build(result["commit"])
-        run_steps(chosen, result, environment, folder / "checkpoint.json")
-    return save(result, args.out, "report", indent=None)
+        checkpoint = find_checkpoint(folder, result, args)
+        run_steps(chosen, result, environment, checkpoint)
+        path = save_beside_others(result, args.out)
+        if not result["failures"]:
+            checkpoint.unlink()
+    return path

@@ -1,6 +1,6 @@
 """Turns the raw results of the report's steps into methods, tables and plots."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from statistics import median
@@ -8,12 +8,13 @@ from statistics import median
 from lib.bench import plots
 from lib.bench.contest import OWN
 from lib.bench.report.blocks import Block, Console, Detail, Plot, Table, Text, number, pivot
+from lib.bench.report.steps import ALL_CORES
 from lib.bench.sweep import output
 from lib.bench.sweep.latency import BASELINE
 from lib.bench.sweep.output import median_of
 from lib.bench.sweep.testbed import GENERATOR_LIMIT
 from lib.bench.sweep.throughput import IO_THREADS
-from lib.report import Result
+from lib.report import Result, plural
 
 Blocks = Iterator[Block]
 FIGURE_NAMES = {
@@ -48,18 +49,20 @@ def name_scenario(scenario: str) -> str:
     return ", ".join(filter(None, [SCENARIO_NAMES.get(name, name.replace("_", " ")), depth]))
 
 
-def plural(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"
+def list_steps(report: Result, part: str) -> dict[str, Result]:
+    return {name: step for name, step in report["steps"].items() if step["part"] == part}
 
 
-def read_sweep(report: Result, name: str) -> Result:
-    """Returns a sweep as `scripts/bench --sweep` saves it, including its point on all cores."""
-    sweep: Result = report | report["steps"][name]
-    if last := report["steps"].get(f"{name}, all cores"):
-        # Valkey's I/O threads spin, so figures on CPUs that it shares with the client would misrepresent it.
-        rows = [row for row in last["throughput"]["results"] if row["server"] != IO_THREADS]
-        sweep["throughput"] = sweep["throughput"] | {"results": sweep["throughput"]["results"] + rows}
-    return sweep
+def read_sweep(report: Result, part: str) -> Result:
+    """Joins the steps of a throughput sweep, in the form that `scripts/bench --sweep` saves."""
+    steps = list_steps(report, part)
+    rows: list[Result] = []
+    for name, step in steps.items():
+        own = step["throughput"]["results"]
+        # On all cores, the client has at best their second hardware threads. Valkey's I/O threads spin, and would starve.
+        rows += [it | {"shares_cpus": True} for it in own if it["server"] != IO_THREADS] if name.endswith(ALL_CORES) else own
+    first = next(iter(steps.values()))
+    return dict(report | first | {"throughput": first["throughput"] | {"results": rows}})
 
 
 def show_sweep(name: str, report: Result) -> Blocks:
@@ -68,12 +71,14 @@ def show_sweep(name: str, report: Result) -> Blocks:
     rows = sorted(part["results"], key=lambda row: (row["workload"].split()[1], row["workload"], row["cores"]))
     method = f"Method: {part['generator']} in cluster mode, {sweep['keys']:,} values of {sweep['value_bytes']} bytes, "
     method += f"{plural(part['rounds'], 'round')} of {part['seconds']:g} s. All servers get the same CPUs."
-    if part["replicated"]:
-        method += " Each primary has a replica and `appendfsync everysec`. CPU time is that of the primaries."
+    if not sweep["placement"]["same_machine"]:
+        method += f" The client is on another machine, with {plural(len(sweep['placement']['load_cpus']), 'CPU')}."
     if shared := sorted({row["cores"] for row in rows if row["shares_cpus"]}):
-        method += f" On {plural(shared[0], 'core')}{' or more' * (len(shared) > 1)}, they share those CPUs with the client."
-        if not part["replicated"] and f"{name}, all cores" in report["steps"]:
-            method += " That starves Valkey's I/O threads, which are left out."
+        method += f" On {plural(shared[0], 'core')}{' or more' * (len(shared) > 1)}, the client uses the servers' cores too."
+    if part["replicated"]:
+        method += " Each primary has a replica, `appendfsync everysec` and automatic rewrites. CPU time is the primaries'."
+    elif f"{name}, {ALL_CORES}" in report["steps"]:
+        method += " That starves Valkey's I/O threads, which are left out."
     yield Text(method)
     yield Detail(Plot(f"{name}.svg", "Throughput against cores", partial(output.draw_part, sweep, "throughput")))
 
@@ -93,15 +98,15 @@ def show_sweep(name: str, report: Result) -> Blocks:
 
 
 def read_production(report: Result) -> Result:
-    return dict(report["steps"]["production"]["results"] | report["steps"].get("job queues", {}).get("results", {}))
+    return {name: row for step in list_steps(report, "production").values() for name, row in step["results"].items()}
 
 
 def show_production(report: Result) -> Blocks:
     results = read_production(report)
-    rounds = report["steps"]["production"]["rounds"]
+    rounds = min(step["rounds"] for step in list_steps(report, "production").values())
     yield Text(
-        f"Method: redis-benchmark or the job library on the main port, {plural(rounds, 'round')}. "
-        "One primary in cluster mode has one replica and `appendfsync everysec`. Nothing is pinned. CPU time is the primary's."
+        f"Method: redis-benchmark or the job library on the main port, {plural(rounds, 'round')}. One primary in cluster mode "
+        "has a replica and `appendfsync everysec`, without rewrites. Nothing is pinned. CPU time is the primary's."
     )
     draw = partial(plots.draw_production, results, "Compared with one Valkey process.")
     yield Detail(Plot("production.svg", "CPU per request and throughput relative to Valkey", draw))
@@ -138,14 +143,18 @@ def show_commands(report: Result) -> Blocks:
     yield Text(
         f"Method: {name_generator(step)}. A standalone server without persistence has one CPU, and the client has its own."
     )
-    cells = [(row["scenario"], name_server(row["server"]), number(median_of(row, "cpu_us"))) for row in step["results"]]
-    cells += [(scenario, "ratio", number(ratio)) for scenario, ratio in compare_rounds(step, "cpu_us").items()]
+    rows = [row for row in step["results"] if name_server(row["server"]) != "Redis"]
+    cells = [(row["scenario"], name_server(row["server"]), number(median_of(row, "cpu_us"))) for row in rows]
+    cells += [(scenario, "ratio to Valkey", number(ratio)) for scenario, ratio in compare_rounds(step, "cpu_us").items()]
     yield pivot("CPU per request, µs", [(name_scenario(row), column, text) for row, column, text in cells])
 
 
 def show_cross_core(report: Result) -> Blocks:
     step = report["steps"]["cross-core"]
-    yield Text(f"Method: {name_generator(step)}. A standalone node has four data cores, and each request has four random keys.")
+    yield Text(
+        f"Method: {name_generator(step)}. Each request has four random keys. "
+        "A standalone node has four data cores, and Valkey one thread. Nothing is pinned."
+    )
     ratios = compare_rounds(step, "cpu_us")
     yield pivot("CPU, ratio to Valkey", [(name.split("_")[0], name.split()[1], number(it)) for name, it in ratios.items()])
 
@@ -173,7 +182,7 @@ def compare_latency(report: Result, server: str, metric: str) -> list[float]:
 
 
 def show_latency(report: Result) -> Blocks:
-    sweep = read_sweep(report, "latency")
+    sweep = report | report["steps"]["latency"]
     rows = sweep["latency"]["results"]
     yield Text("Method: an open-loop generator, which counts latency from the scheduled send time. The server has one core.")
     yield Plot("latency.svg", "p50 and p99 against offered load, next to Valkey", partial(output.draw_part, sweep, "latency"))
@@ -213,7 +222,8 @@ def show_proxy(report: Result) -> Blocks:
 def show_instructions(report: Result) -> Blocks:
     results = report["steps"]["instructions"]["results"]
     yield Text(
-        "Method: callgrind counts a real server's instructions under 200 connections, without the kernel or cache misses."
+        "Method: callgrind counts a real server's instructions under 200 connections, without the kernel or cache misses. "
+        "One run."
     )
     description = "Instructions per request on 1 to 64 data cores, next to Valkey"
     yield Plot("curve.svg", description, partial(plots.draw_instructions, results))
@@ -226,7 +236,7 @@ def read_figures(report: Result, step: str) -> dict[tuple[str, str], float]:
 
 
 def show_memory(report: Result) -> Blocks:
-    yield Text("Method: the growth of RSS, with keys of 16 bytes. A string's overhead excludes its key and value.")
+    yield Text("Method: the growth of RSS, with keys of 16 bytes. A string's overhead excludes its key and value. One run.")
     yield pivot("bytes per key", [(*place, number(round(figure))) for place, figure in read_figures(report, "memory").items()])
 
 
@@ -234,7 +244,7 @@ def show_churn(report: Result) -> Blocks:
     step = report["steps"]["churn"]
     yield Text(
         "Method: a full cache is overwritten with one kind of value after another. RSS excludes the empty process. Valkey has "
-        "its default settings. Redis has `activedefrag yes`, which ignores the first 100 MB of fragmentation."
+        "its default settings. Redis has `activedefrag yes`, which ignores the first 100 MB of fragmentation. One run."
     )
     draw = partial(plots.draw_churn, step["curves"], step["phases"], 64, "allkeys-lru")
     yield Plot("rss.svg", "RSS of a 64 MiB cache while the size and type of its values change", draw)
@@ -243,7 +253,10 @@ def show_churn(report: Result) -> Blocks:
 
 
 def show_loading(report: Result) -> Blocks:
-    yield Text("Method: the time from start to serving, for 10 million strings of 64 bytes. One run on one CPU.")
+    yield Text(
+        "Method: the time from start to serving, for 10 million strings of 64 bytes. "
+        "All servers load the same files, written by coreslot. One run on one CPU."
+    )
     yield pivot("seconds to load", [(*place, number(figure)) for place, figure in read_figures(report, "loading").items()])
 
 
@@ -296,11 +309,10 @@ def show_example(report: Result) -> Blocks:
 
 @dataclass(frozen=True)
 class Section:
-    """A part of the report. It is shown if the first of its `steps` succeeded. The manual has its own text for `purpose`."""
+    """A part of the report. It is shown if any of its steps succeeded. The manual has its own text for `purpose`."""
 
     title: str
     purpose: str
-    steps: Sequence[str]
     show: Callable[[Result], Blocks]
 
 
@@ -308,40 +320,35 @@ SECTIONS = {
     "throughput": Section(
         "Throughput",
         "With core ports, cluster clients reach each core directly. On one port, requests are forwarded between cores.",
-        ["throughput", "throughput, all cores"],
         partial(show_sweep, "throughput"),
     ),
     "replicated": Section(
         "Throughput with replicas and the AOF",
         "All writes of a coreslot node pass through one log. Each Valkey process has its own.",
-        ["replicated", "replicated, all cores"],
         partial(show_sweep, "replicated"),
     ),
     "production": Section(
         "Application workloads",
         "Unless the machine has spare CPUs, a second data core only adds forwarding.",
-        ["production", "job queues"],
         show_production,
     ),
-    "latency": Section("Latency", "Latency below saturation, where most services run.", ["latency"], show_latency),
-    "commands": Section("Commands", "Other types, large values and TLS.", ["commands"], show_commands),
-    "cross-core": Section(
-        "Commands across cores", "The cost of keys without a common hash tag.", ["cross-core"], show_cross_core
-    ),
+    "latency": Section("Latency", "Latency below saturation, where most services run.", show_latency),
+    "commands": Section("Commands", "Other types, large values and TLS.", show_commands),
+    "cross-core": Section("Commands across cores", "The cost of keys without a common hash tag.", show_cross_core),
     "documents": Section(
-        "JSON and Bloom filters", "Valkey and Redis need modules for these, and are left out.", ["documents"], show_documents
+        "JSON and Bloom filters", "Valkey and Redis need modules for these, and are left out.", show_documents
     ),
-    "durability": Section("Durability", "What stronger acknowledgements cost.", ["policies"], show_durability),
-    "proxy": Section("Proxy", "What forwarding costs for clients without cluster support.", ["proxy"], show_proxy),
+    "durability": Section("Durability", "What stronger acknowledgements cost.", show_durability),
+    "proxy": Section("Proxy", "What forwarding costs for clients without cluster support.", show_proxy),
     "instructions": Section(
-        "Instructions on many cores", "These counts do not depend on the number of CPUs.", ["instructions"], show_instructions
+        "Instructions on many cores", "These counts do not depend on the number of CPUs.", show_instructions
     ),
-    "memory": Section("Memory", "How much data fits in a machine.", ["memory"], show_memory),
-    "churn": Section("Memory under churn", "How much headroom `maxmemory` needs.", ["churn"], show_churn),
-    "loading": Section("Loading", "How long a restart takes.", ["loading"], show_loading),
-    "snapshots": Section("Snapshots", "What clients notice of a save or a full sync.", ["snapshots"], show_snapshots),
-    "failover": Section("Failover", "How long a shard rejects writes.", ["crash", "freeze"], show_failover),
-    "migration": Section("Slot migration", "How long resharding takes.", ["migration"], show_migration),
-    "nodes": Section("Large clusters", "What the cluster bus costs.", ["nodes", "Valkey's nodes"], show_nodes),
-    "example": Section("The README's example", "Six nodes and the client share the machine.", ["example"], show_example),
+    "memory": Section("Memory", "How much data fits in a machine.", show_memory),
+    "churn": Section("Memory under churn", "How much headroom `maxmemory` needs.", show_churn),
+    "loading": Section("Loading", "How long a restart takes.", show_loading),
+    "snapshots": Section("Snapshots", "What clients notice of a save or a full sync.", show_snapshots),
+    "failover": Section("Failover", "How long a shard rejects writes.", show_failover),
+    "migration": Section("Slot migration", "How long resharding takes.", show_migration),
+    "nodes": Section("Large clusters", "What the cluster bus costs.", show_nodes),
+    "example": Section("The README's example", "Six nodes and the client share the machine.", show_example),
 }

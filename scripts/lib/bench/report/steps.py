@@ -8,9 +8,11 @@ from dataclasses import dataclass
 from lib.bench.sweep.command import place_on
 from lib.bench.sweep.hosts import Host, format_cpus, physical_first
 from lib.bench.sweep.throughput import default_core_counts
+from lib.report import plural
 
 # Stands for Valkey's command line, so that results contain no local path.
 VALKEY = "$VALKEY"
+ALL_CORES = "all cores"
 PIPELINED = ("INCR", "MGET_10", "LPUSH", "HSET", "SADD", "ZADD", "XADD", "MULTI_10", "EVAL", "SET_10KB", "TLS_GET")
 COMMANDS = (*(f"{name} P16" for name in PIPELINED), "GET_1MB P1", "SET_1MB P1", "TLS_SET P1", "TLS_handshake")
 REQUESTS = "SET P16,GET P16,SET P1,SET alone,script P1,PUBLISH P16,eviction P16"
@@ -32,7 +34,7 @@ def pass_on(args: argparse.Namespace, *names: str) -> list[str]:
     words = []
     for name in names:
         if value := getattr(args, name):
-            words += [f"--{name.replace('_', '-')}", ",".join(value) if isinstance(value, list) else str(value)]
+            words += [f"--{name.replace('_', '-')}", str(value)]
     return words
 
 
@@ -47,20 +49,21 @@ def plan_sweeps(args: argparse.Namespace, rounds: int) -> list[Step]:
     per_run = (seconds + 0.4) / 60
     variants = {
         "throughput": (peers, 4 * (4 + len(args.server)), cpus),
-        "replicated": (["--replicas", "--only", "SET"], 2 * 3 * 2, max(1, cpus // 2)),
+        "replicated": (["--replicas", "--only", "SET"], 2 * 3 * 1.5, max(1, cpus // 2)),
     }
     # A local generator takes half of the machine. One more point gives the servers every core, shared with the generator.
     topology = Host().topology()
     every = [core[0] for core in topology] if len(topology) > cpus else physical_first(topology)
     is_default = placement.same_machine and not (args.cores or args.server_cpus or args.load_cpus) and len(every) > cpus
     steps = []
-    for name, (options, runs, most) in variants.items():
+    for part, (options, runs, most) in variants.items():
         minutes = runs * rounds * per_run + 0.1
-        counts = len(args.cores or default_core_counts(most))
-        steps.append(Step(name, name, minutes * counts, [*sweep, *options, *pass_on(args, "cores", "server_cpus")]))
+        for count in sorted({*map(int, args.cores or default_core_counts(most))}):
+            command = [*sweep, *options, "--cores", str(count), *pass_on(args, "server_cpus")]
+            steps.append(Step(f"{part}, {plural(count, 'core')}", part, minutes, command))
         if is_default:
             everything = ["--cores", str(len(every)), "--server-cpus", format_cpus(every)]
-            steps.append(Step(f"{name}, all cores", name, minutes, [*sweep, *options, *everything]))
+            steps.append(Step(f"{part}, {ALL_CORES}", part, minutes, [*sweep, *options, *everything]))
     latency = ["scripts/bench", "--sweep", "latency", *common, "--seconds", str(args.seconds or (0.05 if args.quick else 0.5))]
     return [*steps, Step("latency", "latency", 0.7 * rounds, [*latency, *pass_on(args, "server_cpus")])]
 
@@ -91,7 +94,7 @@ def plan(args: argparse.Namespace) -> list[Step]:
         step("snapshots", "snapshots", 0.7, f"{measure}/snapshots --seconds 4 --only '^(hashes|sorted sets|queues)$'"),
         step("crash", "failover", 0.6, f"{measure}/failover-time --kills {rounds} --valkey {VALKEY}"),
         step("freeze", "failover", 1, f"{measure}/failover-time --stop --kills 1 --valkey {VALKEY}"),
-        step("migration", "migration", 0.8, f"{measure}/moves --brief --rounds 1"),
+        step("migration", "migration", 1, f"{measure}/moves --brief --rounds 1"),
         step("nodes", "nodes", 0.7, f"{measure}/many-nodes --primaries 25 --replicas 25 --seconds 15"),
         step("Valkey's nodes", "nodes", 1, f"{measure}/many-nodes --primaries 25 --replicas 25 --seconds 15 --valkey {VALKEY}"),
         step("example", "example", 0.3, f"{measure}/example"),

@@ -30,12 +30,12 @@ class Host:
     def shell(self, script: str, advice: str = "the load generator failed", timeout: float = 120) -> str:
         """Runs a shell script and returns its output. The script is sent on stdin, because ssh reparses its arguments and other
         prefixes do not."""
-        command = [*shlex.split(self.prefix), "sh", "-e"]
         try:
+            command = [*shlex.split(self.prefix), "sh", "-e"]
             done = subprocess.run(
                 command, input=f"{{\n{script}\n}} </dev/null\n", capture_output=True, text=True, timeout=timeout
             )
-        except (OSError, subprocess.TimeoutExpired) as error:
+        except (OSError, ValueError, subprocess.TimeoutExpired) as error:
             raise RuntimeError(f"{advice}\n{error}") from error
         if done.returncode:
             raise RuntimeError(f"{advice}\n{done.stderr.strip()[-1000:]}")

@@ -8,7 +8,7 @@ from statistics import median
 from typing import Any
 
 from lib.bench.sweep.throughput import CORE_PORTS, IO_THREADS, ONE_PORT, PROCESSES
-from lib.report import Result, in_order, load_pyplot, print_markdown, short, tabulate
+from lib.report import Result, in_order, load_pyplot, plural, print_markdown, short, tabulate
 
 # Color, marker and line style.
 STYLES = {
@@ -112,9 +112,9 @@ def draw_part(result: Result, name: str) -> Any:
     figure, caption = draw_latency(part) if name == "latency" else draw_throughput(part)
     host, inch = result["host"], 1 / figure.get_figheight()
     where = "the same" if result["placement"]["same_machine"] else "another"
-    caption += f"\nMedians of {part['rounds']} round(s) of {part['seconds']:g} s; load generator on {where} host."
+    caption += f"\nMedians of {plural(part['rounds'], 'round')} of {part['seconds']:g} s; load generator on {where} host."
     if shared := [row["cores"] for row in part["results"] if row.get("shares_cpus")]:
-        caption += f" From {min(shared)} core(s) on, it shares the servers' CPUs."
+        caption += f" From {plural(min(shared), 'core')} on, it shares the servers' cores."
     caption += f"\n{host['cpu']}, {host['cpus']} CPUs. Valkey {result['versions']['valkey']}, commit {result['commit']}."
     figure.text(0.015, 0.1 * inch, caption, fontsize=8.5, color="#555555")
     handles, labels = figure.axes[0].get_legend_handles_labels()

@@ -1,17 +1,19 @@
 """The servers and the load generator that both parts of the sweep use."""
 
 import json
+import os
 import shlex
+import signal
 import sys
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from lib.bench.sweep.hosts import Host, Placement, format_cpus
 from lib.cluster import fields, slot_of
 from lib.load import Scenario
-from lib.node import Connection, Node, bulks, free_port, node_command, peer_command
+from lib.node import START_SECONDS, Connection, Node, bulks, free_port, node_command, peer_command
 
 LOOPBACK = "127.0.0.1"
 CONNECTIONS = 50
@@ -25,6 +27,21 @@ Ranges = Sequence[tuple[int, int, int]]
 
 def log(message: str) -> None:
     print(f"bench: {message}", file=sys.stderr, flush=True)
+
+
+class Peer(Node):
+    """A server in its own process group, so that signals reach it behind a wrapper script too."""
+
+    def __init__(self, command: list[str], port: int, cpus: list[int]) -> None:
+        super().__init__(["setsid", *command], port, cpus, "peer")
+
+    def send_signal(self, number: int) -> None:
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, number)
+
+    def kill(self) -> None:
+        self.send_signal(signal.SIGKILL)
+        super().kill()
 
 
 @dataclass
@@ -71,9 +88,10 @@ class Testbed:
         for placeholder, value in {"{port}": port, "{cores}": len(cpus), "{address}": self.address}.items():
             command = [word.replace(placeholder, str(value)) for word in command]
         try:
-            return Node(command, port, cpus, "peer")
+            return Peer(command, port, cpus)
         except RuntimeError as error:
-            raise RuntimeError(f"--server {name}: it must stay in the foreground and listen on 127.0.0.1\n{error}") from error
+            advice = f"it must stay in the foreground, and answer on 127.0.0.1 within {START_SECONDS} s"
+            raise RuntimeError(f"--server {name}: {advice}\n{error}") from error
 
     def _network_options(self, cluster: bool) -> list[str]:
         exposed = [] if self.address == LOOPBACK else [self.address, "--protected-mode", "no"]

@@ -44,6 +44,11 @@ class Deployment:
     def cpu_seconds(self) -> float:
         return sum(node.cpu_seconds() for node in self.nodes)
 
+    def check_alive(self) -> None:
+        for node in self.nodes + self.replicas:
+            if not node.alive():
+                raise RuntimeError(f"{node.name} exited during a run:\n{node.log_tail(5)}")
+
     def settle(self) -> None:
         """Completes replication and disk writes, which would otherwise slow down the next server's run."""
         for primary, replica in zip(self.nodes, self.replicas, strict=False):
@@ -84,17 +89,20 @@ def run_memtier(
     command += ["--cluster-mode"] * deployment.is_cluster
     command += ["--distinct-client-seed", "--test-time", str(seconds), "--json-out-file", "result.json"]
     suffix = """>log 2>&1 || { tail -n 5 log >&2; exit 1; }
-        if grep -m 1 'handle error response' log >&2; then exit 1; fi
+        if grep -m 1 -E 'handle error response|resolve error' log >&2; then exit 1; fi
         cat result.json; rm result.json; echo; times"""
     output = testbed.run_load(command, cpus, seconds, suffix)
     totals = json.loads(output[output.index("{") : output.rindex("}") + 1])["ALL STATS"]["Totals"]
+    if not totals["Count"]:
+        raise RuntimeError(f"memtier_benchmark got no reply from {deployment.nodes[0].name}: check its announced address")
     if failures := [name for name in ("Misses/sec", "MOVED/sec", "Connection Errors") if totals.get(name)]:
         testbed.warn(f"memtier_benchmark reported {', '.join(failures)} for {scenario.name} on {deployment.nodes[0].name}")
     # The last line of `times` is the user and system time of the shell's children.
     times = re.findall(r"(\d+)m([\d.]+)s", output.splitlines()[-1].replace(",", "."))
     cpu_seconds = sum(60 * int(minutes) + float(rest) for minutes, rest in times)
     p99_us = totals["Percentile Latencies"]["p99.00"] * 1000
-    return {"ops": totals["Count"] / seconds, "p99_us": p99_us, "generator_busy": cpu_seconds / seconds / len(cpus)}
+    # The CPU time includes that for connecting.
+    return {"ops": totals["Count"] / seconds, "p99_us": p99_us, "generator_busy": min(1, cpu_seconds / seconds / len(cpus))}
 
 
 def read_ranges(node: Node) -> Ranges:
@@ -114,15 +122,19 @@ def deploy(testbed: Testbed, primaries: list[Node], replicas: list[Node]) -> Dep
 
 def deploy_peer(testbed: Testbed, name: str, node: Node) -> Deployment:
     testbed.record_version(node, name)
-    is_own_process = fields(node.call("INFO", "server")).get("process_id") == str(node.process.pid)
+    pid = str(node.process.pid)
+    is_own_process = fields(node.call("INFO", "server")).get("process_id", pid) == pid
     if not is_own_process:
         testbed.warn(f"{name} is not the process that was started: its CPU time is unknown, and it may use other CPUs")
     try:
         ranges = read_ranges(node)
     except RuntimeError:  # cluster mode is off
+        testbed.warn(f"{name} has no cluster mode, so it is measured with a standalone client")
         return Deployment([node], [(node.port, 0, SLOTS - 1)], is_cluster=False, is_own_process=is_own_process)
     if not ranges:
         node.serve_all_slots()
+    if (host := node.call("CLUSTER", "SLOTS")[0][2][0]) != testbed.address:
+        raise RuntimeError(f"--server {name}: CLUSTER SLOTS reports the host {host!r}; make it announce {{address}}")
     return Deployment([node], read_ranges(node), is_own_process=is_own_process)
 
 
@@ -188,6 +200,7 @@ def measure_cores(testbed: Testbed, plan: Plan, cores: int) -> list[dict[str, An
                 sample = testbed.generate(deployment.ranges, scenario, load_cpus, plan.seconds)
             if deployment.is_own_process:
                 sample["cpu_us"] = (deployment.cpu_seconds() - cpu_before) * 1e6 / max(1, sample["ops"] * plan.seconds)
+        deployment.check_alive()
         deployment.settle()
         return sample
 
