@@ -190,8 +190,8 @@ def show_latency(report: Result) -> Blocks:
     for server in dict.fromkeys(row["server"] for row in rows if row["server"] != BASELINE):
         for metric in ("p50", "p99"):
             ratios = compare_latency(report, server, f"{metric}_us")
-            summary.append([f"{server}: {metric}", *(number(pick(ratios)) for pick in (min, median, max))])
-    yield Table(["ratio to Valkey over all loads", "lowest", "median", "highest"], summary)
+            summary.append([f"{server}: {metric}", *(number(pick(ratios)) for pick in (median, max))])
+    yield Table(["ratio to Valkey over all loads", "median", "highest"], summary)
 
 
 def tabulate_rows(corner: str, results: Result, columns: Mapping[str, str]) -> Table:
