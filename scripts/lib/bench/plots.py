@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from math import ceil, floor, log2
 from typing import Any
 
-from lib.report import Result, load_pyplot
+from lib.report import Result, load_pyplot, plural
 
 SERIES_COLORS = ("#2f62c4", "#e09f3e", "#18794e", "#8e4ec6")
 # The manual's names for the workloads of scripts/measure/production.
@@ -28,7 +28,7 @@ Ratios = Mapping[str, Mapping[str, float]]
 def name_cores(server: str) -> str:
     """Turns `coreslot x2` into `2 data cores`, and leaves the names of peers alone."""
     cores = server.removeprefix("coreslot x")
-    return server if cores == server else f"{cores} data core{'s' * (cores != '1')}"
+    return server if cores == server else plural(int(cores), "data core")
 
 
 def find_production_ratios(results: Result, metric: str) -> Ratios:

@@ -8,8 +8,8 @@ from lib.bench import plots
 from lib.bench.contest import OWN
 from lib.bench.report.blocks import Block, Plot, Text, number
 from lib.bench.report.sections import (
+    compare_cpu,
     compare_latency,
-    compare_rounds,
     list_steps,
     name_scenario,
     read_figures,
@@ -59,7 +59,7 @@ def list_request_costs(report: Result) -> Costs:
         yield from list_sweep_costs(report)
     for step, label in (("commands", "other commands"), ("cross-core", "keys on several cores")):
         if step in steps:
-            yield from list_extremes(compare_rounds(steps[step], "cpu_us"), label)
+            yield from list_extremes(compare_cpu(steps[step]), label)
     if "latency" in steps:
         server = steps["latency"]["latency"]["results"][0]["server"]
         for metric in ("p50", "p99"):

@@ -124,11 +124,11 @@ def show_production(report: Result) -> Blocks:
     yield Detail(tabulate("p99, ms", "p99 ms"), "Latency")
 
 
-def compare_rounds(step: Result, metric: str) -> dict[str, float]:
-    """Returns each scenario's median ratio to Valkey, from the rounds of a suite."""
+def compare_cpu(step: Result) -> dict[str, float]:
+    """Returns each scenario's median ratio to Valkey's CPU per request, from the rounds of a suite."""
     rounds = {(row["scenario"], name_server(row["server"])): row["rounds"] for row in step["results"]}
     return {
-        scenario: median(own[metric] / other[metric] for own, other in zip(each, rounds[scenario, "Valkey"], strict=True))
+        scenario: median(own["cpu_us"] / other["cpu_us"] for own, other in zip(each, rounds[scenario, "Valkey"], strict=True))
         for (scenario, server), each in rounds.items()
         if server == OWN
     }
@@ -145,7 +145,7 @@ def show_commands(report: Result) -> Blocks:
     )
     rows = [row for row in step["results"] if name_server(row["server"]) != "Redis"]
     cells = [(row["scenario"], name_server(row["server"]), number(median_of(row, "cpu_us"))) for row in rows]
-    cells += [(scenario, "ratio to Valkey", number(ratio)) for scenario, ratio in compare_rounds(step, "cpu_us").items()]
+    cells += [(scenario, "ratio to Valkey", number(ratio)) for scenario, ratio in compare_cpu(step).items()]
     yield pivot("CPU per request, µs", [(name_scenario(row), column, text) for row, column, text in cells])
 
 
@@ -155,8 +155,8 @@ def show_cross_core(report: Result) -> Blocks:
         f"Method: {name_generator(step)}. Each request has four random keys. "
         "A standalone node has four data cores, and Valkey one thread. Nothing is pinned."
     )
-    ratios = compare_rounds(step, "cpu_us")
-    yield pivot("CPU, ratio to Valkey", [(name.split("_")[0], name.split()[1], number(it)) for name, it in ratios.items()])
+    cells = [(*scenario.split(), number(ratio)) for scenario, ratio in compare_cpu(step).items()]
+    yield pivot("CPU, ratio to Valkey", [(name_scenario(name), depth, text) for name, depth, text in cells])
 
 
 def show_documents(report: Result) -> Blocks:
