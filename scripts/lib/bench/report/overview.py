@@ -79,7 +79,7 @@ def list_operating_costs(report: Result) -> Costs:
     if results := steps.get("churn", {}).get("results"):
         own, valkey = (results[f"allkeys-lru, {server}"]["peak/limit"] for server in ("coreslot x1", "Valkey"))
         yield "Memory: RSS under churn, by default", own / valkey
-    for step, label in (("crash", "Outage: a process crashes"), ("freeze", "Outage: a machine is unreachable")):
+    for step, label in (("crash", "Outage: a process crashes"), ("freeze", "Outage: a process freezes (one trial)")):
         if results := steps.get(step, {}).get("results"):
             yield label, results[OWN]["median"] / results["valkey-server"]["median"]
 

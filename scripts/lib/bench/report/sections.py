@@ -141,7 +141,8 @@ def name_generator(step: Result) -> str:
 def show_commands(report: Result) -> Blocks:
     step = report["steps"]["commands"]
     yield Text(
-        f"Method: {name_generator(step)}. A standalone server without persistence has one CPU, and the client has its own."
+        f"Method: {name_generator(step)}. A standalone server without persistence has one CPU, and the client has its own. "
+        "The ratio is the median of each round's ratio."
     )
     rows = [row for row in step["results"] if name_server(row["server"]) != "Redis"]
     cells = [(row["scenario"], name_server(row["server"]), number(median_of(row, "cpu_us"))) for row in rows]
@@ -341,7 +342,7 @@ SECTIONS = {
     "durability": Section("Durability", "What stronger acknowledgements cost.", show_durability),
     "proxy": Section("Proxy", "What forwarding costs for clients without cluster support.", show_proxy),
     "instructions": Section(
-        "Instructions on many cores", "These counts do not depend on the number of CPUs.", show_instructions
+        "Instructions on many cores", "Counting needs only two CPUs, but varies by 10% or more.", show_instructions
     ),
     "memory": Section("Memory", "How much data fits in a machine.", show_memory),
     "churn": Section("Memory under churn", "How much headroom `maxmemory` needs.", show_churn),
