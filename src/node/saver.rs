@@ -1,6 +1,7 @@
 //! Writes nodes.conf on a background thread. If the bus core blocked on disk I/O, its peers would consider the node failed.
 //!
-//! One save is in flight at a time: the caller waits for its result before starting the next. Queued work is completed on drop.
+//! One save is in flight at a time: the caller waits for its result before starting the next. Queued work is completed by
+//! [`Saver::finish`] or on drop, unless the disk hangs.
 //!
 //! A save that need not survive a power failure takes about 0.1 ms, and is fsynced a second later together with any later
 //! changes. Further saves within that second, as during resharding, take one system call on the bus core itself, which is faster
@@ -21,6 +22,9 @@ const SYNC_AFTER: Duration = Duration::from_secs(1);
 /// The delay between filling a preallocated file and renaming it. The save is already durable, so the rename is postponed in
 /// favor of the work that clients are waiting for.
 const RENAME_AFTER: Duration = Duration::from_millis(20);
+
+/// How long a stopping node waits for its queued saves.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The kind of failure that a save must survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,14 +106,29 @@ impl Saver {
     pub fn result(&self) -> Option<io::Result<()>> {
         self.results.try_recv().ok()
     }
+
+    /// Blocks until all queued jobs are complete and fsynced, for at most `FINISH_TIMEOUT`. Later jobs are ignored.
+    pub(crate) fn finish(&mut self) {
+        drop(self.jobs.take());
+        let Some(thread) = self.thread.take() else { return };
+        let deadline = Instant::now() + FINISH_TIMEOUT;
+        // The channel disconnects when the thread ends, which is after its last fsync.
+        loop {
+            match self.results.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => log::error!("Writing the cluster configuration file failed: {error}"),
+                Err(RecvTimeoutError::Disconnected) => return drop(thread.join()),
+                Err(RecvTimeoutError::Timeout) => {
+                    return log::error!("Writing the cluster configuration file takes too long: exiting without it.");
+                }
+            }
+        }
+    }
 }
 
 impl Drop for Saver {
     fn drop(&mut self) {
-        drop(self.jobs.take());
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
-        }
+        self.finish();
     }
 }
 

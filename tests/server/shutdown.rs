@@ -1,5 +1,6 @@
 //! Shutdown during client writes, failovers, saves and scripts.
 
+mod nodes_conf;
 mod snapshot_users;
 
 use crate::common::client::{Client, encode};

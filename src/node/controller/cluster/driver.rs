@@ -331,10 +331,12 @@ impl ClusterDriver {
         }
     }
 
-    /// Starts the last write of nodes.conf, which records whether the node `has_saved` its data.
+    /// Performs the last write of nodes.conf, which records whether the node `has_saved` its data. Blocks until that write and
+    /// any that is already running are complete.
     pub(crate) fn save_for_exit(&mut self, has_saved: bool) {
         self.unsaved = self.unsaved.max(has_saved.then_some(Outlives::Machine));
         self.save_pending();
+        self.saver.finish();
     }
 
     /// Starts a write of nodes.conf if a queued action list needs one. The write covers all lists queued so far.
