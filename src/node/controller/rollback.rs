@@ -13,6 +13,7 @@ use super::rdb::state::{Purpose, has_save_points};
 use super::replication::role::current_primary;
 use super::{Controller, now};
 use crate::config::key;
+use crate::rollback_files::Demand;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_replication::lineage::Origin;
 pub(super) use state::Rollbacks;
@@ -48,7 +49,7 @@ impl Controller {
     pub(super) fn tick_rollbacks(&mut self, outgoing: &mut Outgoing) {
         const REASON: &str = "a rollback file comes first";
         self.observe_shard();
-        self.rollbacks.watch_disk(&self.config, self.full_sync.is_active(), self.replication.spooled_bytes());
+        self.rollbacks.watch_disk(&self.config, self.disk_demand());
         // A node that is stopping keeps its data in its usual files.
         if self.shutdown.is_active() {
             return;
@@ -67,6 +68,16 @@ impl Controller {
                 self.rdb.withdraw(Purpose::Rollback(time), &self.cores, outgoing);
                 self.replace_data(outgoing);
             }
+        }
+    }
+
+    fn disk_demand(&self) -> Demand {
+        let aof = self.aof.facts();
+        Demand {
+            is_loading: self.full_sync.is_active() || self.loading.is_loading(),
+            spooled: self.replication.spooled_bytes(),
+            aof_base: aof.base,
+            has_failed: aof.failed || self.rdb.facts().failed,
         }
     }
 

@@ -124,15 +124,14 @@ fn diverged(node: &Node, report: &Report) -> Option<Finding> {
 }
 
 fn rollback(node: &Node, Report { info, .. }: &Report) -> Option<Finding> {
-    let (kept, fix) = if info.number("rollback_files") > 0.0 {
-        (
-            "keeps them in rollback files",
-            format!("recover what you need, then delete the files in rollback/ under: {}", cli(node, "config get dir")),
-        )
-    } else if info.number("rollbacks_unsaved") > 0.0 {
-        ("has no copy of them", format!("find the cause in its log, then: {}", cli(node, "config resetstat")))
-    } else {
-        return None;
+    let recover =
+        || format!("recover what you need, then delete the files in rollback/ under: {}", cli(node, "config get dir"));
+    let investigate = || format!("find the cause in its log, then: {}", cli(node, "config resetstat"));
+    let (kept, fix) = match (info.number("rollback_files") > 0.0, info.number("rollbacks_unsaved") > 0.0) {
+        (true, false) => ("keeps them in rollback files", recover()),
+        (true, true) => ("keeps only some of them in rollback files", investigate()),
+        (false, true) => ("has no copy of them", investigate()),
+        (false, false) => return None,
     };
     let problem = format!("{node} has discarded writes that its primary lacked, and {kept}");
     Some(Finding::new(Warning, "rollback", &[node], problem, fix))

@@ -120,15 +120,16 @@ fn roll_back(node: &Node, primary: &Node) -> String {
 #[test]
 fn files_are_bounded_in_size_and_age() {
     let [primary, node] = pair(&with(&[RDB, &["--rollback-max-size", "15000"]].concat()));
-    roll_back(&node, &primary);
-    let first = files(&node);
     assert_eq!(roll_back(&node, &primary), "0");
+    let first = files(&node);
+    assert_eq!(roll_back(&node, &primary), "1");
     assert!(files(&node).len() == 1 && files(&node) != first);
     let copy = node.folder().join("rollback/my-dump.rdb");
     std::fs::copy(&files(&node)[0], &copy).unwrap();
     ok(&node, "CONFIG SET rollback-max-age 1");
     eventually("the file expires", || node.info("rollback_files") == "0");
     assert_eq!(files(&node), [copy]);
+    assert_eq!(node.info("rollbacks_unsaved"), "1");
 }
 
 #[test]
@@ -151,7 +152,22 @@ fn files_give_way_on_a_full_disk() {
     assert_eq!(node.info("rollback_files"), "1");
     fill_disk(&dir, 1 << 20);
     eventually("the file is deleted", || node.info("rollback_files") == "0");
-    assert_eq!(roll_back(&node, &primary), "1");
+    assert_eq!(node.info("rollbacks_unsaved"), "1");
+    assert_eq!(roll_back(&node, &primary), "2");
+}
+
+#[test]
+fn a_file_stays_if_a_save_fits_although_the_memory_would_not() {
+    let Some((node, _)) = start_on_small_disk("80m") else { return };
+    let primary = start("1");
+    primary.connect().run_all("CONFIG SET rdbcompression yes; DEBUG POPULATE 1000 key 90000");
+    ok(&node, "CONFIG SET rdbcompression yes");
+    assert_eq!(roll_back(&node, &primary), "0");
+    assert!(node.resident_bytes() > 80 << 20);
+    ok(&node, "SAVE");
+    // Nothing shows that the disk has been surveyed, which happens ten times per second.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    assert_eq!(node.info("rollback_files"), "1");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::shard::Shard;
 use crate::config::Config;
-use crate::rollback_files::{Janitor, Request, Survey, file_path};
+use crate::rollback_files::{Demand, Janitor, Request, Survey, file_path};
 use coreslot_cluster::now::Now;
 
 /// What the controller does next. Each variant holds the time that names the file.
@@ -106,15 +106,18 @@ impl Rollbacks {
         self.cancel().map(Step::Replace)
     }
 
-    /// Surveys the disk while it has rollback files, or `spooled` bytes for replicas. One survey is in flight at a time.
-    pub fn watch_disk(&mut self, config: &Config, is_syncing: bool, spooled: u64) {
+    /// Surveys the disk while it has rollback files, or spools for replicas. One survey is in flight at a time.
+    pub fn watch_disk(&mut self, config: &Config, demand: Demand) {
         if let Some(survey) = self.janitor.as_ref().and_then(Janitor::poll) {
+            // The rollback in progress reports the loss of its own file.
+            let own = self.current.as_ref().map(|rollback| file_path(config, rollback.unix_ms));
+            self.unsaved += survey.evicted.iter().filter(|path| Some(*path) != own.as_ref()).count() as u64;
             self.survey = survey;
         }
         if self.survey.number < self.requested {
             return;
         }
-        if self.is_surveyed && self.current.is_none() && self.survey.files.is_empty() && spooled == 0 {
+        if self.is_surveyed && self.current.is_none() && self.survey.files.is_empty() && demand.spooled == 0 {
             self.janitor = None;
             self.survey.lacks_room_to_save = false;
             return;
@@ -124,7 +127,7 @@ impl Rollbacks {
             let creates = matches!(self.current, Some(Rollback { stage: Stage::Preparing(_), .. }));
             self.requested += 1;
             self.is_surveyed = true;
-            janitor.request(Request::new(self.requested, config, creates, is_syncing, spooled));
+            janitor.request(Request::new(self.requested, config, creates, demand));
         }
     }
 
