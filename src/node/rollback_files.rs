@@ -117,8 +117,7 @@ impl Request {
         let newest = files.first().map_or(0, |(.., size)| *size);
         let save = estimate.update([snapshot, aof_base, newest], resident, self.demand);
         // Spools take at most half of the free space, so they need as much again.
-        let room =
-            (free + files.iter().map(|(.., size)| size).sum::<u64>()).saturating_sub(margin + save + spooled);
+        let room = (free + files.iter().map(|(.., size)| size).sum::<u64>()).saturating_sub(margin + save + spooled);
         let mut survey = Survey {
             number: self.number,
             is_short: room == 0,

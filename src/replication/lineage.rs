@@ -147,6 +147,12 @@ impl Replication {
         !self.has_no_keys() && !self.is_emptied() && self.lineage().is_ahead_of(snapshot, is_same_shard, is_only_copy)
     }
 
+    /// Returns whether this node has keys, and `snapshot` shows no part of their last history.
+    pub fn is_unrelated_to(&self, snapshot: &Origin) -> bool {
+        let is_related = self.lineage().0.last().is_some_and(|last| snapshot.end_of(&last.id).is_some());
+        !self.has_no_keys() && !self.is_emptied() && !is_related
+    }
+
     /// Brings the lineage up to date, in memory and in the AOF.
     pub fn tick_lineage(&mut self) {
         self.assume_unlogged_writes();

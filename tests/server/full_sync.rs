@@ -3,6 +3,7 @@
 
 mod acknowledgements;
 mod aof_base;
+mod lost_slots;
 mod rollback;
 mod slow_receivers;
 mod tight_disk;

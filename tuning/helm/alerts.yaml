@@ -50,7 +50,7 @@ groups:
         for: 0m
         labels: {severity: warning}
         annotations:
-          summary: The node has discarded writes that its primary lacked. See its rollback files.
+          summary: The node has discarded writes that no other node has. See its rollback files.
       - alert: CoreslotMemoryFull
         expr: >-
           redis_memory_used_bytes{job="NAMESPACE/RELEASE"} > 0.9 * (redis_memory_max_bytes{job="NAMESPACE/RELEASE"} > 0)

@@ -15,6 +15,7 @@ use coreslot_plane::message::{Notice, ThreadId};
 use coreslot_replication::LinkId;
 use coreslot_replication::primary::DiskWait;
 use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
 use std::sync::mpsc::Sender;
 
 /// A continuation: what to do when a wait completes. Below, "the sum" is the total of the counts in the data cores' answers. The
@@ -76,6 +77,8 @@ pub(crate) enum Then {
     /// Complete a slot import and close its connection, because this node has claimed the slots.
     Arrived(Option<LinkId>),
     LostSlotsDropped,
+    /// Record which of these lost slots have keys that need a rollback.
+    LostSlotsChecked(SlotSet),
     /// Look for keys in unowned slots after a promotion.
     FindUnownedKeys,
     CloseAof,
@@ -152,6 +155,9 @@ impl Controller {
                 self.install_full_sync(outgoing);
                 self.migrations.imports.lost.batch_done(self.is_cluster_replica(), &mut self.cores, outgoing);
                 self.advance_imports(outgoing);
+            }
+            Then::LostSlotsChecked(checked) => {
+                self.migrations.imports.lost.protected.set_populated(&checked, &SlotSet::from_iter(slots(&answers)))
             }
             Then::FindUnownedKeys => self.delete_unowned_keys(slots(&answers), outgoing),
             Then::CloseAof => self.close_aof(outgoing),

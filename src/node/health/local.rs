@@ -133,7 +133,7 @@ fn rollback(node: &Node, Report { info, .. }: &Report) -> Option<Finding> {
         (false, true) => ("has no copy of them", investigate()),
         (false, false) => return None,
     };
-    let problem = format!("{node} has discarded writes that its primary lacked, and {kept}");
+    let problem = format!("{node} has discarded writes that no other node has, and {kept}");
     Some(Finding::new(Warning, "rollback", &[node], problem, fix))
 }
 

@@ -5,10 +5,10 @@ use crate::common::{Node, eventually, program};
 use std::path::PathBuf;
 use std::process::Command;
 
-const RDB: &[&str] = &["--save", "3600 1"];
-const AOF: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
+pub const RDB: &[&str] = &["--save", "3600 1"];
+pub const AOF: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
 
-fn with(args: &[&'static str]) -> Vec<&'static str> {
+pub fn with(args: &[&'static str]) -> Vec<&'static str> {
     [&NODE[..], &["--data-cores", "2", "--shutdown-timeout", "0"], args].concat()
 }
 
@@ -22,25 +22,25 @@ fn pair(args: &[&str]) -> [Node; 2] {
     [primary, replica]
 }
 
-fn kill(node: &mut Node) {
+pub fn kill(node: &mut Node) {
     node.signal("KILL");
     node.wait();
 }
 
-fn files(node: &Node) -> Vec<PathBuf> {
+pub fn files(node: &Node) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(node.folder().join("rollback")).into_iter().flatten();
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
 /// Waits for a sync, and returns the replica's numbers of rollbacks and of files.
-fn outcome(replica: &Node, primary: &Node) -> [usize; 2] {
+pub fn outcome(replica: &Node, primary: &Node) -> [usize; 2] {
     eventually("the replica has the new history", || replica.info("master_replid") == primary.info("master_replid"));
     replica.catch_up(primary);
     assert_ne!(primary.info("sync_full"), "0");
     [replica.info("rollbacks").parse().unwrap(), files(replica).len()]
 }
 
-fn assert_kept(node: &Node, key: &str) {
+pub fn assert_kept(node: &Node, key: &str) {
     let file = files(node).remove(0);
     assert!(Command::new(program()).arg("check").arg(&file).output().unwrap().status.success());
     let name = file.file_name().unwrap().to_str().unwrap();

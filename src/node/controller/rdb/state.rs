@@ -92,7 +92,7 @@ pub enum Purpose {
     FlushAll,
     Reload,
     Shutdown,
-    /// The data that a full sync discards, for the rollback file of this Unix time in milliseconds.
+    /// The data that is about to be discarded, for the rollback file of this Unix time in milliseconds.
     Rollback(u64),
     /// An AOF rewrite, which writes a base file.
     Rewrite,

@@ -4,13 +4,15 @@ use crate::controller::replication::role::Primary;
 use coreslot_contract::topology::NodeId;
 
 /// How long a node still counts as a member. A promoted replica can appear to leave the shard before it takes the slots.
-const GRACE_MS: u64 = 2000;
+pub const GRACE_MS: u64 = 2000;
 
 /// The shard at startup, or when the data was last current.
 #[derive(Default)]
 pub struct Shard {
     /// In a cluster, each member and when it was last seen.
     members: Vec<(NodeId, u64)>,
+    /// When this node was last a replica in sync, unless it has been a primary since.
+    synced_at: Option<u64>,
     /// Outside a cluster, this node's primary.
     source: Option<Primary>,
 }
@@ -23,6 +25,16 @@ impl Shard {
             self.members.retain(|(id, seen)| !has_moved && !members.contains(id) && now < seen + GRACE_MS);
             self.members.extend(members.into_iter().map(|id| (id, now)));
         }
+    }
+
+    /// Returns whether this replica has just left for another shard while it was in sync. Its former primary then has the data,
+    /// and reports any loss of it.
+    pub fn has_left_in_sync(&mut self, primary: Option<NodeId>, is_in_sync: bool, now: u64) -> bool {
+        if is_in_sync || primary.is_none() {
+            self.synced_at = is_in_sync.then_some(now);
+            return false;
+        }
+        !self.has_member(primary) && self.synced_at.is_some_and(|at| now < at + GRACE_MS)
     }
 
     pub fn observe_primary(&mut self, primary: Primary, is_current: bool) {

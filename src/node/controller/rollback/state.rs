@@ -4,12 +4,20 @@ use super::shard::Shard;
 use crate::config::Config;
 use crate::rollback_files::{Demand, Janitor, Request, Survey, file_path};
 use coreslot_cluster::now::Now;
+use coreslot_slot::set::SlotSet;
+
+/// What discards the writes.
+pub enum Cause {
+    FullSync,
+    /// The deletion of the keys in slots that another node has taken without a migration.
+    LostSlots(SlotSet),
+}
 
 /// What the controller does next. Each variant holds the time that names the file.
 pub enum Step {
     Save(u64),
-    /// End the save if it still runs, and let the sync continue.
-    Replace(u64),
+    /// End the save if it still runs, and discard the writes.
+    Discard(u64, Cause),
 }
 
 enum Stage {
@@ -22,6 +30,7 @@ enum Stage {
 }
 
 struct Rollback {
+    cause: Cause,
     stage: Stage,
     unix_ms: u64,
     deadline: u64,
@@ -53,20 +62,33 @@ impl Rollbacks {
         self.current.is_some()
     }
 
+    /// Returns whether the rollback in progress is for lost slots.
+    pub fn is_for_slots(&self) -> bool {
+        matches!(self.current, Some(Rollback { cause: Cause::LostSlots(_), .. }))
+    }
+
     pub fn begin_transfer(&mut self, now_ms: u64) {
         self.transfer_began = now_ms;
     }
 
-    /// Starts a rollback, with a file unless there is a `refusal`. The file may take `timeout` ms longer than the transfer did.
-    pub fn begin(&mut self, refusal: Option<&str>, timeout: u64, now: Now) {
+    /// Starts a rollback, with a file unless there is a `refusal`. A full sync waits for the file `timeout` ms longer than its
+    /// transfer took. Lost slots can wait without limit, because nobody reads their keys.
+    pub fn begin(&mut self, cause: Cause, refusal: Option<&str>, timeout: u64, now: Now) {
         let stage = refusal.map_or(Stage::Preparing(self.requested), |reason| Stage::Failed(reason.to_owned()));
-        let deadline = now.mono_ms + now.mono_ms.saturating_sub(self.transfer_began) + timeout;
-        self.current = Some(Rollback { stage, unix_ms: now.unix_ms, deadline });
+        let deadline = match cause {
+            Cause::FullSync => now.mono_ms + now.mono_ms.saturating_sub(self.transfer_began) + timeout,
+            Cause::LostSlots(_) => u64::MAX,
+        };
+        self.current = Some(Rollback { cause, stage, unix_ms: now.unix_ms, deadline });
     }
 
     pub fn cancel(&mut self) -> Option<u64> {
+        self.take().map(|rollback| rollback.unix_ms)
+    }
+
+    fn take(&mut self) -> Option<Rollback> {
         self.is_surveyed &= self.current.is_none();
-        self.current.take().map(|rollback| rollback.unix_ms)
+        self.current.take()
     }
 
     pub fn end_save(&mut self, result: Result<(), String>) {
@@ -77,7 +99,6 @@ impl Rollbacks {
 
     /// Advances the rollback. `has_save` returns whether its save is running or queued.
     pub fn poll(&mut self, config: &Config, has_save: impl Fn(u64) -> bool, now: Now) -> Option<Step> {
-        const DISCARDS: &str = "Rollback: a full sync discards writes that the new primary lacks.";
         const SHORT: &str = "the disk of 'dir' is nearly full";
         let rollback = self.current.as_mut()?;
         let path = file_path(config, rollback.unix_ms);
@@ -96,14 +117,22 @@ impl Rollbacks {
             _ if now.mono_ms > rollback.deadline => Some("its save took too long (see repl-timeout)"),
             _ => return None,
         };
+        let discards = match &rollback.cause {
+            Cause::FullSync => "a full sync discards writes that the new primary lacks".to_owned(),
+            Cause::LostSlots(slots) => {
+                format!("the keys of {} slots are deleted, which another node took without a migration", slots.len())
+            }
+        };
         match failure {
-            None => log::warn!("{DISCARDS} The old data is kept in {}: load it on a spare node.", path.display()),
-            Some(reason) => log::warn!("{DISCARDS} The old data is not kept: {reason}."),
+            None => {
+                log::warn!("Rollback: {discards}. The old data is kept in {}: load it on a spare node.", path.display())
+            }
+            Some(reason) => log::warn!("Rollback: {discards}. The old data is not kept: {reason}."),
         }
         self.count += 1;
         self.unsaved += u64::from(failure.is_some());
         self.last_time = now.unix_ms / 1000;
-        self.cancel().map(Step::Replace)
+        self.take().map(|rollback| Step::Discard(rollback.unix_ms, rollback.cause))
     }
 
     /// Surveys the disk while it has rollback files, or spools for replicas. One survey is in flight at a time.

@@ -4,8 +4,10 @@
 //! Invariant: the cores receive the request to empty a slot before any topology in which this node owns or imports that slot.
 //! Otherwise a late deletion could remove newly written keys.
 //!
-//! Deletions are suspended during a load, because they would not be logged and the load could bring the keys back.
+//! Deletions are suspended during a load, because they would not be logged and the load could bring the keys back. Those of keys that
+//! may exist nowhere else wait for a rollback (`rollback/slots.rs`).
 
+use crate::controller::rollback::ProtectedSlots;
 use crate::controller::{FanOut, Then};
 use coreslot_contract::topology::Topology;
 use coreslot_cores::bus::driver::Outgoing;
@@ -21,12 +23,14 @@ pub struct LostSlots {
     waiting: VecDeque<Slot>,
     in_flight: VecDeque<Vec<Slot>>,
     is_suspended: bool,
+    pub protected: ProtectedSlots,
 }
 
 impl LostSlots {
     /// Queues `slots`, and starts a batch unless one is in flight.
     pub fn delete(&mut self, slots: &[Slot], is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
-        self.waiting.extend(slots);
+        self.waiting.extend(self.protected.take_released().iter());
+        self.waiting.extend(slots.iter().filter(|slot| !self.protected.withhold(**slot)));
         if self.in_flight.is_empty() && !self.is_suspended {
             self.send(BATCH_SLOTS, is_replica, cores, outgoing);
         }
@@ -44,11 +48,13 @@ impl LostSlots {
 
     /// Returns the slots whose deletion has not started.
     pub fn waiting(&self) -> SlotSet {
-        self.waiting.iter().copied().collect()
+        self.waiting.iter().copied().chain(self.protected.withheld().iter()).collect()
     }
 
     /// Sends all queued deletions immediately if this node owns or imports one of their slots in the `next` topology.
     pub fn flush_for(&mut self, next: &Topology, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
+        self.protected.adopt(next);
+        self.waiting.extend(self.protected.take_released().iter());
         if self.waiting.iter().any(|slot| next.is_mine(*slot) || next.importing_from(*slot).is_some()) {
             self.send(usize::MAX, is_replica, cores, outgoing);
         }
@@ -56,7 +62,8 @@ impl LostSlots {
 
     /// Returns whether a deletion of one of `slots` is queued or in flight.
     pub fn overlaps(&self, slots: &SlotSet) -> bool {
-        self.waiting.iter().chain(self.in_flight.iter().flatten()).any(|slot| slots.has(*slot))
+        self.protected.withheld().overlaps(slots)
+            || self.waiting.iter().chain(self.in_flight.iter().flatten()).any(|slot| slots.has(*slot))
     }
 
     pub fn batch_done(&mut self, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {

@@ -240,6 +240,9 @@ impl Controller {
     fn end_export(&mut self, outcome: Outcome<'_>, outgoing: &mut Outgoing) {
         let (Some(driver), Some(mut export)) = (&mut self.cluster, self.migrations.exports.pop_front()) else { return };
         driver.cluster.withdraw();
+        if matches!(outcome, Outcome::Success) {
+            self.migrations.imports.lost.protected.release(&export.job.slots);
+        }
         export.close(&mut self.cores, outgoing);
         self.migrations.archive(export.job, outcome, &self.config);
         self.replication.log().set_export(None);

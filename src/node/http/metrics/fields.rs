@@ -219,9 +219,9 @@ pub(super) const OWN_FIELDS: &[Field] = &[
     gauge("active_holds", "Holds that are delaying commands.").named("coreslot_active_holds"),
     gauge("replica_diverged", "1 if this replica failed to apply a write and may differ from its primary.")
         .named("coreslot_replica_diverged"),
-    counter("rollbacks", "Full syncs that discarded writes which the primary lacked.")
-        .named("coreslot_rollbacks_total"),
-    counter("rollbacks_unsaved", "Rollbacks that left no file, or whose file was deleted early.").named("coreslot_rollbacks_unsaved_total"),
+    counter("rollbacks", "Full syncs and losses of slots that discarded writes.").named("coreslot_rollbacks_total"),
+    counter("rollbacks_unsaved", "Rollbacks that left no file, or whose file was deleted early.")
+        .named("coreslot_rollbacks_unsaved_total"),
     gauge("rollback_files", "Rollback files on disk.").named("coreslot_rollback_files"),
     gauge("rollback_bytes", "Size of the rollback files, in bytes.").named("coreslot_rollback_bytes"),
     counter("replica_apply_errors", "Writes from the primary that this replica failed to apply.")
