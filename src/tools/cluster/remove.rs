@@ -12,7 +12,8 @@ use clap::{Arg, ArgMatches, Command};
 
 const STEPS: &str = "\
 A primary first fails over to a replica that stays. If none stays, its slots move to the other shards.
-Nodes that are alive are then reset, which deletes their copy of the data.";
+Nodes that are alive are then reset, which deletes their copy of the data. Their rollback files
+are kept, with a warning, because no other node has those writes.";
 
 pub fn command() -> Command {
     Command::new("remove")
@@ -125,6 +126,18 @@ pub fn remove_nodes(entry: &Member, leaving: &[Node]) -> Result {
         wait_until(&format!("{member} has deleted the keys of its former slots"), || {
             Ok(member.myself()?.primary.is_some() || !member.has_keys()?)
         })?;
+        warn_of_rollback_files(member);
         member.call("CLUSTER RESET HARD").map(drop)
     })
+}
+
+/// Names the rollback files of a leaving node, which `cluster check` will no longer see. They may be the only copy of some
+/// writes, so only the operator deletes them.
+fn warn_of_rollback_files(member: &Member) {
+    if member.info().is_ok_and(|info| info.number("rollback_files") > 0) {
+        let dir = member.setting("dir").unwrap_or_else(|| "DIR".into());
+        print(format!(
+            "warning: {member} still has data in rollback files: recover what you need, then delete them from {dir}/rollback"
+        ));
+    }
 }

@@ -1,7 +1,8 @@
 //! A node reports the keys of slots that were taken from it, but not of those that it migrated.
 
 use super::ok;
-use super::rollback::{AOF, RDB, assert_kept, kill, outcome, with};
+use super::rollback::{AOF, RDB, assert_kept, files, kill, outcome, with};
+use crate::cluster_tool::tool;
 use crate::common::{Node, eventually};
 
 /// The slot of the key `b`, which belongs to the first of two primaries.
@@ -109,4 +110,15 @@ fn migrated_slots_cause_no_rollback() {
     for node in [primary, replica] {
         assert_eq!(outcome(node, other), [0, 0]);
     }
+}
+
+#[test]
+fn removing_a_node_names_its_rollback_files() {
+    let [primary, replica, other] = start(&args(AOF));
+    take(&other, "0", "8191");
+    assert_eq!(outcome(&primary, &other), [1, 1]);
+    assert_eq!(outcome(&replica, &other), [0, 0]);
+    let output = tool(&format!("remove 127.0.0.1:{} {}", other.port(), primary.id()), &[]).unwrap();
+    assert!(output.contains(&format!("{}/rollback", primary.folder().display())), "{output}");
+    assert_eq!(files(&primary).len(), 1);
 }
