@@ -27,6 +27,7 @@ pub mod nodes_conf;
 pub mod now;
 pub mod options;
 mod pending;
+mod position;
 mod receive;
 mod route;
 mod shortcuts;
@@ -54,7 +55,7 @@ use std::sync::Arc;
 use view::View;
 use wire::{Dialect, GossipKind, Packet};
 #[doc(hidden)]
-pub use {nodes::position::Label, view::dataset::DataStatus, view::dataset::Loaded, view::tenure::Files};
+pub use {position::Label, view::dataset::DataStatus, view::dataset::Loaded, view::tenure::Files};
 
 /// A side effect. The driver executes actions in order, before it replies to the command that caused them.
 #[derive(Clone, Debug)]

@@ -3,20 +3,19 @@
 //! A [`NodeIx`] must be discarded when its node is removed, because indices are reused. Iteration order is deterministic.
 
 mod evidence;
-pub mod position;
 mod status;
 
 use super::LinkId;
 use super::attributes::Attributes;
 use super::now::Now;
 use super::options::{EndpointType, Options};
+use super::position::Report;
 use super::wire::{Dialect, Terms};
 use coreslot_base::hash::RandomState;
 use coreslot_contract::topology::{NO_NODE, NodeFlags, NodeId};
 use coreslot_slot::layout::Layout;
 use coreslot_slot::owner::CorePorts;
 pub use evidence::{Confirmed, CrashEvidence, NodeLease, Pong, Reply, SyncEvidence};
-use position::Report;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
 use std::borrow::Cow;

@@ -23,9 +23,9 @@
 
 use super::succession::{has_all_and_more, outranks};
 use crate::Replication;
-use crate::nodes::position::Position;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
+use crate::position::Position;
 use crate::view::View;
 use coreslot_contract::topology::{NodeFlags, NodeId};
 

@@ -13,9 +13,9 @@
 use super::succession::has_caught_up;
 use crate::LinkId;
 use crate::gossip::Bus;
-use crate::nodes::position::Position;
 use crate::nodes::{Node, NodeIx, SyncEvidence};
 use crate::now::Now;
+use crate::position::Position;
 use crate::view::View;
 use crate::wire::{Contact, GossipKind, Header};
 use coreslot_contract::topology::NodeFlags;

@@ -182,7 +182,7 @@ impl ManualFailover {
 mod tests {
     use super::*;
     use crate::Replication;
-    use crate::nodes::position::Report;
+    use crate::position::Report;
     use crate::testing::{at, view_of};
     use crate::wire::Body;
 

@@ -6,7 +6,7 @@
 //!
 //! A position of `None` means that the node has no data of the shard: it has just joined or moved, or is loading.
 
-use crate::nodes::position::{Position, Term};
+use crate::position::{Position, Term};
 
 /// Returns whether a replica has every write up to a position that its primary reported.
 pub fn has_caught_up(replica: Option<Position>, primary: Position) -> bool {

@@ -5,8 +5,8 @@
 
 use super::tenure::Files;
 use crate::nodes::NodeIx;
-use crate::nodes::position::{Label, Position, Report, ShardHash, Term};
 use crate::now::Now;
+use crate::position::{Label, Position, Report, ShardHash, Term};
 use crate::view::View;
 use crate::wire::{Body, GossipKind, Header};
 use coreslot_contract::topology::NodeId;

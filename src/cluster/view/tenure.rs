@@ -1,7 +1,7 @@
 //! What nodes.conf records about this node's time as a primary, so that it can judge its files after a restart.
 
-use crate::nodes::position::Term;
 use crate::nodes::{Node, NodeIx};
+use crate::position::Term;
 use crate::view::View;
 use crate::wire::Header;
 use coreslot_contract::topology::NodeId;

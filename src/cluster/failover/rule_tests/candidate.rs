@@ -5,7 +5,7 @@ use crate::failover::delay::{Ranking, Request};
 use crate::failover::election::{Blocker, Election, Step};
 use crate::failover::eligibility::{Ineligible, primary_to_replace};
 use crate::failover::manual::Mode;
-use crate::nodes::position::{Label, ShardHash};
+use crate::position::{Label, ShardHash};
 
 fn failover_of(view: &mut View, facts: &Facts) -> Failover {
     let mut failover = Failover::default();
