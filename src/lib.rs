@@ -34,7 +34,7 @@
 //! | a replica's path from the socket to the stores | [`cores::stream`], [`replication::apply_queue`], [`replication::upstream`] |
 //! | saving and loading | [`node::snapshot_file`], [`node::loader`], [`data::load`] |
 //! | gossip, failover, slot ownership | [`cluster`] |
-//! | who may lead a shard | `cluster/failover/succession.rs` |
+//! | who may lead a shard | `cluster/succession.rs` |
 //! | startup; CONFIG, SAVE, slot migration | [`node::boot`]; [`node::controller`] |
 //! | directives; metrics and the status page | [`node::config::table`]; [`node::http`] |
 //! | the flight recorder | `data/plane/recorder`, `node/recorder.rs` |

@@ -72,6 +72,7 @@ impl Claim {
             view.find_peer(header.replicaof?).filter(|primary| *primary != sender && overlap(&lost, &header.slots))?;
         view.set_primary(primary);
         migration.redirect_open_slots(view, sender, primary);
+        view.redirect_ballots(sender, primary);
         if view.nodes[primary].learn_epoch(header.config_epoch) {
             // Slots that the primary has released must not be advertised under its new epoch.
             view.slots.disclaim_others(primary, &header.slots);
@@ -102,6 +103,7 @@ impl Claim {
         let succeeded = old_primary.filter(is_succeeded);
         if let Some(old_primary) = succeeded {
             migration.redirect_open_slots(view, old_primary, node);
+            view.redirect_ballots(old_primary, node);
         }
         // The old primary may have bumped its config epoch to the election's epoch just before failing, so the elected node must
         // win a tie. `node` counts as elected only if `epoch` is newer than its last demotion. Otherwise the packet may be a
@@ -201,10 +203,14 @@ impl Claim {
 pub fn resolve_epoch_collision(view: &mut View, sender: NodeIx, header: &Header, now: Now) {
     let (other, myself) = (&view.nodes[sender], view.myself());
     let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch();
-    let may_take_epoch = || view.state.may_bump_epoch(view.options(), now) && view.check_next_epoch(now).is_ok();
+    let shares_slots = || overlap(view.slots.bits(view.me()), &header.slots);
+    let may_take_epoch = || {
+        let is_confirmed = !view.state.is_unconfirmed() || shares_slots();
+        is_confirmed && view.state.may_break_tie(view.options(), now) && view.check_next_epoch(now).is_ok()
+    };
     // If both nodes claim the same slots, the peer may be denied its leader lease (`lease.rs`). A peer that is down because its
     // lease has expired cannot bump its epoch, so this node bumps even if it has the higher ID.
-    let is_stuck = || header.down && other.terms().lapses && overlap(view.slots.bits(view.me()), &header.slots);
+    let is_stuck = || header.down && other.terms().lapses && shares_slots();
     if !collide || other.id <= myself.id && !is_stuck() || !may_take_epoch() {
         return;
     }

@@ -1,7 +1,7 @@
 //! Leader leases: a primary that holds one has not been replaced.
 //!
 //! A primary requests a lease by sending a timestamp in a ping. A *voter* (a primary with slots) grants the request if it agrees
-//! on the sender's slots and has not voted to replace the sender. The voter echoes the timestamp, and promises not to elect a
+//! on the sender's slots and has no open vote to replace the sender. The voter echoes the timestamp, and promises not to elect a
 //! successor for one lease time. Once a quorum has granted it, the lease lasts for 90% of the lease time from the timestamp.
 //!
 //! Any election quorum includes one of these voters, so the lease expires before a successor can be elected. Clocks must run at
@@ -17,14 +17,13 @@
 //!   a voter, and starts no election until that promise expires. The bus core answers lease requests, so load on the data cores
 //!   does not delay them.
 //! - A lease shortens the *rejoin delay*, during which a primary that was cut off rejects commands in case it has been replaced.
-//! - Grants show a returning primary that a new epoch is not an election (`failover/quiet.rs`).
 //!
 //! A crashed process (`gossip/crash.rs`) forfeits its lease. Reads can be stale for one lease time in two cases: a network proxy
 //! closes all of a primary's connections without the primary noticing, or `CLUSTER FAILOVER FORCE` or `TAKEOVER` is used. Leases
 //! are disabled in a cluster that has Redis or Valkey nodes.
 
 use super::LinkId;
-use super::nodes::{Node, NodeIx, Pong};
+use super::nodes::{Node, NodeIx};
 use super::now::Now;
 use super::view::View;
 use coreslot_contract::topology::NodeId;
@@ -69,6 +68,8 @@ pub(super) struct Lease {
     safe_at: u64,
     /// When this node last lost slots that were not migrating.
     deposed_at: Option<u64>,
+    /// Until when the writes that wait for confirmation fail, because they predate this primary's own election.
+    void_until: u64,
     /// When this process last resumed from a pause. Only a peer's silence after that time is evidence that the peer's lease has
     /// expired.
     awake_since: u64,
@@ -80,6 +81,12 @@ pub(super) struct Lease {
 impl Lease {
     pub fn depose(&mut self, view: &View) {
         self.deposed_at = view.own.clock.map(|now| now.mono_ms);
+    }
+
+    /// Fails the writes that wait for confirmation. They are in an older term than those of the rival that this primary has
+    /// outbid, so the rival could still be elected without them.
+    pub fn reelected(&mut self, now: Now) {
+        self.void_until = now.mono_ms + RETRY_MS;
     }
 
     /// Ends the lease, because its voters did not know of this node's new slots. A successor could still be elected without them.
@@ -100,7 +107,7 @@ impl Lease {
 
     pub fn status(&self, view: &View, now: Now) -> LeaseState {
         let is_deposed = !view.is_voter(view.me()) && self.deposed_at.is_some_and(|at| self.is_unexpired(at, now));
-        if view.myself().replicaof().is_some() || is_deposed {
+        if view.myself().replicaof().is_some() || is_deposed || now.mono_ms < self.void_until {
             LeaseState::Lost
         } else if view.foreign_nodes() > 0 {
             LeaseState::Unleased
@@ -109,6 +116,12 @@ impl Lease {
         } else {
             LeaseState::InDoubt
         }
+    }
+
+    /// Returns whether this primary needs a lease that the voters are not granting, possibly because of open votes.
+    pub fn is_overdue(&self, view: &View, now: Now) -> bool {
+        let is_late = self.held_from.is_none_or(|from| now.mono_ms > from + self.time_ms / 2);
+        view.foreign_nodes() == 0 && (view.state.has_lapsed || now.mono_ms < self.wanted_until && is_late)
     }
 
     /// Ends the lease if the machine may have been suspended, or the lease time has changed.
@@ -157,7 +170,7 @@ impl Lease {
         let is_awaited =
             now.mono_ms < self.wanted_until && self.held_from.is_none_or(|from| !self.is_unexpired(from, now));
         let period = if is_awaited || is_down { RETRY_MS } else { self.time_ms / RENEWALS };
-        view.own.is_settling || now.mono_ms >= self.requested_at + period
+        now.mono_ms >= self.requested_at + period
     }
 
     /// Returns the primary if it must be notified that this replica is eligible. A primary uses a short lease only once it knows
@@ -172,11 +185,8 @@ impl Lease {
     /// Starts a renewal if a lease is needed. Returns the links on which to request it.
     pub fn renew(&mut self, view: &mut View, now: Now) -> Option<Vec<LinkId>> {
         let is_late = view.own.lapses && now.mono_ms > self.safe_at + 3 * self.time_ms / RENEWALS / 2;
-        let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now) || view.own.is_settling;
-        if !view.is_voter(view.me())
-            || view.foreign_nodes() > 0 && !view.own.is_settling
-            || !view.own.lapses && !asks_voters
-        {
+        let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now);
+        if !view.is_voter(view.me()) || view.foreign_nodes() > 0 || !view.own.lapses && !asks_voters {
             return None;
         }
         let is_asked =
@@ -191,9 +201,7 @@ impl Lease {
 
     /// Records a pong of `node`, which grants the lease requested at `stamp` if that is a valid time.
     pub fn record_grant(&mut self, view: &mut View, node: NodeIx, stamp: u64, now: Now) {
-        let is_grant = (self.valid_from..=now.mono_ms).contains(&stamp);
-        view.nodes[node].lease.last_pong = Some(Pong { at: now, is_grant });
-        if !is_grant || view.foreign_nodes() > 0 {
+        if !(self.valid_from..=now.mono_ms).contains(&stamp) || view.foreign_nodes() > 0 {
             return;
         }
         view.nodes[node].lease.granted_from = stamp;
@@ -272,7 +280,7 @@ pub(super) fn adopt_strictness(view: &mut View, sender: NodeIx) {
 }
 
 /// Enters *strict mode*, which records that this shard has sent replies under `ack-policy` or `read-policy`. The mode is
-/// persisted, because it affects how a restarted primary compares its offset with its replicas (`failover/comparison.rs`).
+/// persisted, because it affects how a restarted primary compares its offset with its replicas (`failover/restart.rs`).
 fn become_strict(view: &mut View) {
     if !std::mem::replace(&mut view.own.is_strict, true) {
         view.pending.config_changed();

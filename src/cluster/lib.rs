@@ -35,6 +35,8 @@ mod slots;
 mod snapshot;
 mod state;
 pub mod stats;
+#[doc(hidden)]
+pub mod succession;
 mod view;
 pub mod wire;
 
@@ -55,7 +57,7 @@ use std::sync::Arc;
 use view::View;
 use wire::{Dialect, GossipKind, Packet};
 #[doc(hidden)]
-pub use {position::Label, view::dataset::DataStatus, view::dataset::Loaded, view::tenure::Files};
+pub use {position::Label, position::LastWrite, view::dataset::DataStatus, view::dataset::Loaded, view::tenure::Files};
 
 /// A side effect. The driver executes actions in order, before it replies to the command that caused them.
 #[derive(Clone, Debug)]
@@ -181,8 +183,7 @@ impl Cluster {
         view.options().check()?;
         view.announce();
         view.pending.config_changed();
-        let (lease, migration) = Default::default();
-        let failover = failover::Failover::new(&view);
+        let (lease, migration, failover) = Default::default();
         Ok(Cluster {
             bus: Bus::new(&view, random),
             view,
@@ -401,13 +402,16 @@ impl Cluster {
         self.view.replicate(primary);
     }
 
-    /// Promotes this replica. Its new config epoch must already be set.
+    /// Promotes this replica, or confirms this primary after its election. Its new config epoch must already be set.
     fn replace_primary(&mut self, now: Now) {
-        let Some(old) = self.view.myself().replicaof() else { return };
+        let old = self.view.myself().replicaof().unwrap_or(self.view.me());
         self.failover.promoted(&mut self.view, old);
-        self.view.set_primary(self.view.me());
-        self.migration.inherit_slots(&mut self.view, old, now);
-        self.failover.announce(&mut self.view, &mut self.bus, old, now);
+        if old == self.view.me() {
+            self.lease.reelected(now);
+        } else {
+            self.view.set_primary(self.view.me());
+            self.migration.inherit_slots(&mut self.view, old, now);
+        }
         self.view.pending.config_changed();
         self.view.pending.announce = true;
     }
@@ -429,6 +433,7 @@ impl Cluster {
     fn settle(&mut self, now: Now) -> Vec<Action> {
         self.view.follow_primary();
         self.view.follow_shard();
+        self.view.track_voter();
         self.lease.check_expiry(&mut self.view, now);
         self.migration.poll(&mut self.view, &mut self.bus, now);
         if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me()) {

@@ -5,7 +5,9 @@ use super::describe::Describer;
 use super::epochs::Epochs;
 use super::migration::Migration;
 use super::nodes::{Node, NodeIx, NodeTable};
-use super::nodes_conf::{ARRIVED, Corrupt, DISCLAIMED, HANDOVER, LAYOUT, NodeLine, NodesConf, Problem, SHARD, STRICT};
+use super::nodes_conf::{
+    ARRIVED, Corrupt, DISCLAIMED, DOWN, HANDOVER, LAYOUT, NodeLine, NodesConf, Problem, SHARD, STRICT,
+};
 use super::now::Now;
 use super::options::{Options, OptionsError};
 use super::slots::{Phase, SlotMap, slots_in};
@@ -30,7 +32,7 @@ pub enum LoadError {
 impl Cluster {
     /// Restores a node from nodes.conf. Announced addresses in `options` take precedence.
     pub fn load(options: Options, random: Xoshiro256PlusPlus, text: &str, now: Now) -> Result<Cluster, LoadError> {
-        let (conf, tenure) = NodesConf::parse_with_tenure(text)?;
+        let (conf, failover) = NodesConf::parse_all(text)?;
         let nodes = load_nodes(&conf, options.tls_cluster, now)?;
         let slots = load_slots(&conf, &nodes)?;
         let me = find_myself(&nodes)?;
@@ -38,11 +40,17 @@ impl Cluster {
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
         let mut view = View::restore(options, nodes, me, slots, epochs);
         view.own.is_strict = conf.is_strict;
-        view.tenure = tenure.unwrap_or_else(|| Tenure::unrecorded(view.myself().config_epoch()));
+        view.tenure = failover.tenure.unwrap_or_else(|| Tenure::unrecorded(view.myself().config_epoch()));
         if view.myself().is_replica() {
             view.record_files(Files::Stale);
         }
-        view.restore_shard(conf.shard.unwrap_or(view.implied_shard()));
+        view.restore_dataset(conf.shard.unwrap_or(view.implied_shard()), failover.synced_at);
+        view.restore_ballots(failover.ballots);
+        for (id, ms) in failover.down_ms {
+            let Some(node) = view.find_peer(id) else { continue };
+            view.nodes[node].sync.down_ms = ms;
+        }
+        view.state.record_absence();
         for (source, slots) in &conf.arrived {
             let Some(source) = view.nodes.find(*source).filter(|source| *source != me) else { continue };
             let mine = slots.iter().filter(|slot| view.slots.owner(*slot) == Some(me)).collect::<Vec<_>>();
@@ -89,6 +97,11 @@ impl View {
         text.extend(self.tenure_variable());
         if self.own.is_strict {
             text += &format!(" {STRICT} 1");
+        }
+        text.extend(self.synced_variable());
+        text.extend(self.ballots.variables());
+        for (_, node) in self.nodes.iter().filter(|(_, node)| node.sync.down_ms > self.options().node_timeout_ms) {
+            text += &format!(" {DOWN} {}:{}", node.id, node.sync.down_ms);
         }
         text + "\n"
     }

@@ -15,7 +15,7 @@ use coreslot_base::hash::RandomState;
 use coreslot_contract::topology::{NO_NODE, NodeFlags, NodeId};
 use coreslot_slot::layout::Layout;
 use coreslot_slot::owner::CorePorts;
-pub use evidence::{Confirmed, CrashEvidence, NodeLease, Pong, Reply, SyncEvidence};
+pub use evidence::{Confirmed, CrashEvidence, NodeLease, Reply, SyncEvidence};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
 use std::borrow::Cow;
@@ -24,6 +24,9 @@ use std::ops::{Index, IndexMut};
 
 /// The capacity of the table. An index has 16 bits, and the highest value means "none".
 pub const MAX_NODES: usize = NO_NODE as usize;
+
+/// A node is unresponsive once a reply is outstanding for this long.
+pub const UNANSWERED_MS: u64 = 1000;
 
 /// The validity of a failure report, in node timeouts. Source: Redis 7.0 `CLUSTER_FAIL_REPORT_VALIDITY_MULT`.
 const FAILURE_REPORT_TIMEOUTS: u64 = 2;
@@ -248,6 +251,21 @@ impl Node {
     /// Returns whether it is known to be *foreign*: Redis, Valkey or an older coreslot release, none of which supports leases.
     pub fn is_foreign(&self) -> bool {
         self.data_received.is_some() && self.lease.terms.is_none()
+    }
+
+    /// Returns whether it answers polls (`failover/survey.rs`).
+    pub fn takes_polls(&self) -> bool {
+        self.report.is_some_and(|report| report.takes_polls) && !self.is_foreign()
+    }
+
+    /// Returns whether it is known to run Redis, Valkey or a release before 0.5.
+    pub fn is_legacy(&self) -> bool {
+        self.is_foreign() || self.reply.ping > 0 && !self.takes_polls()
+    }
+
+    /// Returns whether it is connected, and no reply is late.
+    pub fn is_answering(&self, now: Now) -> bool {
+        self.link.is_some() && self.silence_ms(now) <= UNANSWERED_MS
     }
 
     pub fn is_primary(&self) -> bool {

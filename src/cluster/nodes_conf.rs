@@ -3,7 +3,8 @@
 //! ```text
 //! <id> <ip>:<port>@<bus port>[,<hostname>] <flags> <primary's id or -> <ping> <pong> <epoch> <link> [<slots> ...]
 //! vars currentEpoch <epoch> lastVoteEpoch <epoch> [handover <id>:<ranges>] [arrived <id>:<ranges> ...] [disclaimed <ranges>]
-//!      [shard <id>] [tenure <term>,<files>[,<id>...]] [strict 1]
+//!      [shard <id>] [tenure <term>,<files>[,<id>...]] [strict 1] [synced <unix ms>] [vote <id>:<id>:<epoch> ...]
+//!      [down <id>:<ms> ...]
 //! ```
 //!
 //! Slots are `n`, `start-end`, `[n->-id]` (migrating) or `[n-<-id]` (importing). Ranges are comma-separated. Redis ignores the
@@ -11,6 +12,8 @@
 
 use super::describe::FLAG_NAMES;
 use super::options::{BUS_PORT_OFFSET, MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
+use super::view::ballots::{Ballots, VOTE};
+use super::view::dataset::SYNCED;
 use super::view::tenure::{TENURE, Tenure};
 use coreslot_contract::topology::{Direction, NodeFlags, NodeId};
 use coreslot_slot::Slot;
@@ -33,6 +36,18 @@ pub const STRICT: &str = "strict";
 
 /// The variable that is set while the core ports differ from their default layout, which all peers then understand.
 pub(crate) const LAYOUT: &str = "layout";
+
+/// The variable for a node that has been down for the node timeout, and for how long.
+pub(crate) const DOWN: &str = "down";
+
+/// The variables that [`NodesConf`] lacks, because it is public and exhaustive.
+#[derive(Debug, Default)]
+pub(crate) struct FailoverVariables {
+    pub tenure: Option<Tenure>,
+    pub synced_at: Option<u64>,
+    pub ballots: Ballots,
+    pub down_ms: Vec<(NodeId, u64)>,
+}
 
 /// A parsed nodes.conf.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -162,23 +177,23 @@ impl Corrupt {
 impl NodesConf {
     /// Parses each line. `Cluster::load` checks consistency between lines.
     pub fn parse(text: &str) -> Result<NodesConf, Corrupt> {
-        NodesConf::parse_with_tenure(text).map(|(conf, _)| conf)
+        NodesConf::parse_all(text).map(|(conf, _)| conf)
     }
 
-    pub(crate) fn parse_with_tenure(text: &str) -> Result<(NodesConf, Option<Tenure>), Corrupt> {
-        let mut tenure = None;
+    pub(crate) fn parse_all(text: &str) -> Result<(NodesConf, FailoverVariables), Corrupt> {
+        let mut failover = FailoverVariables::default();
         let mut conf = NodesConf::default();
         for (index, line) in text.lines().enumerate() {
-            conf.parse_line(line, &mut tenure).map_err(|problem| Corrupt { line: Some(index + 1), problem })?;
+            conf.parse_line(line, &mut failover).map_err(|problem| Corrupt { line: Some(index + 1), problem })?;
         }
-        Ok((conf, tenure))
+        Ok((conf, failover))
     }
 
-    fn parse_line(&mut self, line: &str, tenure: &mut Option<Tenure>) -> Result<(), Problem> {
+    fn parse_line(&mut self, line: &str, failover: &mut FailoverVariables) -> Result<(), Problem> {
         let fields: Vec<&str> = line.split_ascii_whitespace().collect();
         let Some(first) = fields.first() else { return Ok(()) };
         if first.eq_ignore_ascii_case("vars") {
-            return self.parse_vars(&fields[1..], tenure);
+            return self.parse_vars(&fields[1..], failover);
         }
         let node = parse_node(&fields)?;
         if node.flags.any(NodeFlags::MYSELF) {
@@ -189,7 +204,7 @@ impl NodesConf {
         Ok(())
     }
 
-    fn parse_vars(&mut self, fields: &[&str], tenure: &mut Option<Tenure>) -> Result<(), Problem> {
+    fn parse_vars(&mut self, fields: &[&str], failover: &mut FailoverVariables) -> Result<(), Problem> {
         let (pairs, rest) = fields.as_chunks::<2>();
         if !rest.is_empty() {
             return Err(Problem::OddVars);
@@ -203,7 +218,13 @@ impl NodesConf {
                 DISCLAIMED => self.disclaimed = parse_ranges(value)?,
                 SHARD => self.shard = Some(node_id(value)?),
                 LAYOUT => self.layout = Some(value.to_string()),
-                TENURE => *tenure = Some(Tenure::parse(value).ok_or(Problem::OddVars)?),
+                TENURE => failover.tenure = Some(Tenure::parse(value).ok_or(Problem::OddVars)?),
+                SYNCED => failover.synced_at = Some(number(value)?),
+                VOTE => failover.ballots.parse(value).ok_or(Problem::OddVars)?,
+                DOWN => {
+                    let (id, ms) = value.split_once(':').ok_or(Problem::OddVars)?;
+                    failover.down_ms.push((node_id(id)?, number(ms)?));
+                }
                 STRICT => self.is_strict = value != &"0",
                 _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }

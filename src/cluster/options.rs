@@ -212,6 +212,14 @@ impl Options {
         (self.has_short_lease() || self.ack_replicas > 0).then(|| STALL_TIMEOUT_MS.max(self.lease_ms() / 2))
     }
 
+    /// Returns how long a replica stays eligible without contact with its primary; `None` means unlimited.
+    pub(crate) fn max_data_age_ms(&self) -> Option<u64> {
+        let (factor, timeout) = (self.replica_validity_factor, self.node_timeout_ms);
+        let oldest = self.repl_ping_period_ms.saturating_add(timeout.saturating_mul(factor));
+        // Add one node timeout, because detecting the primary's failure takes that long.
+        (factor > 0).then_some(oldest.saturating_add(timeout))
+    }
+
     fn main_port(&self) -> u16 {
         if self.tls_cluster { self.tls_port } else { self.port }
     }

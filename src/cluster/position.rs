@@ -1,24 +1,32 @@
 //! Positions in a shard's data, and how they are encoded in replication IDs and bus packets.
 //!
 //! An offset counts the bytes of one replication *history*. A shard starts a new history, with a higher [`Term`], whenever a node
-//! is promoted or a primary restarts. The shard and the term are part of the history's replication ID. They therefore travel with
-//! the data, through PSYNC and snapshots, and through Redis and Valkey replicas.
+//! is elected or a primary restarts. The shard and the term are part of the history's replication ID. They therefore travel with
+//! the data, through PSYNC, snapshots and the AOF, and through Redis and Valkey replicas.
 
-use crate::nodes::NodeIx;
 use coreslot_contract::topology::NodeId;
-use std::cmp::Ordering;
 use std::fmt;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The number of histories that a position names. A lineage has no more.
+const HISTORIES: usize = 10;
 
 /// Orders the histories of one shard: by the epoch of their primary's election, then by its restarts since.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Term(u64);
 
 impl Term {
+    /// The term of a file that was not written in this shard. It precedes all others.
+    pub const FOREIGN: Term = Term(0);
     const RESTART_BITS: u32 = 16;
     const MAX: u64 = (1 << 48) - 1;
 
     pub fn elected(epoch: u64) -> Term {
         Term(epoch.min(u32::MAX.into()) << Term::RESTART_BITS)
+    }
+
+    pub fn epoch(self) -> u64 {
+        self.0 >> Term::RESTART_BITS
     }
 
     pub fn next(self) -> Term {
@@ -33,61 +41,103 @@ impl Term {
 
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.0 >> Term::RESTART_BITS, self.0 as u16)
+        write!(f, "{}.{}", self.epoch(), self.0 as u16)
     }
 }
 
-/// How far a copy of a shard's data has got. Positions in different shards have no order.
-#[derive(Clone, Copy, Debug)]
+/// How far a copy of a shard's data has got. `succession.rs` compares positions. The default is that of no data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// The shard's primary.
-    shard: NodeIx,
-    /// `None` if the history or the report comes from Redis, Valkey or a release before 0.4.
-    term: Option<Term>,
-    offset: u64,
+    /// The term of the stream. `None` if the history or the report comes from Redis, Valkey or a release before 0.4.
+    pub(crate) term: Option<Term>,
+    /// The offset in the stream, which also counts PING and PUBLISH.
+    pub(crate) offset: u64,
+    pub(crate) writes: Writes,
+}
+
+/// What a position says about the writes in the data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Writes {
+    #[default]
+    None,
+    Last(LastWrite),
+    /// Headers, and all packets of Redis, Valkey and earlier releases, have only the offset in the stream.
+    Unreported,
+}
+
+/// The last command that changed the data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LastWrite {
+    pub(crate) term: Option<Term>,
+    /// The shard that its history names. Peers are not told.
+    pub(crate) shard: Option<ShardHash>,
+    /// Hashes of the replication IDs under which the data was written, newest first, and then zeros.
+    pub(crate) histories: [u32; HISTORIES],
+    /// An offset within the command or at its end.
+    pub(crate) written: u64,
+    /// An offset up to which the data has all writes of that history.
+    pub(crate) end: u64,
+}
+
+impl LastWrite {
+    /// Creates a write of the first of these histories. `written` is 0 if it is unknown.
+    pub fn new<'a>(replication_ids: impl Iterator<Item = &'a str>, written: u64, end: u64) -> LastWrite {
+        let mut replication_ids = replication_ids.peekable();
+        let (shard, term) =
+            replication_ids.peek().and_then(|id| Label::parse(id)).map(|it| (it.shard, it.term)).unzip();
+        let mut histories = [0; HISTORIES];
+        for (hash, id) in histories.iter_mut().zip(replication_ids) {
+            *hash = xxh3_64(id.as_bytes()) as u32 | 1;
+        }
+        LastWrite { term, shard, histories, written: if written == 0 { end } else { written }, end }
+    }
 }
 
 impl Position {
-    pub fn new(shard: NodeIx, term: Option<Term>, offset: u64) -> Position {
-        Position { shard, term, offset }
+    /// Returns the position that only an offset describes.
+    pub(crate) fn in_stream(term: Option<Term>, offset: u64) -> Position {
+        Position { term, offset, writes: Writes::Unreported }
     }
 
-    pub fn term(self) -> Option<Term> {
-        self.term
+    /// Like `in_stream`, with the term of a replication ID.
+    pub fn of_stream(replication_id: &str, offset: u64) -> Position {
+        Position::in_stream(Label::parse(replication_id).map(|label| label.term), offset)
     }
 
-    /// Returns whether the history has no writes up to this position.
-    pub fn is_origin(self) -> bool {
-        self.offset == 0
-    }
-
-    /// Returns how the terms and the offsets compare. An unknown term equals any other.
-    fn compare(self, other: Position) -> Option<(Ordering, Ordering)> {
-        let terms = self.term.zip(other.term).map_or(Ordering::Equal, |(own, other)| own.cmp(&other));
-        (self.shard == other.shard).then(|| (terms, self.offset.cmp(&other.offset)))
-    }
-
-    /// Returns whether this is `other`, or can be a continuation of it. A history that was abandoned in a failover continues no
-    /// later one, however high its offset.
-    pub fn reaches(self, other: Position) -> bool {
-        self.compare(other).is_some_and(|(terms, offsets)| terms.is_ge() && offsets.is_ge())
-    }
-
-    /// Like [`reaches`](Self::reaches), with further writes.
-    pub fn extends(self, other: Position) -> bool {
-        self.reaches(other) && self.offset > other.offset
-    }
-
-    /// Returns whether this is in a later history than `other`, or further in the same one.
-    pub fn is_newer(self, other: Position) -> bool {
-        self.compare(other).is_some_and(|(terms, offsets)| terms.then(offsets).is_gt())
+    /// Parses the output of `Display`.
+    pub fn parse(text: &str) -> Option<Position> {
+        let term = |text: &str| if text == "-" { Some(None) } else { Term::parse(text).map(Some) };
+        let fields = Vec::from_iter(text.split('/'));
+        let writes = match fields.get(2..)? {
+            [] => Writes::Unreported,
+            ["-"] => Writes::None,
+            [write_term, written, end, hashes @ ..] => {
+                let mut histories = [0; HISTORIES];
+                for (hash, text) in histories.iter_mut().zip(hashes) {
+                    *hash = u32::from_str_radix(text, 16).ok()?;
+                }
+                let (written, end) = (written.parse().ok()?, end.parse().ok()?);
+                Writes::Last(LastWrite { term: term(write_term)?, shard: None, histories, written, end })
+            }
+            _ => return None,
+        };
+        Some(Position { term: term(fields[0])?, offset: fields[1].parse().ok()?, writes })
     }
 }
 
+/// Formats `TERM/OFFSET`, followed by `/-` if there was no write, or by `/TERM/WRITTEN/END/HISTORY...`.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.term.map_or(Ok(()), |term| write!(f, "term {term}, "))?;
-        write!(f, "offset {}", self.offset)
+        let term = |term: Option<Term>| term.map_or("-".into(), |term| term.to_string());
+        write!(f, "{}/{}", term(self.term), self.offset)?;
+        match self.writes {
+            Writes::Unreported => Ok(()),
+            Writes::None => f.write_str("/-"),
+            Writes::Last(last) => {
+                write!(f, "/{}/{}/{}", term(last.term), last.written, last.end)?;
+                last.histories.iter().take_while(|hash| **hash != 0).try_for_each(|hash| write!(f, "/{hash:x}"))
+            }
+        }
     }
 }
 
@@ -97,7 +147,7 @@ pub struct ShardHash(u32);
 
 impl ShardHash {
     pub fn of(shard: NodeId) -> ShardHash {
-        ShardHash(xxhash_rust::xxh3::xxh3_64(shard.as_bytes()) as u32)
+        ShardHash(xxh3_64(shard.as_bytes()) as u32)
     }
 }
 
@@ -131,18 +181,18 @@ pub struct Report {
     pub term: Option<Term>,
     /// Whether the node is loading data, or is a restarted primary that waits for its shard.
     pub is_loading: bool,
-    /// Whether the node wrote the history, and has reloaded all of it from an AOF. Its offset is then meaningless.
-    pub is_whole: bool,
+    /// Whether the node answers polls, as releases since 0.5 do.
+    pub takes_polls: bool,
 }
 
 impl Report {
     const PRESENT: u64 = 1 << 63;
     const HAS_TERM: u64 = 1 << 62;
     const LOADING: u64 = 1 << 61;
-    const WHOLE: u64 = 1 << 60;
+    const POLLS: u64 = 1 << 59;
 
     pub fn encode(self) -> u64 {
-        let flags = u64::from(self.is_loading) * Report::LOADING + u64::from(self.is_whole) * Report::WHOLE;
+        let flags = u64::from(self.is_loading) * Report::LOADING + u64::from(self.takes_polls) * Report::POLLS;
         Report::PRESENT | flags | self.term.map_or(0, |term| Report::HAS_TERM | term.0)
     }
 
@@ -151,7 +201,7 @@ impl Report {
         has(Report::PRESENT).then(|| Report {
             term: has(Report::HAS_TERM).then_some(Term(stamp & Term::MAX)),
             is_loading: has(Report::LOADING),
-            is_whole: has(Report::WHOLE),
+            takes_polls: has(Report::POLLS),
         })
     }
 }
@@ -161,20 +211,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_in_different_shards_have_no_order() {
-        let [low, high] = [0, 1].map(|shard| Position::new(NodeIx(shard), None, shard.into()));
-        assert!(!high.reaches(low) && !high.is_newer(low) && !low.reaches(high) && !low.is_newer(high));
-    }
-
-    #[test]
-    fn an_abandoned_history_is_older_whatever_its_offset() {
-        let at = |epoch, offset| Position::new(NodeIx(0), Some(Term::elected(epoch)), offset);
-        assert!(at(2, 5).is_newer(at(1, 9)) && !at(1, 9).is_newer(at(2, 5)));
-        assert!(!at(2, 5).reaches(at(1, 9)) && !at(1, 9).reaches(at(2, 5)));
-        assert!(at(2, 9).reaches(at(1, 9)) && !at(2, 9).extends(at(1, 9)) && at(2, 10).extends(at(1, 9)));
-    }
-
-    #[test]
     fn encodings_are_stable() {
         let term = Term::elected(7).next();
         assert_eq!((Term::parse("7.1"), term.to_string().as_str()), (Some(term), "7.1"));
@@ -182,8 +218,12 @@ mod tests {
         assert_eq!(label.to_string(), "c051070000abcd000000070001");
         assert_eq!(Label::parse(&format!("0123456789abcd{label}")), Some(label));
         assert_eq!([Label::parse(&"a".repeat(40)), Label::parse(&"€".repeat(14)), Label::parse("")], [None; 3]);
-        let report = Report { term: Some(term), is_loading: false, is_whole: true };
-        assert_eq!(report.encode(), 0xd000_0000_0007_0001);
+        let report = Report { term: Some(term), is_loading: false, takes_polls: true };
+        assert_eq!(report.encode(), 0xc800_0000_0007_0001);
         assert_eq!([Report::decode(report.encode()), Report::decode(12_345)], [Some(report), None]);
+        for text in ["-/0/-", "7.1/28", "7.1/28/7.0/9/14/ab/1", "-/9/-/9/9"] {
+            assert_eq!(Position::parse(text).unwrap().to_string(), text);
+        }
+        assert_eq!(["", "7.1", "7.1/x", "7.1/2/3", "7.1/2/7.1/1/1/g"].map(Position::parse), [None; 5]);
     }
 }

@@ -7,6 +7,7 @@ use super::gossip::Incoming;
 use super::nodes::NodeIx;
 use super::now::Now;
 use super::stats::MessageKind;
+use super::wire::poll::Poll;
 use super::wire::{Body, Extensions, GossipEntry, GossipKind, Header, Packet, SlotBits};
 use super::{Action, Cluster, LinkId};
 use coreslot_contract::publications::Published;
@@ -54,6 +55,10 @@ impl Cluster {
         // All other packets need a known sender.
         let sender = sender?;
         let Cluster { view, bus, lease, failover, migration, .. } = self;
+        if let Some(text) = body.poll_text() {
+            failover.poll_received(view, bus, incoming, Poll::parse(text)?);
+            return Some(());
+        }
         let from_primary = view.myself().replicaof() == Some(sender);
         let from_replica = view.nodes[sender].replicaof() == Some(view.me());
         match body {
@@ -64,12 +69,7 @@ impl Cluster {
             }
             Body::PublishBatch(batch) => view.pending.outgoing.push(Action::Deliver(batch)),
             Body::AuthRequest => failover.auth_requested(view, bus, lease, sender, header, now),
-            Body::AuthAck => {
-                failover.election.record_vote(view, sender, header.current_epoch);
-                if view.own.is_candidate {
-                    self.run_election(now);
-                }
-            }
+            Body::AuthAck => failover.election.record_vote(view, sender, header.current_epoch),
             Body::Update { config_epoch, node, slots } => {
                 self.handle_update(self.view.find_peer(node)?, config_epoch, &slots)?
             }
@@ -110,7 +110,7 @@ impl Cluster {
     fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>) {
         self.bus.header_received(&mut self.view, sender, incoming);
         in_sync::header_received(&mut self.view, sender, incoming.link, incoming.header);
-        self.failover.header_received(&self.view, sender, incoming.header);
+        self.failover.manual.header_received(&self.view, incoming.header);
     }
 
     fn handle_gossip(
@@ -151,11 +151,7 @@ impl Cluster {
                 self.bus.learn_dialect(&mut self.view, node, header, &extensions);
             }
             if kind == GossipKind::Pong {
-                let was_fenced = self.view.is_fenced();
                 is_fresh = self.bus.pong_received(&mut self.view, node, header, now);
-                if was_fenced && !self.view.is_fenced() {
-                    self.failover.fence.begin_unfencing(self.view.nodes[node].id, self.bus.links.last_ping(), now);
-                }
                 self.lease.record_grant(&mut self.view, node, header.stamp(), now);
             }
         }
@@ -168,9 +164,11 @@ impl Cluster {
         }
         self.view.apply_flags(sender, header);
         if is_fresh || !may_be_reordered(&self.view, &self.migration, sender, header) {
+            let was_my_replica = self.view.nodes[sender].replicaof() == Some(self.view.me());
             self.apply_role(sender, header);
             self.apply_slots(sender, header);
-            self.view.release_predecessor(sender, header);
+            self.view.track_predecessor(sender, header, was_my_replica);
+            self.view.close_ballot(header, now);
             resolve_epoch_collision(&mut self.view, sender, header, now);
             if is_fresh {
                 self.migration.replied(&mut self.view, &mut self.bus, sender, header, now);

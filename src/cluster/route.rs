@@ -7,7 +7,7 @@ use super::migration::arrivals::query_sources;
 use super::migration::handover::{ASK_AFTER_MS, Event};
 use super::nodes::{LinkStats, NodeIx};
 use super::now::Now;
-use super::position::Label;
+use super::position::{Label, Position};
 use super::slots::Phase;
 use super::view::dataset::{DataStatus, Loaded};
 use super::wire::GossipKind;
@@ -17,6 +17,9 @@ use coreslot_contract::topology::NodeId;
 use coreslot_resp::Error;
 use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;
+
+/// TAKEOVER skips this many epochs, so that it outranks the elections that the other side of a partition holds meanwhile.
+const TAKEOVER_EPOCHS: u64 = 1 << 16;
 
 impl Cluster {
     pub(super) fn gossip_tick(&mut self, now: Now) {
@@ -174,11 +177,7 @@ impl Cluster {
     /// Returns the status of this node's lease.
     pub fn lease_state(&mut self, now: Now) -> LeaseState {
         self.lease.check_clocks(&mut self.view, now);
-        match self.lease.status(&self.view, now) {
-            // The votes for an unannounced winner expire, but its claim does not.
-            LeaseState::Held if self.failover.absence.can_settle(&self.view, now) => LeaseState::InDoubt,
-            state => state,
-        }
+        self.lease.status(&self.view, now)
     }
 
     /// Returns whether a node reports that its shard is *strict*, which means that it has used `ack-policy` or `read-policy`.
@@ -207,35 +206,27 @@ impl Cluster {
     /// Runs the failover timers. Must be called after `gossip_tick`, which detects failures.
     pub(super) fn failover_tick(&mut self, now: Now) {
         self.failover.tick(&mut self.view, &mut self.bus, now);
-        // A new epoch could take back granted slots, or outbid a winner that is about to be invited. Without a lease, a strict
-        // shard confirms no write that a late claim could discard.
-        let is_idle = !self.hands_over() && !self.compares_data() && !self.is_in_manual_failover();
-        let confirms = !self.is_in_strict_shard() || self.lease.status(&self.view, now) != LeaseState::InDoubt;
-        self.failover.absence.tick(&mut self.view, &mut self.bus, is_idle && confirms, now);
         self.failover.link.tick(&mut self.view, &mut self.bus, now);
         self.failover.vote_deferred(&mut self.view, &mut self.bus, &self.lease, now);
         self.migration.sync_tick(&mut self.view, &mut self.bus, now);
-        self.failover.advance(&mut self.view, &mut self.bus, now);
-        if self.view.myself().is_replica() {
-            // If this node's primary has itself become a replica, follow the node that it replicates. The demotion can happen
-            // without a visible change of slot ownership.
-            self.follow(self.view.grand_primary());
-            self.run_election(now);
-            self.failover.poll_siblings(&mut self.view, &mut self.bus, now);
-            if let Some(target) = self.failover.orphans.poll(&mut self.view, now) {
-                log::warn!("Migrating to orphaned master {}", self.view.nodes[target]);
-                self.become_replica_of(target);
-                self.view.pending.announce = true;
-            }
+        // If this node's primary has itself become a replica, follow the node that it replicates. The demotion can happen without a
+        // visible change of slot ownership.
+        self.follow(self.view.grand_primary());
+        self.failover.advance(&mut self.view, &mut self.bus, &self.lease, true, now);
+        self.run_election(now);
+        if self.view.myself().is_replica()
+            && let Some(target) = self.failover.orphans.poll(&mut self.view, now)
+        {
+            log::warn!("Migrating to orphaned master {}", self.view.nodes[target]);
+            self.become_replica_of(target);
+            self.view.pending.announce = true;
         }
     }
 
     /// Advances the failover after a packet or a wakeup.
     pub(super) fn failover_step(&mut self, now: Now) {
-        self.failover.advance(&mut self.view, &mut self.bus, now);
-        if self.view.myself().is_replica() {
-            self.run_election(now);
-        }
+        self.failover.advance(&mut self.view, &mut self.bus, &self.lease, false, now);
+        self.run_election(now);
     }
 
     /// Returns the monotonic time at which to call [`wake`](Cluster::wake).
@@ -270,6 +261,7 @@ impl Cluster {
             }
             Mode::Takeover => {
                 log::warn!("Taking over the master (user request).");
+                self.view.raise_current_epoch(self.view.epochs().current().saturating_add(TAKEOVER_EPOCHS - 1));
                 self.view.take_next_epoch();
                 self.replace_primary(now);
             }
@@ -295,25 +287,41 @@ impl Cluster {
     /// Starts comparing the `offset` of the snapshot loaded at startup with the replicas' offsets. The node must not serve data
     /// while [`Self::compares_data`] returns true.
     pub fn compare_data(&mut self, offset: u64, now: Now) -> Vec<Action> {
-        self.compare(Loaded::Snapshot("", offset), now)
+        self.compare(Loaded { stream: Some(("", offset)), ..Loaded::default() }, now)
     }
 
-    /// Like [`Self::compare_data`], for an AOF that reaches at least `offset`. Does nothing unless `is_in_strict_shard` is true.
+    /// Like [`Self::compare_data`], for an AOF that reaches at least `offset`.
     pub fn compare_log(&mut self, offset: u64, now: Now) -> Vec<Action> {
-        self.compare(Loaded::Log(Some(offset)), now)
+        self.compare(Loaded { is_log: true, stream: Some(("", offset)), ..Loaded::default() }, now)
     }
 
     /// Like [`Self::compare_data`], for any kind of file.
     #[doc(hidden)]
     pub fn compare(&mut self, loaded: Loaded<'_>, now: Now) -> Vec<Action> {
-        self.failover.compare(&mut self.view, &mut self.bus, loaded, now);
+        self.failover.compare(&mut self.view, loaded, now);
+        self.failover_step(now);
         self.settle(now)
     }
 
-    /// Limits how long the comparison waits for a node. The default is two node timeouts.
+    /// Limits how long the comparison waits for a node. The default is the node timeout.
     #[doc(hidden)]
     pub fn set_startup_wait(&mut self, ms: Option<u64>) {
         self.failover.startup_wait_ms = ms;
+    }
+
+    /// Returns whether this node may have accepted a write since it started.
+    #[doc(hidden)]
+    pub fn may_have_served(&mut self) -> bool {
+        if !self.view.dataset.has_been_current() && self.view.myself().is_primary() && !self.is_down() {
+            self.view.track_dataset();
+        }
+        self.view.dataset.has_been_current()
+    }
+
+    /// Returns the position of this node's data in its shard.
+    #[doc(hidden)]
+    pub fn position(&self) -> Position {
+        self.view.position().unwrap_or_default()
     }
 
     /// Returns whether the startup offset comparison is in progress.

@@ -7,8 +7,8 @@
 //!
 //! The startup and rejoin delays apply only to primaries, which must learn of any lost slots before they accept writes. The
 //! rejoin delay follows a loss of quorum, a failover in which the successor took only some of this primary's slots, or a long
-//! suspension (SIGSTOP, VM migration). After a suspension, the delay starts only once a quorum has replied. The startup delay
-//! lasts until the replicas or a quorum have replied.
+//! suspension (SIGSTOP, VM migration). After a suspension, the delay starts only once a quorum has replied. Each delay
+//! lasts at least until a majority has confirmed the primary's role (`failover/mod.rs`).
 //!
 //! A failed or suspected node affects slot coverage and the quorum only after the full node timeout. A failover that starts
 //! before that timeout therefore does not stop other shards from serving.
@@ -28,15 +28,6 @@ const MAX_REJOIN_DELAY_MS: u64 = 5000;
 /// The minimum gap between ticks that is treated as a suspension of the process, rather than as scheduling delay.
 const MIN_SUSPENSION_MS: u64 = 500;
 
-/// Why a primary may have a successor that it has not heard of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
-    /// Too few nodes have replied since it started.
-    NoReplies,
-    /// A replica may have won an election.
-    OpenElection,
-}
-
 #[derive(Clone, Debug, Default)]
 pub struct State {
     down: Option<DownReason>,
@@ -51,9 +42,10 @@ pub struct State {
     leased_at: u64,
     /// Whether this primary must stop serving, because its lease has expired or its peers may consider it crashed.
     pub(super) has_lapsed: bool,
-    hold: Option<Hold>,
-    /// Whether nothing but [`Hold::OpenElection`] keeps it from serving.
-    only_awaits_election: bool,
+    /// Counts the times at which this node may have missed a failover.
+    absences: u64,
+    /// Whether a majority has yet to confirm this primary's role after the last absence.
+    is_unconfirmed: bool,
 }
 
 impl State {
@@ -64,12 +56,6 @@ impl State {
 
     pub fn down(&self) -> Option<DownReason> {
         self.down
-    }
-
-    /// Returns the state to send on the bus. Replicas keep trying to replace a primary that is down, and each such election would
-    /// prolong a [`Hold::OpenElection`].
-    pub fn reports_down(&self) -> bool {
-        self.down.is_some() && !self.only_awaits_election
     }
 
     /// Returns the number of voters (primaries with slots) at the last evaluation.
@@ -94,16 +80,39 @@ impl State {
                 "This process was stopped for more than {threshold} ms: rejecting writes until a quorum replies"
             );
             self.resumed = Some(now);
-            self.last_in_minority = Some(now);
+            self.record_minority(now);
         }
         stopped
     }
 
     /// Starts the rejoin delay. Returns whether the state changed.
     pub fn rejoin(&mut self, now: Now) -> bool {
-        self.last_in_minority = Some(now);
-        self.only_awaits_election = false;
+        self.record_minority(now);
         self.transition(self.down.or(Some(DownReason::Rejoining)))
+    }
+
+    fn record_minority(&mut self, now: Now) {
+        self.last_in_minority = Some(now);
+        self.record_absence();
+    }
+
+    /// Records that this node may have been replaced. If it is down, it stays down until [`confirm`](Self::confirm).
+    pub fn record_absence(&mut self) {
+        self.absences += 1;
+        self.is_unconfirmed = true;
+    }
+
+    pub fn absences(&self) -> u64 {
+        self.absences
+    }
+
+    pub fn is_unconfirmed(&self) -> bool {
+        self.is_unconfirmed
+    }
+
+    /// Ends the absence. Returns whether there was one.
+    pub fn confirm(&mut self) -> bool {
+        std::mem::take(&mut self.is_unconfirmed)
     }
 
     /// Records that a quorum has granted the lease requested at `requested_at`, and has thereby confirmed this primary's slots.
@@ -111,22 +120,27 @@ impl State {
         self.leased_at = requested_at;
     }
 
-    /// Extends the startup or rejoin delay while there is a hold. Returns whether that changed.
-    pub fn hold(&mut self, hold: Option<Hold>) -> bool {
-        std::mem::replace(&mut self.hold, hold) != hold
+    /// Returns whether the others have had time to report a successor. This node does not vote before that, because its successor
+    /// could vote too. It need not be confirmed, or primaries that all need an election would wait for each other.
+    pub fn may_vote(&self, options: &Options, now: Now) -> bool {
+        let has_started = self.started.is_some_and(|first| now.since(first) >= WRITABLE_DELAY_MS);
+        has_started && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
     }
 
-    /// Returns whether this node knows that no failover has replaced it. It must not vote without that knowledge, because its
-    /// successor could vote too.
+    /// Returns whether this node knows that no failover has replaced it.
     pub fn is_role_confirmed(&self, options: &Options, now: Now) -> bool {
-        let has_started = self.started.is_some_and(|first| now.since(first) >= WRITABLE_DELAY_MS);
-        has_started && !self.has_lapsed && self.resumed.is_none() && !self.must_wait_to_rejoin(options, now)
+        self.may_vote(options, now) && !self.has_lapsed && !self.is_unconfirmed
     }
 
     /// Returns whether `is_role_confirmed` holds and the full rejoin delay has passed. The delay gives nodes outside the quorum
     /// time to report newer slot claims.
     pub fn may_bump_epoch(&self, options: &Options, now: Now) -> bool {
-        self.is_role_confirmed(options, now) && !self.was_recently_in_minority(options, now)
+        self.may_break_tie(options, now) && !self.is_unconfirmed
+    }
+
+    /// Like `may_bump_epoch`, if another primary claims the same slots in the same epoch. Neither can then be confirmed.
+    pub fn may_break_tie(&self, options: &Options, now: Now) -> bool {
+        self.may_vote(options, now) && !self.has_lapsed && !self.was_recently_in_minority(options, now)
     }
 
     /// Recomputes `cluster_state`. Returns whether the state, or the reason for being down, changed.
@@ -148,9 +162,8 @@ impl State {
         let minority = voters().filter(|node| !node.has_timed_out()).count() <= self.size / 2;
         self.resumed.take_if(|at| voters().filter(|node| has_replied_since(node, *at)).count() > self.size / 2);
         if minority || self.resumed.is_some() {
-            self.last_in_minority = Some(now);
+            self.record_minority(now);
         }
-        self.only_awaits_election = false;
         let down = if uncovered {
             Some(DownReason::SlotsUncovered)
         } else if minority || self.has_lapsed {
@@ -160,8 +173,7 @@ impl State {
         {
             Some(DownReason::Rejoining)
         } else {
-            self.only_awaits_election = self.hold == Some(Hold::OpenElection);
-            let held = self.down.filter(|_| am_primary && self.hold.is_some());
+            let held = self.down.filter(|_| am_primary && self.is_unconfirmed);
             held.map(|down| if down == DownReason::Starting { down } else { DownReason::Rejoining })
         };
         self.transition(down)
@@ -233,6 +245,7 @@ mod tests {
         }
 
         fn down_at(&mut self, mono_ms: u64) -> Option<DownReason> {
+            self.state.confirm();
             self.state.evaluate(&self.nodes, &self.slots, &self.options, true, Now { unix_ms: 0, mono_ms });
             self.state.down()
         }

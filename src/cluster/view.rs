@@ -1,5 +1,6 @@
 //! This node's view of the cluster: the state that all subsystems share, and the side effects of changing it.
 
+pub mod ballots;
 pub mod dataset;
 pub mod tenure;
 
@@ -31,6 +32,7 @@ pub struct View {
     pub replication: Replication,
     pub dataset: Dataset,
     pub tenure: Tenure,
+    pub ballots: ballots::Ballots,
     /// The number of peers without lease support, as of the last tick.
     foreign_nodes: usize,
     pub own: OwnStatus,
@@ -38,8 +40,8 @@ pub struct View {
     /// still own migrating slots; once it has none left, this node replicates the successor.
     pub successor: Option<NodeId>,
     pub pending: Pending,
-    /// Whether the last attempt to save nodes.conf failed.
-    saves_fail: bool,
+    /// Since when all attempts to save nodes.conf have failed.
+    saves_fail_since: Option<Now>,
     /// The address in the last [`Action::Replicate`].
     following: Option<(String, u16)>,
 }
@@ -54,16 +56,14 @@ pub struct OwnStatus {
     pub lapses: bool,
     /// Set by `lease`: the time of the last tick or packet.
     pub clock: Option<Now>,
-    /// Set by `election`: the sequence number of the last ping sent before the current election attempt.
-    pub election_ping: Option<u64>,
     /// Set by `election`: whether the current attempt has requested votes.
     pub is_candidate: bool,
-    /// Set by `announcement`: whether writes wait until a quorum has heard of this node's promotion.
-    pub is_announcing: bool,
-    /// Set by `failover`: whether writes wait for the outcome of an election that may have replaced this primary.
-    pub is_settling: bool,
-    /// Set by `failover`: when the last vote request of any candidate arrived.
-    pub vote_requested_at: Option<Now>,
+    /// Set by `failover`: whether this node has compared its data with that of its shard, and may stand for election.
+    pub may_lead: bool,
+    /// Set by `failover`: whether this replica's data is recent enough to replace a failed primary, in spite of its age.
+    pub is_age_excused: bool,
+    /// When this node last got another primary.
+    pub followed_at: Option<Now>,
     /// Set by `manual`: whether a manual failover is in progress.
     pub in_manual_failover: bool,
     /// Set by `manual`: whether the election of the manual failover may start.
@@ -174,6 +174,11 @@ impl View {
         self.slots.owners().filter(|owner| self.nodes[*owner].is_primary()).count() / 2 + 1
     }
 
+    /// Returns whether the voters of the other shards are enough for a quorum.
+    pub fn has_outside_quorum(&self) -> bool {
+        self.slots.owners().count() > self.quorum()
+    }
+
     /// Returns whether `node` has an outbound link and no outstanding ping.
     pub fn is_idle(&self, node: NodeIx) -> bool {
         self.nodes[node].link.is_some() && self.nodes[node].ping_sent.is_none()
@@ -195,16 +200,20 @@ impl View {
     /// header's. If `sender` is a primary, a failed owner with an equal epoch is included too, because that owner cannot announce
     /// its own claim.
     pub fn newer_owners(&self, sender: NodeIx, header: &Header) -> BTreeSet<NodeIx> {
-        let mut of_others = *header.slots;
-        of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
         let is_newer = |owner: &Node| match owner.has_failed() && header.replicaof.is_none() {
             true => owner.config_epoch() >= header.config_epoch,
             false => owner.config_epoch() > header.config_epoch,
         };
-        slots_in(&of_others)
-            .filter_map(|slot| self.slots.claimed_owner(slot))
-            .filter(|owner| is_newer(&self.nodes[*owner]))
-            .collect()
+        self.other_owners(sender, header).into_iter().filter(|owner| is_newer(&self.nodes[*owner])).collect()
+    }
+
+    /// Returns the nodes, other than `sender`, that own a slot claimed in `header`.
+    pub fn other_owners(&self, sender: NodeIx, header: &Header) -> BTreeSet<NodeIx> {
+        let mut of_others = *header.slots;
+        of_others.iter_mut().zip(self.slots.bits(sender)).for_each(|(claimed, own)| *claimed &= !own);
+        let mut owners = BTreeSet::new();
+        owners.extend(slots_in(&of_others).filter_map(|slot| self.slots.claimed_owner(slot)));
+        owners
     }
 
     /// Copies the settings that peers see, such as `cluster-announce-ip`, to this node's entry in the node table.
@@ -285,6 +294,7 @@ impl View {
             // `is_strict` describes a whole shard, so keep the flag only if the new primary has it too.
             self.own.is_strict &= self.nodes[primary].terms().is_strict;
             self.successor = None;
+            self.own.followed_at = self.own.clock;
             self.replication = self.replication.without_link();
             // Announce the new role, which voters and sibling replicas must know before the next failure. Do not announce it if
             // the cluster has Redis or Valkey nodes: Redis leaves the slots unassigned if it learns of this demotion before the
@@ -390,15 +400,20 @@ impl View {
     }
 
     pub fn saves_fail(&self) -> bool {
-        self.saves_fail
+        self.saves_fail_since.is_some()
+    }
+
+    /// Returns whether this node counts as down for elections, because it could not save a promotion for `limit_ms`.
+    pub fn cannot_save(&self, limit_ms: u64, now: Now) -> bool {
+        self.saves_fail_since.is_some_and(|since| now.since(since) > limit_ms)
     }
 
     pub fn saved(&mut self) {
-        self.saves_fail = false;
+        self.saves_fail_since = None;
     }
 
     pub fn save_failed(&mut self) {
-        self.saves_fail = true;
+        self.saves_fail_since.get_or_insert(self.own.clock.unwrap_or_default());
         // A failed save drops later actions, possibly `Replicate`. Clear the address, so that `follow_primary` issues it again.
         self.following.iter_mut().for_each(|(ip, _)| ip.clear());
         self.pending.config_changed();

@@ -1,7 +1,7 @@
 //! Writes nodes.conf on a background thread. If the bus core blocked on disk I/O, its peers would consider the node failed.
 //!
 //! One save is in flight at a time: the caller waits for its result before starting the next. Queued work is completed by
-//! [`Saver::finish`] or on drop, unless the disk hangs.
+//! `Saver::finish` or on drop, unless the disk hangs.
 //!
 //! A save that need not survive a power failure takes about 0.1 ms, and is fsynced a second later together with any later
 //! changes. Further saves within that second, as during resharding, take one system call on the bus core itself, which is faster

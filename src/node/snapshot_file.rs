@@ -257,7 +257,7 @@ pub enum Read {
 /// A file that is being loaded.
 pub struct SnapshotReader {
     events: Receiver<Read>,
-    lineage: Arc<OnceLock<Lineage>>,
+    lineage: Arc<OnceLock<(Lineage, bool)>>,
 }
 
 impl SnapshotReader {
@@ -287,11 +287,22 @@ impl SnapshotReader {
 
     /// Returns the lineage of the loaded data, after [`Read::All`].
     pub(crate) fn lineage(&self) -> Option<&Lineage> {
-        self.lineage.get()
+        self.lineage.get().map(|(lineage, _)| lineage)
+    }
+
+    /// Returns whether a node saved the file for itself, rather than for a full sync.
+    pub(crate) fn is_saved(&self) -> bool {
+        self.lineage.get().is_some_and(|(_, is_saved)| *is_saved)
     }
 }
 
-fn read(path: &Path, plan: Plan, settings: &Settings, lineage: &OnceLock<Lineage>, notify: &impl Fn(Read)) -> Read {
+fn read(
+    path: &Path,
+    plan: Plan,
+    settings: &Settings,
+    lineage: &OnceLock<(Lineage, bool)>,
+    notify: &impl Fn(Read),
+) -> Read {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::NotFound => return Read::All(None),
@@ -300,7 +311,7 @@ fn read(path: &Path, plan: Plan, settings: &Settings, lineage: &OnceLock<Lineage
     notify(Read::Total(file.metadata().map_or(0, |found| found.len())));
     match load_snapshot(&file, &plan, settings, |bytes| notify(Read::Progress(bytes))) {
         Ok((snapshot, _)) => {
-            lineage.get_or_init(|| snapshot.origin().into_lineage());
+            lineage.get_or_init(|| (snapshot.origin().into_lineage(), snapshot.extra.is_saved));
             Read::All(Some(Box::new(snapshot.loaded)))
         }
         Err(error) => Read::Failed(error),

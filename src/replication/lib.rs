@@ -162,6 +162,9 @@ pub struct Replication {
     waiters: Waiters,
     /// Whether this replica adds `HEIR 1` to its ACKs, to report to the primary that it is eligible for failover.
     pub is_heir: bool,
+    /// Whether no client can have written yet, because this node's cluster has been down since it started.
+    #[doc(hidden)]
+    pub has_never_served: bool,
     upstream: Option<Upstream>,
     is_stream_from_valkey: bool,
     /// The primary that INFO and ROLE report during the initial load.
@@ -252,6 +255,7 @@ impl Replication {
             logs_for_slots: false,
             waiters: Waiters::default(),
             is_heir: false,
+            has_never_served: false,
             upstream: None,
             is_stream_from_valkey: false,
             startup_upstream: None,
@@ -369,7 +373,10 @@ impl Replication {
                 self.history.fork(id, self.offset());
                 self.disconnect_replicas("the replication ID changed");
             }
-            None => self.history.renew(),
+            None => {
+                self.history.renew();
+                self.name_writes();
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A *lineage* lists the last replication histories in which the data changed, each with the offset of its last write. Unlike a
 //! replication position, it ignores PING and PUBLISH, and outlives restarts and several failovers. It is stored in snapshots and
-//! in the AOF. It only decides what is reported and kept, never who leads or what is replicated.
+//! in the AOF. Elections compare its last write. It never decides what is replicated.
 //!
 //! Invariant: a dataset has all writes of another if its lineage covers the other's last segment.
 
@@ -16,6 +16,9 @@ pub(crate) use tracker::Tracker;
 
 /// With more segments, an AOF annotation could exceed Redis's line length.
 const MAX_SEGMENTS: usize = 10;
+
+/// How the ID of a segment starts if its writes were not logged, and so may not have happened.
+const ASSUMED: &str = "00000000";
 
 /// The part of one history that the data contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +52,9 @@ impl Origin {
 
     /// Returns the lineage of a node that has loaded the snapshot.
     pub fn into_lineage(self) -> Lineage {
-        self.lineage.unwrap_or_else(|| Lineage(Vec::from_iter(self.position)))
+        let mut lineage = self.lineage.unwrap_or_else(|| Lineage(Vec::from_iter(self.position)));
+        lineage.0.retain(|segment| !(self.is_empty && segment.id.starts_with(ASSUMED)));
+        lineage
     }
 
     fn end_of(&self, id: &str) -> Option<u64> {
@@ -76,6 +81,11 @@ impl Lineage {
     fn parse(text: &str) -> Option<Lineage> {
         let segments: Option<Vec<_>> = text.split_ascii_whitespace().map(Segment::parse).collect();
         segments.filter(|segments| segments.len() <= MAX_SEGMENTS).map(Lineage)
+    }
+
+    /// Returns the IDs of the histories, newest first, an offset within the last write, and one up to which all are present.
+    pub fn last_write(&self) -> Option<(impl Iterator<Item = &str>, u64, u64)> {
+        self.0.last().map(|last| (self.0.iter().rev().map(|segment| segment.id.as_str()), last.written, last.end))
     }
 
     /// Appends the lineage to the header of an RDB file, as an auxiliary field.
@@ -130,15 +140,20 @@ impl Replication {
         self.log().lineage().current().clone()
     }
 
+    /// Calls `read` with the lineage, and the offset after which a diverged replica lacks writes.
+    pub fn with_lineage<T>(&self, read: impl FnOnce(&Lineage, u64) -> T) -> T {
+        read(self.log().lineage().current(), self.divergence.complete_offset(u64::MAX).max(1))
+    }
+
     /// Records that the data has been replaced.
     pub fn set_lineage(&mut self, lineage: Lineage) {
         self.log().lineage().replace(lineage);
     }
 
     /// Sets the lineage of the data that was loaded at startup, once the node has its role.
-    pub fn restore_lineage(&mut self, lineage: Lineage, is_from_aof: bool) {
+    pub fn restore_lineage(&mut self, lineage: Lineage, is_from_aof: bool, may_have_keys: bool) {
         self.name_writes();
-        self.log().lineage().restore(lineage, is_from_aof, !self.is_replica());
+        self.log().lineage().restore(lineage, is_from_aof, !self.is_replica() && may_have_keys);
     }
 
     /// Returns whether loading `snapshot` would discard writes.
@@ -170,8 +185,8 @@ impl Replication {
 
     /// A primary with neither a backlog nor the AOF does not log its writes, so it must assume that there were some.
     pub(crate) fn assume_unlogged_writes(&self) {
-        if !self.node_state.log && !self.disk.loading && !self.is_replica() {
-            self.log().lineage().wrote(None, 1);
+        if !self.node_state.log && !self.disk.loading && !self.is_replica() && !self.has_never_served {
+            self.log().lineage().assume_write();
         }
     }
 }

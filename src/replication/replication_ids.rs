@@ -90,7 +90,12 @@ impl ReplicationIds {
     /// **Invariant:** a copy ranks by a history only if it has all that the history inherited. It would otherwise win an election
     /// against a copy of the previous history that has more. The fault sweep stops a new primary just after its +CONTINUE.
     pub(crate) fn reached_at(&self, offset: u64) -> &str {
-        self.unfinished.iter().find(|(_, end)| offset < *end).map_or(&self.id, |(id, _)| id)
+        self.history_at(offset).0
+    }
+
+    /// Like `reached_at`, with the offset at which that history ends.
+    pub(crate) fn history_at(&self, offset: u64) -> (&str, u64) {
+        self.unfinished.iter().find(|(_, end)| offset < *end).map_or((&self.id, u64::MAX), |(id, end)| (id, *end))
     }
 
     /// Returns the offset at which the current history starts, if a replica that resumes at `next` has not reached it.

@@ -458,7 +458,7 @@ impl Replication {
     }
 
     fn commit_applied(&mut self) {
-        if self.upstream.as_mut().is_some_and(|upstream| upstream.applier_mut().commit(&self.log)) {
+        if self.upstream.as_mut().is_some_and(|upstream| upstream.applier_mut().commit(&self.log, &self.history)) {
             self.acknowledge();
         }
     }

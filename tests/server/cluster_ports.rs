@@ -88,7 +88,8 @@ fn check(start_peer: impl Fn(&[&str]) -> Node, tls_cluster: bool, announces_both
     ok(&peer, "CLUSTER SAVECONFIG");
     drop((ours, replica));
     peer.0.terminate();
-    peer.0.restart(&refs(&args(&files, tls_cluster, peer.1)));
+    // Without a majority, its replica would never be given up.
+    peer.0.restart(&[&refs(&args(&files, tls_cluster, peer.1))[..], &["--cluster-startup-wait", "0"]].concat());
     assert!(peer.connect(&files, tls_cluster).run("CLUSTER NODES").contains(&format!(":{main_port}@")));
 }
 

@@ -305,8 +305,8 @@ fn the_last_replica_takes_over_if_the_primary_and_its_sibling_stay_lost() {
     holds_lease(&mut world, 0);
     world.run_for(1000);
     [0, 3].into_iter().for_each(|host| world.unplug(host));
-    world.run_for(44_000);
+    world.run_for(30_000);
     assert_eq!(world.checker.failovers, 0);
-    world.run_for(6000);
+    world.run_for(3000);
     assert!(world.hosts[6].accepts_writes());
 }

@@ -11,10 +11,10 @@
 //! shard waits one *turn*, a fixed time of at most `TURN_MS`, for each shard before it. It does not wait for their elections to
 //! finish, so a stalled candidate cannot block the rest.
 
-use super::succession::outranks;
 use crate::lease::promised_until;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
+use crate::succession::outranks;
 use crate::view::View;
 use coreslot_contract::topology::NodeId;
 
@@ -102,6 +102,10 @@ pub struct Ranking<'a> {
 impl Ranking<'_> {
     /// Returns the monotonic time at which to request votes.
     pub fn election_time(&self, primary: NodeIx, began: Now, jitter: u64, retries: u32, now: Now) -> u64 {
+        if primary == self.view.me() {
+            // A primary has no sibling to wait for. A growing random delay keeps many of them from sharing an epoch.
+            return began.mono_ms + jitter % (FIRST_RETRY_MS << retries.min(5)) / 2;
+        }
         let delays = self.delays(primary);
         let delays = if retries > 0 && self.view.options().fast_failover { delays.for_retry() } else { delays };
         let unknown_offset = if self.all_offsets_known(primary, began) { 0 } else { delays.unknown_offset };
@@ -114,18 +118,9 @@ impl Ranking<'_> {
         };
         // Add the rank delays last, so that siblings keep their order even after waiting for their shard's turn.
         own.max(turn).max(promised_until(self.view, primary))
-            + if self.yields_retry(primary, retries) { 2 * retry_ms(self.view, retries) } else { 0 }
             + delays.turn * self.turns_before(primary, delays.fixed, now)
             + delays.tie * self.tie_rank(primary)
             + delays.rank * self.rank_among_replicas(primary)
-    }
-
-    /// Returns whether to delay this retry so that a better-ranked sibling retries first, because the two may have split the
-    /// vote.
-    fn yields_retry(&self, primary: NodeIx, retries: u32) -> bool {
-        const MAX_YIELDED_RETRIES: u32 = 4;
-        let better = || self.rank_among_replicas(primary) + self.tie_rank(primary);
-        self.view.options().fast_failover && (1..=MAX_YIELDED_RETRIES).contains(&retries) && better() > 0
     }
 
     fn last_request(&self, now: Now) -> Option<Request> {

@@ -34,7 +34,6 @@ struct Attempt {
     began: Now,
     jitter: u64,
     retries: u32,
-    rank: u64,
     stage: Stage,
     /// The vote requests that can still win, oldest first.
     rounds: Vec<Round>,
@@ -49,20 +48,11 @@ struct Round {
 
 #[derive(Debug)]
 enum Stage {
-    /// `until` is the monotonic time at which to request votes. It is `u64::MAX` while the election is blocked, either because
-    /// this replica may lack writes of its primary, or because another replica of that primary may have a higher offset.
+    /// `until` is the monotonic time at which to request votes. It is `u64::MAX` while the election is blocked, because
+    /// another node may have newer data.
     Waiting { until: u64 },
     /// Votes were requested at this time.
     Requesting { at: Now },
-}
-
-/// The vote requests of an election that was won.
-#[derive(Clone, Copy, Debug)]
-pub struct Win {
-    /// When the first of them was sent.
-    pub requested_at: Now,
-    /// The epoch of the last one.
-    pub last_epoch: u64,
 }
 
 /// What the caller must do next, and in which epoch.
@@ -80,11 +70,9 @@ pub enum Blocker {
     Ineligible(#[from] Ineligible),
     #[error("Waiting the delay before I can start a new failover.")]
     Delay,
-    #[error("Another replica may have acknowledged more writes: waiting for its offset, promotion or failure.")]
-    Sibling,
     #[error(
-        "This replica may lack writes of its primary: waiting for the primary to return, or for the node timeout. \
-         CLUSTER FAILOVER FORCE promotes it now."
+        "This replica may lack writes of its primary or of another replica: waiting for that node to answer, take over or time \
+         out. CLUSTER FAILOVER FORCE promotes it now."
     )]
     NotInSync,
     #[error("Failover attempt expired.")]
@@ -93,38 +81,49 @@ pub enum Blocker {
     Votes,
 }
 
+impl Attempt {
+    fn won_epoch(&self, view: &View) -> Option<u64> {
+        self.rounds.iter().rfind(|round| round.voters.len() >= view.quorum()).map(|round| round.epoch)
+    }
+}
+
 impl Election {
+    /// Returns the epoch in which a quorum has voted, if any.
+    pub fn won_epoch(&self, view: &View) -> Option<u64> {
+        self.attempt.as_ref()?.won_epoch(view)
+    }
+
     /// Advances the election to replace `primary`.
     pub fn poll(&mut self, view: &mut View, primary: NodeIx, now: Now) -> Result<Step, Blocker> {
         let manual = view.own.force_ack;
-        if !manual {
+        if !manual && primary != view.me() {
             Evidence::own(view).check()?;
         }
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.primary == view.nodes[primary].id);
         let Some(attempt) = attempt else { return Ok(Step::Schedule) };
         attempt.rounds.retain(|round| now.since(round.at) <= view.vote_timeout_ms());
         view.own.is_candidate = !attempt.rounds.is_empty();
-        if let Some(round) = attempt.rounds.iter().rfind(|round| round.voters.len() >= view.quorum()) {
-            return Ok(Step::Promote(round.epoch));
+        let may_lead = manual || view.own.may_lead;
+        let won_epoch = attempt.won_epoch(view);
+        if let Some(epoch) = won_epoch.filter(|_| may_lead) {
+            return Ok(Step::Promote(epoch));
         }
         match &mut attempt.stage {
             Stage::Waiting { .. } if manual => {}
+            Stage::Waiting { until } if !may_lead => {
+                // Attempts that failed for a reason that is now known must not delay the next one.
+                attempt.retries = 0;
+                *until = u64::MAX;
+                return Err(Blocker::NotInSync);
+            }
             Stage::Waiting { until } => {
                 let ranking = Ranking { view, last_request: self.last_request };
                 *until = ranking.election_time(primary, attempt.began, attempt.jitter, attempt.retries, now);
-                let rank = ranking.rank_among_replicas(primary);
-                if rank > attempt.rank {
-                    log::warn!("Replica rank updated to #{rank}.");
-                    attempt.rank = rank;
-                }
                 if now.mono_ms < *until {
                     return Err(Blocker::Delay);
                 }
-                if view.must_yield() {
-                    *until = u64::MAX;
-                    return Err(Blocker::Sibling);
-                }
             }
+            Stage::Requesting { .. } if !may_lead && won_epoch.is_none() => return Ok(Step::Schedule),
             Stage::Requesting { at } if now.since(*at) > retry_ms(view, attempt.retries) => {
                 return Ok(Step::Schedule);
             }
@@ -138,16 +137,8 @@ impl Election {
         Ok(Step::RequestVotes(epoch))
     }
 
-    /// Suspends the election delay timer while this replica may lack writes of its primary (see `in_sync.rs`).
-    pub fn await_sync(&mut self) -> Blocker {
-        if let Some(Attempt { stage: Stage::Waiting { until }, .. }) = &mut self.attempt {
-            *until = u64::MAX;
-        }
-        Blocker::NotInSync
-    }
-
     /// Starts the delay of a new attempt. Returns whether it is a retry.
-    pub fn schedule(&mut self, view: &mut View, primary: NodeIx, jitter: u64, last_ping: u64, now: Now) -> bool {
+    pub fn schedule(&mut self, view: &mut View, primary: NodeIx, jitter: u64, now: Now) -> bool {
         let (id, manual) = (view.nodes[primary].id, view.own.force_ack);
         let previous = self.attempt.take().filter(|attempt| attempt.primary == id);
         let retries = previous.as_ref().map_or(0, |attempt| attempt.retries.saturating_add(1));
@@ -164,8 +155,7 @@ impl Election {
             view.reported_offset()
         );
         let stage = Stage::Waiting { until };
-        self.attempt = Some(Attempt { primary: id, began: now, jitter, retries, rank, stage, rounds });
-        view.own.election_ping = Some(last_ping);
+        self.attempt = Some(Attempt { primary: id, began: now, jitter, retries, stage, rounds });
         view.own.is_candidate = self.is_requesting();
         retries > 0
     }
@@ -197,12 +187,6 @@ impl Election {
         self.attempt.as_ref().is_some_and(|attempt| !attempt.rounds.is_empty())
     }
 
-    /// Describes the election after [`Step::Promote`].
-    pub fn win(&self) -> Option<Win> {
-        let rounds = &self.attempt.as_ref()?.rounds;
-        Some(Win { requested_at: rounds.first()?.at, last_epoch: rounds.last()?.epoch })
-    }
-
     pub fn wake_at(&self) -> Option<u64> {
         let Stage::Waiting { until } = self.attempt.as_ref()?.stage else { return None };
         (until != u64::MAX).then_some(until)
@@ -213,7 +197,7 @@ impl Election {
     }
 
     pub fn cancel(&mut self, view: &mut View) {
-        (self.attempt, view.own.election_ping, view.own.is_candidate) = (None, None, false);
+        (self.attempt, view.own.is_candidate) = (None, false);
     }
 
     /// Ends the election because there is no primary to replace.
@@ -226,13 +210,11 @@ impl Election {
     }
 
     pub fn log_blocker(&mut self, view: &View, blocker: Blocker, primary: NodeIx, now: Now) {
-        if self.last_logged.is_some_and(|(last, at)| last == blocker && now.since(at) < RELOG_MS) {
-            return;
-        }
-        self.last_logged = Some((blocker, now));
         let failed_at = view.nodes[primary].failed_at;
         let log_after_ms = view.options().node_timeout_ms.saturating_add(LOG_DELAY_MS);
-        if blocker == Blocker::NotInSync || failed_at.is_none_or(|at| now.since(at) >= log_after_ms) {
+        let is_new = self.last_logged.is_none_or(|(last, at)| last != blocker || now.since(at) >= RELOG_MS);
+        if is_new && (blocker == Blocker::NotInSync || failed_at.is_none_or(|at| now.since(at) >= log_after_ms)) {
+            self.last_logged = Some((blocker, now));
             log::warn!("Currently unable to failover: {blocker}");
         }
     }
@@ -258,7 +240,7 @@ mod tests {
         let (view, mut election) = (&mut view_of(3), Election::default());
         view.own.force_ack = true;
         assert_eq!(election.poll(view, NodeIx(0), at(0)), Ok(Step::Schedule));
-        election.schedule(view, NodeIx(0), 0, 0, at(0));
+        election.schedule(view, NodeIx(0), 0, at(0));
         assert_eq!(election.poll(view, NodeIx(0), at(0)), Ok(Step::RequestVotes(1)));
         for (sender, epoch) in [(1, 1), (1, 1), (2, 2), (4, 1)] {
             election.record_vote(view, NodeIx(sender), epoch);
@@ -268,6 +250,6 @@ mod tests {
         assert_eq!(election.poll(view, NodeIx(0), at(0)), Ok(Step::Promote(1)));
         assert!(view.own.is_candidate);
         election.withdraw(view);
-        assert!(view.pending.announce && !view.own.is_candidate && view.own.election_ping.is_none());
+        assert!(view.pending.announce && !view.own.is_candidate);
     }
 }

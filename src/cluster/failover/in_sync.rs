@@ -10,7 +10,6 @@
 //! or continued alone, so the replica stops trusting its own position. A paused or partitioned replica may not notice that. Voters
 //! that see a restart therefore distrust each replica's position until that replica sends another packet.
 
-use super::succession::has_caught_up;
 use crate::LinkId;
 use crate::gossip::Bus;
 use crate::nodes::{Node, NodeIx, SyncEvidence};
@@ -48,24 +47,24 @@ pub fn header_received(view: &mut View, sender: NodeIx, link: LinkId, header: &H
     }
 }
 
+/// Returns whether a replica has every write up to a position that its primary reported.
+pub fn has_caught_up(replica: Option<Position>, primary: Position) -> bool {
+    replica.is_some_and(|replica| replica.reaches(primary))
+}
+
+fn is_in_sync(view: &View, primary: NodeIx, position: Option<Position>) -> bool {
+    required_offset(view, primary).is_some_and(|offset| has_caught_up(position, view.position_at(primary, offset)))
+}
+
 fn has_live_primary(view: &View, replica: NodeIx) -> bool {
     let primary = view.nodes[replica].replicaof().map(|primary| &view.nodes[primary]);
     primary.is_some_and(|primary| primary.link.is_some() && !primary.has_failed())
 }
 
 impl View {
-    /// Returns whether `primary` is down, and all its electable replicas appear to be behind its last reported offset. Those
-    /// replicas request no votes before the node timeout.
-    pub fn has_only_stale_replicas(&self, primary: NodeIx) -> bool {
-        let is_stale = |ix: NodeIx, it: &Node| !it.is_foreign() && !it.is_myself() && self.lags_report(ix, primary);
-        self.options().fast_failure_detection
-            && self.contact(primary) == Contact::Closed
-            && self.nodes.replicas_of(primary).all(|(ix, replica)| !replica.is_electable() || is_stale(ix, replica))
-    }
-
     fn lags_report(&self, replica: NodeIx, primary: NodeIx) -> bool {
         let reported = self.nodes[primary].sync.last_offset().map(|offset| self.position_at(primary, offset));
-        reported.is_some_and(|reported| !reported.is_origin() && !has_caught_up(self.position_of(replica), reported))
+        reported.is_some_and(|reported| reported.offset > 0 && !has_caught_up(self.position_of(replica), reported))
     }
 
     /// Returns whether to ping the replica `node`, because it may have missed its primary's restart. A reply makes its offset
@@ -100,21 +99,14 @@ pub fn is_before_timeout(view: &View, primary: NodeIx, now: Now) -> bool {
     down_ms <= view.options().node_timeout_ms
 }
 
-/// Returns whether a candidate at `position` must wait for the node timeout. If it must, and `primary` is disconnected, also sets
-/// the primary's `is_awaited` flag, so that the failover ends if the primary returns.
-fn must_wait(view: &mut View, primary: NodeIx, position: Option<Position>, now: Now) -> bool {
-    let is_in_sync =
-        required_offset(view, primary).is_some_and(|offset| has_caught_up(position, view.position_at(primary, offset)));
-    let must_wait = !is_in_sync && is_before_timeout(view, primary, now);
+/// Returns whether a voter must defer its vote until the node timeout, because `candidate` is not in sync. If it must, and `primary`
+/// is disconnected, also sets the primary's `is_awaited` flag, so that the failover ends if the primary returns.
+pub fn must_defer_vote(view: &mut View, candidate: NodeIx, primary: NodeIx, now: Now) -> bool {
+    let position = view.position_of(candidate).filter(|_| !view.nodes[candidate].sync.missed_restart);
+    let must_wait = !is_in_sync(view, primary, position) && is_before_timeout(view, primary, now);
     let node = &mut view.nodes[primary];
     node.sync.is_awaited |= must_wait && node.link.is_none();
     must_wait
-}
-
-/// Returns whether a voter must defer its vote until the node timeout, because `candidate` is not in sync.
-pub fn must_defer_vote(view: &mut View, candidate: NodeIx, primary: NodeIx, now: Now) -> bool {
-    let position = view.position_of(candidate).filter(|_| !view.nodes[candidate].sync.missed_restart);
-    must_wait(view, primary, position, now)
 }
 
 /// The replica's side: detects a primary that keeps running without the replication link.
@@ -129,10 +121,10 @@ impl LinkWatch {
         self.lost_after = (!view.replication.link_up).then(|| self.lost_after.unwrap_or(last_ping));
     }
 
-    /// Returns this replica's position, unless the primary may have continued without it.
-    fn position(&self, view: &View, primary: NodeIx) -> Option<Position> {
+    /// Returns whether this replica is in sync. It is not if the primary may have continued without it.
+    pub fn is_in_sync(&self, view: &View, primary: NodeIx) -> bool {
         let primary_continued = self.lost_after.is_some_and(|ping| view.nodes[primary].reply.ping > ping);
-        view.position().filter(|_| view.has_stream() && !primary_continued)
+        is_in_sync(view, primary, view.position().filter(|_| view.has_stream() && !primary_continued))
     }
 
     /// Pings the primary while this replica is disconnected or behind. If the primary is down, the unanswered ping also starts
@@ -142,11 +134,6 @@ impl LinkWatch {
         if self.lost_after.is_some() || view.lags_report(view.me(), primary) {
             bus.ping_if_idle(view, primary, now);
         }
-    }
-
-    /// Returns whether this replica must defer its election until the node timeout, because it is not in sync.
-    pub fn must_wait(&self, view: &mut View, primary: NodeIx, now: Now) -> bool {
-        !view.own.force_ack && must_wait(view, primary, self.position(view, primary), now)
     }
 }
 
@@ -168,7 +155,7 @@ impl OffsetReports {
         }
         let [older, last] = self.ticks;
         self.ticks = [last, view.replication.offset];
-        let older = Position::new(view.me(), view.report().term, older);
+        let older = Position::in_stream(view.report().term, older);
         if candidates(view).any(|(ix, _)| !view.is_idle(ix) || !has_caught_up(view.position_of(ix), older)) {
             report_to_voters(view, bus);
         }

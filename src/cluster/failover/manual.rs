@@ -8,12 +8,12 @@
 //!  wins, PONG  ------------------>  becomes a replica and redirects the paused writes
 //! ```
 //!
-//! The replica gives up after `cluster-manual-failover-timeout`. The primary then finds out whether it has won (`pause.rs`).
+//! The replica gives up after `cluster-manual-failover-timeout`. That does not prove that it has lost, so the
+//! primary stays paused until a majority has confirmed its role.
 //!
 //! **Invariant:** the condition under which a replica may start its election still holds when it wins.
 
-use super::pause::Pause;
-use super::succession::has_caught_up;
+use super::in_sync::has_caught_up;
 use crate::Action;
 use crate::gossip::Bus;
 use crate::nodes::NodeIx;
@@ -28,19 +28,17 @@ pub struct ManualFailover(Option<(Side, u64)>);
 
 #[derive(Debug)]
 enum Side {
-    Primary(Pause),
+    Primary {
+        requester: NodeId,
+        /// Whether a replica may have received the paused offset since this primary's role was last confirmed.
+        has_reported: bool,
+    },
     /// This replica waits for the paused primary to report its offset, and then replicates up to that offset.
-    Coordinated {
-        primary_offset: Option<u64>,
-    },
+    Coordinated { primary_offset: Option<u64> },
     /// The request of a restarted primary may have been delayed, so a reply to a later ping must show that it still waits.
-    Invited {
-        after_ping: u64,
-    },
+    Invited { after_ping: u64 },
     /// This replica needs no data if it was forced while it had none.
-    Forced {
-        needs_data: bool,
-    },
+    Forced { needs_data: bool },
 }
 
 /// The variants of CLUSTER FAILOVER.
@@ -82,14 +80,19 @@ impl ManualFailover {
     /// Pauses writes at the request of `replica`.
     pub fn accept(&mut self, view: &mut View, replica: NodeIx, now: Now) {
         let deadline = deadline(view, now);
-        let pause = Pause::begin(view, replica, self.pause(), deadline);
-        self.set(view, Some((Side::Primary(pause), deadline)));
+        // Wait for the new pause to be confirmed, because the pause of an earlier attempt may have expired.
+        view.replication.writes_paused = false;
+        let until = deadline.saturating_add(view.vote_timeout_ms() + view.options().manual_failover_timeout_ms);
+        view.pending.actions.push(Action::PauseWrites(Some(until)));
+        let has_reported = matches!(self.0, Some((Side::Primary { has_reported: true, .. }, _)));
+        self.set(view, Some((Side::Primary { requester: view.nodes[replica].id, has_reported }, deadline)));
         log::warn!("Manual failover requested by replica {}.", view.nodes[replica]);
     }
 
     /// Records the first offset that the paused primary reports, and forgets it if the primary has resumed writes.
-    pub fn primary_reported(&mut self, header: &Header) {
-        let Some((Side::Coordinated { primary_offset }, _)) = &mut self.0 else { return };
+    pub fn header_received(&mut self, view: &View, header: &Header) {
+        let state = self.0.as_mut().filter(|_| view.myself().replicaof() == view.nodes.find(header.sender));
+        let Some((Side::Coordinated { primary_offset }, _)) = state else { return };
         if !header.message_flags.paused {
             primary_offset.take_if(|paused| header.offset > *paused);
         } else if primary_offset.is_none() {
@@ -104,7 +107,7 @@ impl ManualFailover {
         let node = &view.nodes[primary];
         let may_start = match *side {
             _ if now.mono_ms > *deadline => false,
-            Side::Primary(_) | Side::Coordinated { primary_offset: None } => false,
+            Side::Primary { .. } | Side::Coordinated { primary_offset: None } => false,
             Side::Coordinated { primary_offset: Some(offset) } => {
                 view.replication.link_up && has_caught_up(view.position(), view.position_at(primary, offset))
             }
@@ -124,8 +127,19 @@ impl ManualFailover {
         let Some((side, deadline)) = &mut self.0 else { return };
         let mut is_over = now.mono_ms > *deadline;
         match side {
-            Side::Primary(pause) if is_over => is_over = pause.resolve(view, bus, now),
-            Side::Primary(pause) => pause.report(view, bus, now),
+            Side::Primary { has_reported, .. } if is_over => {
+                view.own.reports_pause = false;
+                if std::mem::take(has_reported) {
+                    view.state.record_absence();
+                }
+                if now.mono_ms <= deadline.saturating_add(view.vote_timeout_ms()) {
+                    is_over = !view.state.is_unconfirmed();
+                } else if view.state.is_unconfirmed() {
+                    // Clients have waited long enough, so reject their writes instead.
+                    view.pending.publish |= view.state.rejoin(now);
+                }
+            }
+            Side::Primary { requester, has_reported } => *has_reported |= report_pause(view, bus, *requester, now),
             Side::Invited { .. } => bus.ping_if_idle(view, view.shard_of(view.me()), now),
             Side::Coordinated { .. } | Side::Forced { .. } => {}
         }
@@ -135,28 +149,14 @@ impl ManualFailover {
         }
     }
 
-    fn pause(&self) -> Option<&Pause> {
-        if let Some((Side::Primary(pause), _)) = &self.0 { Some(pause) } else { None }
-    }
-
     /// Returns the replica for which this primary has paused writes.
     pub fn requester(&self) -> Option<NodeId> {
-        self.pause().map(Pause::requester)
-    }
-
-    /// Returns whether this primary is finding out if the replica has won.
-    pub fn is_settling(&self) -> bool {
-        self.pause().is_some_and(Pause::is_settling)
-    }
-
-    /// Returns the current epoch from before this primary let a replica take over.
-    pub fn reported_in(&self) -> Option<u64> {
-        self.pause().and_then(Pause::reported_in)
+        if let Some((Side::Primary { requester, .. }, _)) = self.0 { Some(requester) } else { None }
     }
 
     /// Returns whether this primary's manual failover has timed out but is not reset yet.
     pub fn is_overdue(&self, now: Now) -> bool {
-        matches!(self.0, Some((Side::Primary(_), deadline)) if now.mono_ms > deadline)
+        matches!(self.0, Some((Side::Primary { .. }, deadline)) if now.mono_ms > deadline)
     }
 
     pub fn awaits_pause(&self) -> bool {
@@ -170,12 +170,22 @@ impl ManualFailover {
     /// Ends the manual failover. Writes resume only after the new topology is published. Otherwise a demoted primary would
     /// execute the paused writes instead of redirecting them, and they would be lost.
     pub fn reset(&mut self, view: &mut View) {
-        if self.requester().is_some() && !view.own.is_announcing {
+        if self.requester().is_some() {
             view.replication.writes_paused = false;
             view.pending.outgoing.push(Action::PauseWrites(None));
         }
         self.set(view, None);
     }
+}
+
+/// Reports the paused offset, unless the requester's offset counts another history. An earlier release would mistake a higher one
+/// for having caught up. Returns whether it has been reported.
+fn report_pause(view: &mut View, bus: &mut Bus, requester: NodeId, now: Now) -> bool {
+    if let Some(replica) = view.nodes.find(requester).filter(|_| view.replication.writes_paused) {
+        view.own.reports_pause |= view.position_of(replica).is_none_or(|theirs| has_caught_up(view.position(), theirs));
+        bus.ping_again(view, replica, now);
+    }
+    view.own.reports_pause
 }
 
 #[cfg(test)]
@@ -196,7 +206,7 @@ mod tests {
         let mut header = view_of(0).packet(Body::AuthAck).header;
         header.offset = offset;
         header.message_flags.paused = paused;
-        manual.primary_reported(&header);
+        manual.header_received(&view_of(3), &header);
     }
 
     fn may_start(manual: &mut ManualFailover, view: &mut View) -> bool {

@@ -6,134 +6,209 @@
 //!                  FAIL, AUTH_REQUEST  ------->  one vote per epoch, persisted first
 //!                  majority            <-------  AUTH_ACK
 //!  takes epoch and slots, saves, PING  ------->  the higher epoch wins
-//!  majority: accepts writes            <-------  PONG
 //! ```
 //!
-//! `succession.rs` decides whose data is newest.
+//! `succession.rs` decides who may lead, from the answers that `survey.rs` collects. A primary that may have been replaced polls the
+//! voters too. It resumes if a majority knows of no rival, and is otherwise a candidate like any other.
+//!
+//! A write is confirmed only under a lease, and no lease is valid once a quorum has voted. The winner therefore compares positions
+//! again before it takes the role. In a strict shard, it then has every confirmed write of each member that it has not given up.
 //!
 //! Invariants:
 //! - A voter casts at most one vote per epoch, and persists it before sending the ACK.
 //! - A vote counts once, in the epoch of the request, and only until the vote timeout.
 
-mod announcement;
-pub(super) mod comparison;
 mod delay;
-mod doubt;
 mod election;
-mod eligibility;
+pub(super) mod eligibility;
 pub(super) mod in_sync;
 pub(super) mod manual;
 mod orphans;
-mod pause;
-mod quiet;
+mod restart;
 mod spread;
 pub mod step_down;
-mod succession;
+mod survey;
 mod vote;
 
-use super::Action;
-use super::gossip::Bus;
+use super::gossip::{Bus, Incoming};
 use super::lease::Lease;
-use super::nodes::NodeIx;
+use super::nodes::{Node, NodeIx};
 use super::now::Now;
-use super::position::Term;
 use super::view::View;
 use super::view::dataset::Loaded;
+use super::wire::poll::Poll;
 use super::wire::{Body, GossipKind, Header};
-use announcement::Announcement;
+use crate::succession::{Candidate, Decision, Verdict};
 use coreslot_base::simulation::RarePath;
-use coreslot_contract::topology::NodeId;
+use coreslot_contract::topology::{DownReason, NodeId};
 use election::Step;
 use eligibility::Evidence;
 use rand_xoshiro::rand_core::Rng;
+use restart::Restart;
+
+/// The most pings per tick that ask a node whether it is still a candidate.
+const MAX_CANDIDATE_PINGS: usize = 32;
+
+/// Why this node polls the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// This primary has just loaded its files.
+    Restart,
+    /// This primary may have been replaced in the absence with this number.
+    Confirm(u64),
+    /// This replica's primary has failed. The epoch is that of a quorum's votes, once it has them.
+    Replace(NodeId, Option<u64>),
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Failover {
     pub election: election::Election,
-    announcement: Option<Announcement>,
     pub voter: vote::Voter,
-    pub absence: doubt::Absence,
     pub manual: manual::ManualFailover,
-    pub fence: eligibility::Fence,
-    comparison: Option<comparison::Comparison>,
+    purpose: Option<Purpose>,
+    survey: survey::Survey,
+    restart: Option<Restart>,
     /// `cluster-startup-wait`, unless it is derived from the node timeout.
     pub startup_wait_ms: Option<u64>,
-    /// The term that this node last announced as a primary.
-    announced: Term,
     pub link: in_sync::LinkWatch,
     pub reports: in_sync::OffsetReports,
     pub orphans: orphans::Orphans,
 }
 
 impl Failover {
-    pub fn new(view: &View) -> Failover {
-        Failover { absence: doubt::Absence::at_startup(view), ..Failover::default() }
-    }
-
     pub fn check_invariants(&self, view: &View) {
-        self.voter.check_invariants();
         assert_eq!(view.own.is_candidate, self.election.is_requesting(), "headers misreport the candidacy");
         assert!(self.manual.requester().is_none() || view.myself().is_primary(), "a replica pauses writes");
-        assert_eq!(view.own.is_announcing, self.announcement.is_some(), "a pause has lost its owner");
     }
 
-    /// Runs the timers of a manual failover and of startup, and announces a new term.
+    /// Runs the timers of a manual failover, and asks the candidates of open votes whether they still stand.
     pub fn tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
         self.manual.tick(view, bus, now);
-        self.comparison.iter().for_each(|comparison| comparison.tick(view, bus, now));
-        let term = view.tenure.term();
-        if view.is_voter(view.me()) && std::mem::replace(&mut self.announced, term) != term {
-            bus.gossip_with(view, GossipKind::Pong, |node| node.report.is_some());
+        view.prune_ballots();
+        let candidates = view.ballots.candidates().filter_map(|id| view.find_peer(id)).filter(|ix| view.is_idle(*ix));
+        for candidate in Vec::from_iter(candidates.take(MAX_CANDIDATE_PINGS)) {
+            bus.ping(view, candidate, now);
         }
     }
 
-    /// Records this replica's promotion, which the caller announces.
+    /// Records that this node has won the role of `old`, which may be itself. The caller announces that.
     pub fn promoted(&mut self, view: &mut View, old: NodeIx) {
-        view.succeed(old);
-        self.announced = view.tenure.term();
-    }
-
-    /// Pauses writes until a quorum has heard that this node was elected to replace `old`. Redis and Valkey never contest that.
-    pub fn announce(&mut self, view: &mut View, bus: &mut Bus, old: NodeIx, now: Now) {
-        let win = self.election.win().filter(|_| !view.nodes[old].is_foreign());
-        self.abort(view);
-        if let Some(win) = win {
-            self.announcement = Some(Announcement::begin(view, bus, old, win, now));
-            self.poll_announcement(view, bus, now);
+        if old == view.me() {
+            view.begin_term_in_epoch();
+            self.election.cancel(view);
+        } else {
+            view.succeed(old);
+            self.abort(view);
         }
+        view.own.may_lead = false;
+        view.state.confirm();
+        self.purpose = None;
     }
 
-    /// Resumes writes after a promotion, unless a manual failover has paused them again.
-    fn poll_announcement(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        if self.announcement.take_if(|announcement| announcement.poll(view, bus, now)).is_some() {
-            view.own.is_announcing = false;
-            if self.manual.requester().is_none() {
-                view.pending.outgoing.push(Action::PauseWrites(None));
+    /// Polls the others if this node wants to lead, and decides whether it may. Polls are repeated if `is_tick`.
+    pub fn advance(&mut self, view: &mut View, bus: &mut Bus, lease: &Lease, is_tick: bool, now: Now) {
+        view.record_data_age(now);
+        let has_members = view.is_voter(view.me()) && view.shard_members().next().is_some();
+        if !has_members {
+            view.pending.evaluate |= view.state.confirm();
+        }
+        let purpose = match view.myself().replicaof() {
+            _ if self.restart.is_some() => Some(Purpose::Restart),
+            Some(_) => eligibility::primary_to_replace(view)
+                .map(|primary| Purpose::Replace(view.nodes[primary].id, self.election.won_epoch(view))),
+            None if !has_members || view.report().is_loading => None,
+            None if view.state.is_unconfirmed() || lease.is_overdue(view, now) => {
+                Some(Purpose::Confirm(view.state.absences()))
             }
+            None => None,
+        };
+        let is_new = std::mem::replace(&mut self.purpose, purpose) != purpose;
+        if is_new {
+            self.survey.restart(bus, now);
+        }
+        self.survey.set_wait(self.startup_wait_ms.filter(|_| !view.dataset.has_been_current()));
+        view.own.may_lead = false;
+        view.own.is_age_excused = false;
+        let asks_voters = match purpose {
+            None => return,
+            Some(Purpose::Restart) => {
+                if self.restart.take_if(|restart| !restart.poll(view, bus, &self.survey, now)).is_some() {
+                    view.end_startup();
+                    return self.advance(view, bus, lease, is_tick, now);
+                }
+                true
+            }
+            Some(Purpose::Confirm(_)) => self.review_role(view, now),
+            Some(Purpose::Replace(..)) => self.review_candidacy(view, now),
+        };
+        // While this node is in the minority, each tick begins another absence.
+        let is_due = if is_new { view.state.down() != Some(DownReason::Minority) } else { is_tick };
+        if is_due {
+            self.survey.ask(view, bus, asks_voters, now);
         }
     }
 
-    /// On a restarted primary, advances the check for a replica that has more data (`comparison.rs`). On a replica whose primary
-    /// has recovered, lifts the *fence* once that is safe. While a replica is fenced, its acknowledgements confirm no writes
-    /// (`eligibility.rs`).
-    pub fn advance(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        self.poll_announcement(view, bus, now);
-        self.absence.hold(view, now);
-        view.own.is_settling = self.absence.is_settling(view, now) || self.manual.is_settling();
-        view.record_open_election(self.absence.since().into_iter().chain(self.manual.reported_in()).min());
-        self.poll_comparison(view, bus, now);
-        self.fence.finish_unfencing(view, now);
-    }
-
-    /// Applies a header.
-    pub fn header_received(&mut self, view: &View, sender: NodeIx, header: &Header) {
-        self.voter.release_ballots(header);
-        if view.myself().replicaof() == Some(sender) {
-            self.manual.primary_reported(header);
+    fn candidate(view: &View, is_current: bool) -> Candidate {
+        let position = view.position().unwrap_or_default();
+        Candidate {
+            position,
+            is_incumbent: view.myself().is_primary(),
+            is_current,
+            is_strict: view.is_in_strict_shard(),
         }
     }
 
-    /// Advances the election. Returns true if it is won, and this replica must be promoted.
+    /// Lets this primary resume, or stand for election, if a majority allows that. Returns whether to keep polling the voters.
+    fn review_role(&mut self, view: &mut View, now: Now) -> bool {
+        match self.survey.tally(view, now) {
+            Verdict::Clear => {
+                view.pending.evaluate |= view.state.confirm();
+                return false;
+            }
+            Verdict::Elect => {
+                let decision = self.survey.decide(view, Self::candidate(view, false), now);
+                view.own.may_lead = decision == Decision::Lead && view.state.may_vote(view.options(), now);
+            }
+            Verdict::Refuse => {}
+        }
+        true
+    }
+
+    /// Decides whether this replica may replace its primary. Returns whether that depends on the voters' answers.
+    fn review_candidacy(&mut self, view: &mut View, now: Now) -> bool {
+        let Some(primary) = view.myself().replicaof().filter(|_| !view.own.force_ack) else { return false };
+        // After the node timeout, the voters may have given up a node that has won an election and written since.
+        let is_in_sync = self.link.is_in_sync(view, primary) && in_sync::is_before_timeout(view, primary, now);
+        // Only the primary may be left with a write that a sibling has confirmed and then lost.
+        let may_have_lost = |(ix, node): (NodeIx, &Node)| match node.is_answering(now) {
+            true => !node.terms().has_stream && !node.is_foreign(),
+            false => !view.looks_crashed(ix) || survey::fell_silent_with_primary(view, ix),
+        };
+        let is_current =
+            is_in_sync && !(view.is_in_strict_shard() && view.siblings(view.me(), primary).any(may_have_lost));
+        let decision = self.survey.decide(view, Self::candidate(view, is_current), now);
+        view.own.may_lead = decision == Decision::Lead && !view.is_position_pending();
+        // Data does not age while the primary is down, and the newest copy must not lose to one that seems more recent.
+        let is_recent = eligibility::is_recent(view, 0);
+        let waited_ms = || self.survey.down_ms(view, primary, now).saturating_sub(view.options().node_timeout_ms);
+        view.own.is_age_excused = !is_recent
+            && (eligibility::is_recent(view, waited_ms())
+                || view.position().is_some_and(|own| self.survey.is_ahead_of_fresh_member(view, own)));
+        Evidence::own(view).can_lead() && !(view.own.may_lead && is_current && is_recent)
+    }
+
+    pub fn poll_received(&mut self, view: &mut View, bus: &mut Bus, incoming: &Incoming<'_>, poll: Poll) {
+        let Incoming { header, now, .. } = *incoming;
+        match poll {
+            Poll::Question(round, members) => {
+                survey::answer(view, bus, incoming, round, &members, self.startup_wait_ms)
+            }
+            Poll::Answer(round, answer) if self.purpose.is_some() => self.survey.record(round, answer, header, now),
+            Poll::Answer(..) => {}
+        }
+    }
+
+    /// Advances the election. Returns true if it is won, and this node must take or keep the role.
     pub fn elect(&mut self, view: &mut View, bus: &mut Bus, now: Now) -> bool {
         let election = &mut self.election;
         let was_manual = view.own.force_ack;
@@ -146,18 +221,14 @@ impl Failover {
             election.withdraw(view);
             return false;
         };
-        let step = match self.link.must_wait(view, primary, now) {
-            true => Err(election.await_sync()),
-
-            false => election.poll(view, primary, now),
-        };
-        match step {
+        let is_own = primary == view.me();
+        match election.poll(view, primary, now) {
             Ok(Step::Schedule) => {
-                let (jitter, last_ping) = (bus.random.next_u64(), bus.links.last_ping());
+                let jitter = bus.random.next_u64();
                 // On a retry, broadcast a pong. It tells the voters that their votes for the previous attempt are void, and
                 // corrects voters that have the wrong role for this node.
-                view.pending.announce |= election.schedule(view, primary, jitter, last_ping, now);
-                if !view.own.force_ack {
+                view.pending.announce |= election.schedule(view, primary, jitter, now);
+                if !view.own.force_ack && !is_own {
                     // Exchange offsets with the primary's other replicas, so that the one with the most data goes first.
                     bus.gossip_with(view, GossipKind::Ping, |node| {
                         node.replicaof() == Some(primary) && !node.is_myself()
@@ -165,7 +236,12 @@ impl Failover {
                 }
                 return self.elect(view, bus, now);
             }
-            Ok(Step::RequestVotes(epoch)) => self.request_votes(view, bus, primary, epoch, now),
+            Ok(Step::RequestVotes(epoch)) => {
+                self.request_votes(view, bus, primary, epoch, now);
+                if is_own {
+                    self.vote_for_myself(view);
+                }
+            }
             Ok(Step::Promote(epoch)) => {
                 Self::report_promotion(view, primary, now);
                 log::warn!("Failover election won: I'm the new master.");
@@ -180,9 +256,23 @@ impl Failover {
         false
     }
 
+    /// Redis, Valkey and earlier releases never vote for a primary, so their replies count instead. This primary's own vote counts
+    /// only if no election is possible without it: its rival would count itself as the shard's voter too.
+    fn vote_for_myself(&mut self, view: &mut View) {
+        let mut voters = self.survey.legacy_voters(view);
+        if !view.has_outside_quorum() && view.epochs().last_vote() < view.epochs().current() {
+            view.record_vote();
+            view.pending.config_changed();
+            voters.push(view.me());
+        }
+        for voter in voters {
+            self.election.record_vote(view, voter, view.epochs().current());
+        }
+    }
+
     /// Reports to the simulator which kind of election was won.
     fn report_promotion(view: &View, primary: NodeIx, now: Now) {
-        if !cfg!(debug_assertions) {
+        if !cfg!(debug_assertions) || primary == view.me() {
             return;
         }
         match view.own.force_ack {
@@ -231,7 +321,6 @@ impl Failover {
         header: &Header,
         now: Now,
     ) {
-        view.own.vote_requested_at = Some(now);
         if header.current_epoch == view.epochs().current() {
             self.election.record_request(view, sender, now);
         }
@@ -247,7 +336,14 @@ impl Failover {
 
     fn vote(&mut self, view: &mut View, bus: &mut Bus, lease: &Lease, sender: NodeIx, header: &Header, now: Now) {
         let candidate = view.nodes[sender].to_string();
-        match self.voter.vote(view, lease, sender, header, now) {
+        // For the same reason as in `vote_for_myself`, a primary that may have a rival does not choose its successor.
+        let is_successor = view.nodes[sender].replicaof() == Some(view.me());
+        let may_have_rival = view.state.is_unconfirmed() && !self.restart.as_ref().is_some_and(Restart::is_cleared);
+        let result = match is_successor && may_have_rival && view.has_outside_quorum() {
+            true => Err(vote::Denial::RoleUnconfirmed),
+            false => self.voter.vote(view, lease, sender, header, now),
+        };
+        match result {
             Ok(()) => {
                 view.pending.config_changed();
                 bus.send_to(view, sender, Body::AuthAck);
@@ -260,26 +356,8 @@ impl Failover {
 
     /// Returns whether this replica's acknowledgements can confirm writes under `ack-policy`.
     pub fn acknowledgements_count(&self, view: &View) -> bool {
-        let is_fenced = view.is_fenced() || self.fence.is_lifting();
-        let may_stand = Evidence::own(view).is_enabled && !view.dataset.is_stopping();
-        view.myself().replicaof().is_some() && may_stand && !is_fenced && !view.own.force_ack
-    }
-
-    /// Pings the primary's other replicas for their offsets, and to learn whether they are fenced (have marked the primary FAIL).
-    /// Sends FAIL to those that are not. Does nothing unless this replica needs their replies to request votes or to lift its own
-    /// fence.
-    pub fn poll_siblings(&self, view: &mut View, bus: &mut Bus, now: Now) {
-        let waits = view.own.election_ping.is_some() && view.must_yield();
-        let waits = waits && view.is_fenced() || self.fence.is_lifting();
-        let Some(primary) = view.myself().replicaof().filter(|_| waits) else { return };
-        if view.nodes[primary].failed_at.is_some_and(|at| now.since(at) <= view.options().node_timeout_ms) {
-            let unfenced = view.nodes.replicas_of(primary).filter(|(_, node)| !node.terms().is_fenced);
-            for sibling in unfenced.map(|(sibling, _)| sibling).collect::<Vec<_>>() {
-                bus.send_to(view, sibling, Body::Fail(view.nodes[primary].id));
-            }
-        }
-        let siblings: Vec<NodeId> = view.siblings(view.me(), primary).map(|(_, node)| node.id).collect();
-        bus.gossip_with(view, GossipKind::Ping, |node| siblings.contains(&node.id));
+        let may_stand = !view.options().replica_no_failover && !view.dataset.is_stopping();
+        view.myself().replicaof().is_some() && may_stand && !view.is_fenced() && !view.own.force_ack
     }
 
     /// Sends MFSTART if a manual failover waits for `node` to pause. Also called whenever an outbound link opens, because the
@@ -295,23 +373,13 @@ impl Failover {
         }
     }
 
-    /// Starts comparing the data that was loaded at startup with the rest of the shard.
-    pub fn compare(&mut self, view: &mut View, bus: &mut Bus, loaded: Loaded<'_>, now: Now) {
-        self.comparison = comparison::Comparison::begin(view, loaded, now);
-        match self.comparison {
-            Some(_) => self.poll_comparison(view, bus, now),
-            None => view.end_startup(),
-        }
+    /// Starts comparing the data that was loaded at startup with the rest of the shard. `advance` must follow.
+    pub fn compare(&mut self, view: &mut View, loaded: Loaded<'_>, now: Now) {
+        self.restart = Some(Restart::new(view.set_loaded(loaded, now)));
     }
 
     pub fn is_comparing(&self) -> bool {
-        self.comparison.is_some()
-    }
-
-    fn poll_comparison(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        if self.comparison.take_if(|comparison| !comparison.poll(view, bus, self.startup_wait_ms, now)).is_some() {
-            view.end_startup();
-        }
+        self.restart.is_some()
     }
 
     /// Handles TAKE_OVER from a primary that restarted with older data. The request overrides a CLUSTER FAILOVER that is still

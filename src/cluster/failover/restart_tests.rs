@@ -51,7 +51,7 @@ fn an_unreachable_replica_does_not_stop_its_sibling_from_taking_over() {
     settle(&mut network);
     network.set(6, Machine::Isolated);
     restart_at(&mut network, 0, 99);
-    network.run_until(3500, |network| is_primary(network, 3));
+    network.run_until(17_000, |network| is_primary(network, 3));
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_strict_primary_that_restarts_in_a_partition_yields_when_it_heals() {
     let now = network.now;
     network.members[0].cluster.want_lease(now);
     network.run(1000);
-    assert!(network.members[0].cluster.nodes_conf().ends_with(" strict 1\n"));
+    assert!(network.members[0].cluster.nodes_conf().contains(" strict 1"));
     network.set(0, Machine::Isolated);
     let now = network.now;
     let actions = network.members[0].cluster.compare_data(99, now);
@@ -82,16 +82,12 @@ fn restart_from_log(network: &mut Network) {
 }
 
 #[test]
-fn only_a_replica_that_has_followed_a_strict_primary_replaces_its_aof() {
-    for (is_strict, silent_ms, yields) in
-        [(true, Some(u64::MAX / 2), true), (true, None, false), (false, Some(0), false)]
-    {
+fn an_offset_alone_replaces_an_aof_only_in_a_strict_shard() {
+    for is_strict in [false, true] {
         let mut network = three_shards(Options { ack_replicas: is_strict.into(), ..Options::default() });
-        let replication = Replication { offset: 100, primary_silent_ms: silent_ms, ..Replication::default() };
-        network.members[3].cluster.replication(replication);
         restart_from_log(&mut network);
         network.run_until(5000, |network| !network.members[0].cluster.compares_data());
-        assert_eq!(is_primary(&network, 3), yields, "{is_strict} {silent_ms:?}");
+        assert_eq!(is_primary(&network, 3), is_strict);
     }
 }
 
@@ -124,7 +120,7 @@ fn comparison_times_out_on_unreachable_replicas() {
         let mut network = three_shards(Options::default());
         network.set(3, machine);
         restart_at(&mut network, 0, 0);
-        network.run(29_000);
+        network.run(14_900);
         assert!(network.members[0].cluster.compares_data());
         network.run_until(1200, |network| !network.members[0].cluster.compares_data());
         assert!(is_primary(&network, 0));
@@ -132,32 +128,25 @@ fn comparison_times_out_on_unreachable_replicas() {
 }
 
 #[test]
-fn comparison_times_out_if_take_over_is_ignored() {
-    let mut network = three_shards(Options::default());
-    network.members[3].cluster.drop_kind(Some(MessageKind::Module));
-    restart_at(&mut network, 0, 0);
-    network.run(30_000);
-    assert!(network.members[0].cluster.compares_data());
-    network.run_until(5500, |network| !network.members[0].cluster.compares_data());
-    assert!(is_primary(&network, 0) && all_agree(&network, 0));
-}
-
-#[test]
-fn the_next_replica_is_asked_if_the_best_does_not_take_over() {
+fn a_member_that_is_ahead_is_given_up_only_when_it_is_down() {
     let mut network = Network::cluster(3, 2, Options { node_timeout_ms: 2000, ..Options::default() });
     settle(&mut network);
     network.members[3].cluster.view.replication.offset = 200;
-    network.members[3].cluster.drop_kind(Some(MessageKind::Module));
+    network.members[3].cluster.drop_kind(Some(MessageKind::FailoverAuthAck));
     restart_at(&mut network, 0, 0);
-    network.run_until(11_000, |network| all_agree(network, 6));
+    network.run(30_000);
+    assert!(network.members[0].cluster.compares_data());
+    network.set(3, Machine::Dead);
+    network.run_until(4000, |network| all_agree(network, 6));
 }
 
 #[test]
-fn by_default_the_wait_for_a_majority_is_bounded() {
+fn nothing_is_given_up_without_a_majority() {
     let mut network = three_shards(Options { node_timeout_ms: 2000, ..Options::default() });
-    (1..3).for_each(|member| network.set(member, Machine::Dead));
+    (1..4).for_each(|member| network.set(member, Machine::Dead));
     restart_at(&mut network, 0, 99);
-    network.run(4000);
+    network.run(60_000);
     assert!(network.members[0].cluster.compares_data());
-    network.run_until(5500, |network| !network.members[0].cluster.compares_data());
+    network.set(1, Machine::Up);
+    assert!(network.run_until(3000, |network| !network.members[0].cluster.compares_data()) >= 2000);
 }

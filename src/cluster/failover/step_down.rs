@@ -3,8 +3,8 @@
 //! The primary keeps serving until a replica starts the failover. Replicas that run Redis, Valkey or an older release ignore the
 //! request.
 
-use super::succession;
 use crate::now::Now;
+use crate::succession::outranks;
 use crate::wire::Body;
 use crate::{Action, Cluster};
 use coreslot_contract::topology::NodeId;
@@ -39,7 +39,9 @@ impl StepDown {
         let has_time = self.asked.first().is_none_or(|(_, at)| now.since(*at) < TOTAL_MS);
         replicas.retain(|(_, node)| has_time && self.asked.iter().all(|(id, _)| *id != node.id));
         let position = |ix| cluster.view.position_of(ix).filter(|_| cluster.view.nodes[ix].is_electable());
-        let best = succession::best(replicas.into_iter().map(|replica| (replica, position(replica.0))));
+        let best = replicas
+            .into_iter()
+            .reduce(|best, next| if outranks(position(next.0), position(best.0)) { next } else { best });
         let Some((replica, node)) = best else {
             log::warn!("Unable to find a replica to perform the auto failover on shutdown.");
             return None;

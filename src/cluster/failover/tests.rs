@@ -245,7 +245,7 @@ fn replica_with_stale_or_no_data_is_ineligible() {
         (Replication { data_missing: true, primary_silent_ms: Some(0), ..Replication::default() }, 0, false),
         (Replication { offset: 0, primary_silent_ms: Some(0), ..Replication::default() }, 10, true),
         (Replication { offset: 9, primary_silent_ms: None, ..Replication::default() }, 10, false),
-        (Replication { offset: 9, primary_silent_ms: Some(21_001), ..Replication::default() }, 10, false),
+        (Replication { offset: 9, primary_silent_ms: Some(21_600), ..Replication::default() }, 10, false),
         (Replication { offset: 9, primary_silent_ms: Some(21_000), ..Replication::default() }, 10, true),
         (Replication { offset: 0, primary_silent_ms: None, ..Replication::default() }, 0, true),
     ];
@@ -293,8 +293,8 @@ fn no_failover_replica_needs_forced_failover() {
 }
 
 #[test]
-fn election_without_quorum_backs_off() {
-    let mut network = three_shards(Options { node_timeout_ms: 1000, ..Options::default() });
+fn election_without_quorum_backs_off_and_ends_at_the_node_timeout() {
+    let mut network = three_shards(Options::default());
     network.set(0, Machine::Dead);
     network.run_until(1000, |network| network.view(3, 0).unwrap().has_failed());
     network.set(2, Machine::Dead);
@@ -302,6 +302,10 @@ fn election_without_quorum_backs_off() {
     assert!(!is_primary(&network, 3));
     let tries = elections(&network, 3);
     assert!((3..10).contains(&tries), "{tries}");
+    network.run(6000);
+    let epoch = network.members[3].cluster.view.epochs().current();
+    network.run(30_000);
+    assert_eq!(network.members[3].cluster.view.epochs().current(), epoch);
 }
 
 #[test]

@@ -3,40 +3,29 @@
 //!
 //! Voting follows Redis 7.0's `clusterSendFailoverAuthIfNeeded`, with these differences:
 //!
-//! - A primary that may have been replaced does not vote. If its successor also voted, one epoch could have two winners.
+//! - A primary that has just started or rejoined does not vote. If its successor also voted, one epoch could have two winners.
+//! - A primary can be a candidate for its own slots.
 //! - A candidate that retries in a later epoch may receive the vote again.
-//! - If a candidate withdraws, the votes for it are released, so its voters need not wait to vote for another replica.
+//! - A vote excludes the other nodes of that shard until its candidate wins, withdraws or is given up (`view/ballots.rs`).
 //! - A candidate that is not in sync gets the vote only after the node timeout.
 //! - An automatic election gets no vote against a primary that has returned before the node timeout, and serves.
 
-use super::eligibility::may_be_freshest;
 use super::in_sync::must_defer_vote;
-use super::succession::outranks;
 use crate::gossip::failure::has_returned_early;
 use crate::lease::Lease;
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::slots::slots_in;
+use crate::succession::{Verdict, outranks};
 use crate::view::View;
 use crate::wire::Header;
-use coreslot_contract::topology::{NodeFlags, NodeId};
-use std::collections::BTreeSet;
+use coreslot_contract::topology::NodeFlags;
 
-/// This primary's recent votes, at most one per failed primary.
 #[derive(Debug, Default)]
 pub struct Voter {
-    ballots: Vec<Ballot>,
     /// The last vote request that was deferred because its candidate was not in sync or its primary had returned, and its time.
     /// It is kept to be answered later, because a Redis candidate would ask again only after four node timeouts.
     deferred: Option<(Header, Now)>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Ballot {
-    primary: NodeId,
-    candidate: NodeId,
-    epoch: u64,
-    at: Now,
 }
 
 /// Why a vote is denied. Messages match Redis 7.0 where it has an equivalent.
@@ -51,19 +40,17 @@ pub enum Denial {
     #[error("already voted for epoch {0}")]
     AlreadyVoted(u64),
     #[error("it is a master node")]
-    CandidateIsPrimary,
+    NoSlots,
     #[error("I don't know its master")]
     UnknownPrimary,
     #[error("its master is up")]
     PrimaryIsUp,
-    #[error("can't vote about this master before {0} milliseconds")]
-    VotedForAnother(u64),
+    #[error("another node of its shard may have been elected")]
+    Rival,
     #[error("slot {slot} epoch ({owner}) > reqEpoch ({request})")]
     SlotEpoch { slot: u16, owner: u64, request: u64 },
     #[error("its master's lease is valid for up to {0} more milliseconds")]
     Leased(u64),
-    #[error("another replica may have acknowledged more")]
-    NotFreshest,
     #[error("it may lack writes of its master, which can return until the node timeout")]
     NotInSync,
     #[error("I am not connected to it")]
@@ -83,7 +70,7 @@ impl Voter {
         if !view.is_voter(view.me()) {
             return Err(Denial::NoVoter);
         }
-        if !view.state.is_role_confirmed(view.options(), now) {
+        if !view.state.may_vote(view.options(), now) {
             return Err(Denial::RoleUnconfirmed);
         }
         let (request, current) = (header.current_epoch, view.epochs().current());
@@ -94,10 +81,35 @@ impl Voter {
             return Err(Denial::AlreadyVoted(view.epochs().last_vote()));
         }
         let candidate = &view.nodes[sender];
-        if candidate.is_primary() {
-            return Err(Denial::CandidateIsPrimary);
+        let primary = match candidate.is_primary() {
+            true if header.replicaof.is_some() || header.extras.is_none() => return Err(Denial::NoSlots),
+            true => sender,
+            false => candidate.replicaof().ok_or(Denial::UnknownPrimary)?,
+        };
+        if primary != sender {
+            self.check_replica(view, lease, sender, primary, header, now)?;
         }
-        let primary = candidate.replicaof().ok_or(Denial::UnknownPrimary)?;
+        if view.verdict_on(sender, Some(header), now) == Verdict::Refuse {
+            return Err(Denial::Rival);
+        }
+        if view.nodes[sender].link.is_none() {
+            return Err(Denial::NoLink);
+        }
+        view.record_vote();
+        view.open_ballot(sender, now);
+        Ok(())
+    }
+
+    fn check_replica(
+        &mut self,
+        view: &mut View,
+        lease: &Lease,
+        sender: NodeIx,
+        primary: NodeIx,
+        header: &Header,
+        now: Now,
+    ) -> Result<(), Denial> {
+        let candidate = &view.nodes[sender];
         // `force_ack` alone does not prove a manual failover: Valkey's best-ranked replica also sets it in an automatic election.
         let may_be_automatic = !header.message_flags.force_ack || header.flags.any(NodeFlags::PRIMARY_FAILED);
         let is_up = !header.message_flags.force_ack || may_be_automatic && has_returned_early(view, primary, now);
@@ -107,29 +119,16 @@ impl Voter {
             }
             return Err(Denial::PrimaryIsUp);
         }
-        self.check_ballots(view, &view.nodes[primary], candidate, now)?;
         check_slot_epochs(view, header)?;
-        if !header.message_flags.force_ack {
-            if let left @ 1.. = lease.promised_for(view, primary, sender, now) {
-                return Err(Denial::Leased(left));
-            }
-            if !may_be_freshest(view, sender, primary) {
-                return Err(Denial::NotFreshest);
-            }
+        if !header.message_flags.force_ack
+            && let left @ 1.. = lease.promised_for(view, primary, sender, now)
+        {
+            return Err(Denial::Leased(left));
         }
         if may_be_automatic && must_defer_vote(view, sender, primary, now) {
             self.deferred = Some((header.clone(), now));
             return Err(Denial::NotInSync);
         }
-        let candidate = &view.nodes[sender];
-        if candidate.link.is_none() {
-            return Err(Denial::NoLink);
-        }
-        let (primary, candidate) = (view.nodes[primary].id, candidate.id);
-        view.record_vote();
-        let keep = view.vote_timeout_ms();
-        self.ballots.retain(|ballot| ballot.primary != primary && now.since(ballot.at) < keep);
-        self.ballots.push(Ballot { primary, candidate, epoch: view.epochs().current(), at: now });
         Ok(())
     }
 
@@ -157,47 +156,15 @@ impl Voter {
         (is_best && (node.is_foreign() || node.terms().is_candidate)).then_some((candidate, header))
     }
 
-    /// Returns whether an outstanding vote could still replace `primary`.
-    fn has_voted_against(&self, view: &View, primary: NodeIx, now: Now) -> bool {
-        let node = &view.nodes[primary];
-        let is_outstanding =
-            |ballot: &Ballot| ballot.epoch > node.config_epoch() && now.since(ballot.at) < view.vote_timeout_ms();
-        self.ballots.iter().any(|ballot| ballot.primary == node.id && is_outstanding(ballot))
-    }
-
-    /// Releases the votes for a candidate that has withdrawn. A vote is kept if its epoch is higher than the header's, because
-    /// the header was then sent before the candidate requested that vote.
-    pub fn release_ballots(&mut self, header: &Header) {
-        if header.extras.is_some_and(|extras| !extras.terms.is_candidate) {
-            let is_for_sender =
-                |ballot: &Ballot| ballot.candidate == header.sender && header.replicaof == Some(ballot.primary);
-            self.ballots.retain(|ballot| !is_for_sender(ballot) || ballot.epoch > header.current_epoch);
-        }
-    }
-
-    fn check_ballots(&self, view: &View, primary: &Node, candidate: &Node, now: Now) -> Result<(), Denial> {
-        let wait = view.options().node_timeout_ms.saturating_mul(2);
-        // Ignore votes from before the primary was re-elected.
-        let mut ballots = self.ballots.iter().filter(|ballot| ballot.epoch >= primary.config_epoch());
-        match ballots.find(|ballot| ballot.primary == primary.id && ballot.candidate != candidate.id) {
-            Some(ballot) if now.since(ballot.at) < wait => Err(Denial::VotedForAnother(wait - now.since(ballot.at))),
-            _ => Ok(()),
-        }
-    }
-
-    pub fn check_invariants(&self) {
-        let primaries: BTreeSet<NodeId> = self.ballots.iter().map(|ballot| ballot.primary).collect();
-        assert_eq!(primaries.len(), self.ballots.len(), "two outstanding votes to replace one primary");
-    }
-
     /// Grants or denies the request of `primary` for a *lease*: a promise not to help replace it for a limited time (`lease.rs`).
     /// Returns the timestamp for the reply: the request's timestamp for a grant, or 0 for a denial.
     pub fn grant_lease(&self, view: &mut View, primary: NodeIx, header: &Header, now: Now) -> u64 {
         let extras = header.extras.unwrap_or_default();
         // A primary that was partitioned may still own some slots while others have a new owner. So if it reports the cluster
-        // as down, also check that none of the slots it claims has a newer owner.
-        let is_current = view.is_voter(primary) && (!header.down || view.newer_owners(primary, header).is_empty());
-        let is_granted = is_current && !view.nodes[primary].has_failed() && !self.has_voted_against(view, primary, now);
+        // as down, also check the owners of the slots that it claims.
+        let is_granted = view.is_voter(primary)
+            && !view.nodes[primary].has_failed()
+            && view.verdict_on(primary, Some(header).filter(|header| header.down), now) == Verdict::Clear;
         if is_granted && (extras.terms.lapses || view.myself().replicaof().is_none()) {
             let promised = &mut view.nodes[primary].lease.promised_until;
             *promised = (now.mono_ms + u64::from(extras.terms.lease_ms)).max(*promised);

@@ -73,6 +73,7 @@ impl Bus {
             self.ping(view, node, now);
         }
         self.inquiry.check_overdue(view, node, now);
+        self.detector.count_downtime(view, node, now);
         if check_silence(view, lease, node, now) {
             self.detector.suspect(view, node);
         }
@@ -151,7 +152,7 @@ impl Bus {
     /// Handles a pong on the outbound link. Returns false if the pong may predate a known epoch or slot change (see
     /// `Link::stale_pings`).
     pub fn pong_received(&mut self, view: &mut View, node: NodeIx, header: &Header, now: Now) -> bool {
-        let is_fresh = record_pong(view, node, header, now);
+        let is_fresh = record_pong(view, node, now);
         let takes_batches = header.extras.is_some() && header.message_flags.batches;
         view.nodes[node].link.iter_mut().for_each(|link| link.takes_batches = takes_batches);
         self.lag.record_offset(view, node, header.offset);

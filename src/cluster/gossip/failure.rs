@@ -10,23 +10,23 @@
 //! a while after it answers again, so only a failover ends the outage quickly.
 
 use crate::lease::Lease;
-use crate::nodes::{FailureReport, Link, Node, NodeIx, Reply};
+use crate::nodes::{FailureReport, Link, Node, NodeIx, Reply, UNANSWERED_MS};
 use crate::now::Now;
 use crate::view::View;
-use crate::wire::{Contact, Header};
+use crate::wire::Contact;
 use coreslot_contract::topology::{NodeFlags, NodeId};
 
 /// Node timeouts before FAIL is cleared on a reachable slot owner. Source: Redis 7.0 `CLUSTER_FAIL_UNDO_TIME_MULT`.
 const UNDO_TIMEOUTS: u64 = 2;
-
-/// A node is unresponsive once a reply is outstanding for this long.
-const UNANSWERED_MS: u64 = 1000;
 
 /// The time allowed for all links to reconnect after a partition heals. A connecting node sends one SYN per second.
 const RECONNECT_MS: u64 = 1200;
 
 /// How long a received FAIL message stays valid while this node tries to confirm it.
 const VERIFY_MS: u64 = 5000;
+
+/// A longer gap between ticks means that this node was not running.
+const MAX_TICK_MS: u64 = 500;
 
 /// The number of primaries that aggregate failure reports.
 const AGGREGATORS: usize = 4;
@@ -41,6 +41,9 @@ pub struct FailureDetector {
     new_suspects: Vec<NodeIx>,
     /// When this node last could not reach a quorum.
     cut_off_at: Option<Now>,
+    last_tick: Option<Now>,
+    /// The part of the time since the previous tick in which a peer's silence was evidence of its failure.
+    observed_ms: u64,
 }
 
 impl FailureDetector {
@@ -54,10 +57,21 @@ impl FailureDetector {
         let (voters, silent) = view.slots.owners().fold((0, 0), |(voters, silent), voter| {
             (voters + 1, silent + usize::from(view.nodes[voter].silence_ms(now) > UNANSWERED_MS))
         });
+        self.observed_ms = self.last_tick.replace(now).map_or(0, |last| now.since(last).min(MAX_TICK_MS));
         if silent > 0 && voters - silent <= voters / 2 {
             self.cut_off_at = Some(now);
+            self.observed_ms = 0;
         }
         self.cut_off_at.take_if(|at| now.since(*at) > RECONNECT_MS).is_some()
+    }
+
+    /// Adds the last tick to the time for which `node` has been down, if it is silent.
+    pub fn count_downtime(&self, view: &mut View, node: NodeIx, now: Now) {
+        let timeout_ms = view.options().node_timeout_ms;
+        let entry = &mut view.nodes[node];
+        let before = entry.sync.down_ms;
+        entry.sync.down_ms = before.saturating_add(self.observed_ms.min(entry.silence_ms(now)));
+        view.pending.write_later |= (before..entry.sync.down_ms).contains(&timeout_ms);
     }
 
     fn awaits_reconnects(&self, view: &View) -> bool {
@@ -171,10 +185,8 @@ pub fn record_report(view: &mut View, reporter: NodeIx, node: NodeIx, is_up: boo
 }
 
 pub fn mark_failed(view: &mut View, node: NodeIx, now: Now) {
-    let is_awaited = view.has_only_stale_replicas(node);
     let is_late = view.nodes[node].silence_ms(now) > view.options().node_timeout_ms;
     let entry = &mut view.nodes[node];
-    entry.sync.is_awaited |= is_awaited;
     entry.sync.has_timed_out = is_late || entry.sync.has_timed_out && entry.has_failed();
     entry.mark_failed(now);
     view.pending.failure_changed();
@@ -182,7 +194,7 @@ pub fn mark_failed(view: &mut View, node: NodeIx, now: Now) {
 
 /// Handles a pong on the outbound link. Returns false if the pong may predate a known epoch or slot change (see
 /// [`Link::stale_pings`]).
-pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> bool {
+pub fn record_pong(view: &mut View, node: NodeIx, now: Now) -> bool {
     let is_my_primary = view.myself().replicaof() == Some(node);
     let entry = &mut view.nodes[node];
     entry.pong_received = Some(now);
@@ -191,7 +203,7 @@ pub fn record_pong(view: &mut View, node: NodeIx, header: &Header, now: Now) -> 
     if let Some(link) = &mut entry.link
         && let Some((_, ping)) = link.tracked_ping.take_if(|(number, _)| *number <= link.pongs)
     {
-        entry.reply = Reply { ping, terms: entry.terms(), offset: header.offset };
+        entry.reply = Reply { ping };
     }
     // A pong refutes an unverified FAIL message. Keep the message if it is about this replica's primary, which may be about to
     // notice that it has lost the quorum.

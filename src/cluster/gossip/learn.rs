@@ -28,6 +28,10 @@ impl Bus {
             Peer::Probe => None,
             Peer::Inbound { .. } => {
                 let known = view.find_peer(incoming.header.sender);
+                if let Some(node) = known.filter(|node| may_be_clone(&view.nodes[*node], incoming)) {
+                    self.reject_clone(view, node, incoming);
+                    return None;
+                }
                 if let Some(node) = known
                     && self.links.identify(view, incoming.link, node, incoming.now)
                 {
@@ -38,10 +42,28 @@ impl Bus {
         }
     }
 
+    /// Closes the link, and checks that the node still answers at its known address. If it does not, the sender's next link is
+    /// accepted.
+    fn reject_clone(&mut self, view: &mut View, node: NodeIx, incoming: &Incoming<'_>) {
+        const LOG_INTERVAL_MS: u64 = 60_000;
+        let Incoming { link, ip, header, now } = *incoming;
+        if self.clone_logged_at.is_none_or(|at| now.since(at) > LOG_INTERVAL_MS) {
+            self.clone_logged_at = Some(now);
+            let (node, port) = (&view.nodes[node], header.port);
+            log::warn!(
+                "Ignoring {ip}:{port} while node {node} answers with the same ID. If it is a copy, delete its nodes.conf."
+            );
+        }
+        self.links.close_link(view, link);
+        self.ping_if_idle(view, node, now);
+    }
+
     /// Applies the header fields common to all packets.
     pub fn header_received(&mut self, view: &mut View, sender: NodeIx, incoming: &Incoming<'_>) {
         let header = incoming.header;
         self.inquiry.packet_received(incoming.now);
+        view.pending.write_later |=
+            std::mem::take(&mut view.nodes[sender].sync.down_ms) > view.options().node_timeout_ms;
         let node = &mut view.nodes[sender];
         let was_foreign = node.is_foreign();
         node.data_received = Some(incoming.now);
@@ -186,6 +208,14 @@ impl View {
             self.nodes[node].pong_received = Some(Now { unix_ms, mono_ms: now.mono_ms.saturating_sub(age) });
         }
     }
+}
+
+/// Returns whether the sender is starting at another address, while the node with its ID is still serving.
+fn may_be_clone(node: &Node, Incoming { link, ip, header, now }: &Incoming<'_>) -> bool {
+    let has_moved = node.ip != *ip || (node.port, node.bus_port) != (header.port, header.bus_port);
+    let is_known_link = node.inbound_link.is_some_and(|known| known.id == *link);
+    let is_serving = node.is_answering(*now) && node.data_received.is_some() && !node.reports_down;
+    header.down && has_moved && !is_known_link && is_serving
 }
 
 fn has_address(entry: &GossipEntry) -> bool {

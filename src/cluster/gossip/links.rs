@@ -217,10 +217,12 @@ impl Links {
         view.nodes[node].ping_sent.is_some_and(|sent| now.since(sent) >= STALL_TIMEOUT_MS)
     }
 
-    fn close_link(&mut self, view: &mut View, link: LinkId) {
-        if self.remove(link).is_some() {
-            view.pending.outgoing.push(Action::Close(link));
+    pub fn close_link(&mut self, view: &mut View, link: LinkId) {
+        let Some(peer) = self.remove(link) else { return };
+        if let Peer::Inbound { node: Some(node), .. } = peer {
+            view.nodes[node].inbound_link.take_if(|known| known.id == link);
         }
+        view.pending.outgoing.push(Action::Close(link));
     }
 
     /// Numbers an outgoing ping so that its pong can be matched.

@@ -58,6 +58,7 @@ pub(super) struct Bus {
     has_confirmed_address: bool,
     /// When this node last could not send, because it was suspended or was waiting for its disk.
     stalled_at: Option<Now>,
+    clone_logged_at: Option<Now>,
 }
 
 impl Bus {
@@ -77,6 +78,7 @@ impl Bus {
             last_random_ping: None,
             has_confirmed_address: false,
             stalled_at: None,
+            clone_logged_at: None,
         }
     }
 

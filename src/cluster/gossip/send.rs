@@ -29,6 +29,13 @@ impl View {
         // A vote request also lists the slots that are still assigned to the primary although it no longer claims them, because
         // voters must check every slot that the winner would take.
         let asks_for_votes = matches!(body, Body::AuthRequest) && owner != self.me();
+        let mut slots = if asks_for_votes { Box::new(*self.slots.bits(owner)) } else { self.slots.claimed_bits(owner) };
+        if owner == self.me() && (matches!(body, Body::AuthRequest) || body.poll_text().is_some()) {
+            // Another claim to a slot that has just arrived is no sign of a failover, and must not keep this node from defending it.
+            for (slot, _) in self.slots.arrivals() {
+                slots[slot.index() / 8] &= !(1 << (slot.index() % 8));
+            }
+        }
         let paused = self.own.reports_pause && self.replication.writes_paused;
         let header = Header {
             sender: myself.id,
@@ -40,9 +47,9 @@ impl View {
             current_epoch: self.epochs().current(),
             config_epoch: self.nodes[owner].config_epoch(),
             offset: self.reported_offset(),
-            slots: if asks_for_votes { Box::new(*self.slots.bits(owner)) } else { self.slots.claimed_bits(owner) },
+            slots,
             replicaof: myself.replicaof().map(|primary| self.nodes[primary].id),
-            down: self.state.reports_down(),
+            down: self.state.down().is_some(),
             message_flags: MessageFlags { extensions: true, batches: true, paused, force_ack: self.own.force_ack },
             extras: Some(Extras {
                 secondary_port: myself.secondary_port,
@@ -62,7 +69,7 @@ impl View {
             lapses: self.own.lapses,
             is_eligible: self.is_eligible(),
             is_fenced: self.is_fenced(),
-            is_freshest: self.is_freshest(),
+            is_freshest: self.own.may_lead,
             is_candidate: self.own.is_candidate,
             has_arrivals: self.slots.arrivals().next().is_some(),
             confirms: true,

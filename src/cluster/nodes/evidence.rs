@@ -1,6 +1,5 @@
 //! What leases, crash detection and failover have learned about one peer.
 
-use crate::now::Now;
 use crate::wire::Terms;
 use coreslot_contract::topology::NodeId;
 
@@ -13,15 +12,6 @@ pub struct NodeLease {
     pub granted_from: u64,
     /// When this node's promise not to help replace the peer expires.
     pub promised_until: u64,
-    pub last_pong: Option<Pong>,
-}
-
-/// A peer's reply to any ping.
-#[derive(Clone, Copy, Debug)]
-pub struct Pong {
-    pub at: Now,
-    /// Whether it granted a lease.
-    pub is_grant: bool,
 }
 
 /// Evidence of a peer's crash, collected since its last packet. The *witnesses* are the nodes of the peer's cluster shard and a
@@ -46,20 +36,20 @@ pub struct SyncEvidence {
     pub(crate) is_awaited: bool,
     /// Whether the peer has been silent for the node timeout, when it was last marked FAIL or since.
     pub(crate) has_timed_out: bool,
+    /// For how long the peer has been silent while this node was running and reached a majority. It outlives a restart.
+    pub(crate) down_ms: u64,
     /// Whether the peer is a replica that has been silent since its primary restarted.
     pub(crate) missed_restart: bool,
     /// The replication offset that this node last reported to the peer, if the peer is a voter.
     pub(crate) sent: u64,
 }
 
-/// The state that a peer reported in a pong. A pong is known to be newer than its ping, whereas any other packet may have waited
+/// A pong. A pong is known to be newer than its ping, whereas any other packet may have waited
 /// in a TCP buffer indefinitely.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reply {
     /// The node-wide sequence number of a ping that was sent before the pong.
     pub ping: u64,
-    pub terms: Terms,
-    pub offset: u64,
 }
 
 /// A replica's latest confirmation; see `migration/replica_sync.rs`.

@@ -35,8 +35,6 @@ impl Files {
 pub struct Tenure {
     term: Term,
     files: Files,
-    /// The current epoch before an election that one of this primary's replicas may have won.
-    open_election: Option<u64>,
     /// The shard's former primaries that have not returned since they were replaced.
     predecessors: Vec<NodeId>,
 }
@@ -47,17 +45,16 @@ impl Tenure {
         Tenure { term: Term::elected(config_epoch), ..Tenure::default() }
     }
 
-    /// Parses `TERM,FILES[,?EPOCH][,PREDECESSOR...]`.
+    /// Parses `TERM,FILES[,PREDECESSOR...]`. Skips the `?EPOCH` that 0.4 can write after the files.
     pub fn parse(text: &str) -> Option<Tenure> {
         let mut fields = text.split(',').peekable();
         let term = fields.next().and_then(Term::parse)?;
         let name = fields.next().unwrap_or_default();
         let files =
             [Files::Stale, Files::Log, Files::Saved].into_iter().find(|it| it.name().eq_ignore_ascii_case(name));
-        let open_election = fields.next_if(|field| field.starts_with('?')).map(|field| field[1..].parse());
-        let open_election = open_election.transpose().ok()?;
+        fields.next_if(|field| field.strip_prefix('?').is_some_and(|epoch| epoch.parse::<u64>().is_ok()));
         let predecessors = fields.map(|id| NodeId::parse(id.as_bytes()));
-        Some(Tenure { term, files: files?, open_election, predecessors: predecessors.collect::<Option<_>>()? })
+        Some(Tenure { term, files: files?, predecessors: predecessors.collect::<Option<_>>()? })
     }
 
     /// Returns the last history that this node began.
@@ -69,10 +66,6 @@ impl Tenure {
         self.files
     }
 
-    pub fn open_election(&self) -> Option<u64> {
-        self.open_election
-    }
-
     pub fn predecessors(&self) -> &[NodeId] {
         &self.predecessors
     }
@@ -81,19 +74,21 @@ impl Tenure {
 impl View {
     /// Returns the variable for nodes.conf, if this is a primary whose data other nodes may have.
     pub fn tenure_variable(&self) -> Option<String> {
-        let Tenure { term, files, open_election, predecessors } = &self.tenure;
+        let Tenure { term, files, predecessors } = &self.tenure;
         let is_shared = !predecessors.is_empty() || self.nodes.replicas_of(self.me()).next().is_some();
-        let election = open_election.iter().map(|epoch| format!(",?{epoch}"));
-        let rest = String::from_iter(election.chain(predecessors.iter().map(|id| format!(",{id}"))));
+        let rest = String::from_iter(predecessors.iter().map(|id| format!(",{id}")));
         (self.myself().is_primary() && is_shared).then(|| format!(" {TENURE} {term},{}{rest}", files.name()))
     }
 
     /// Returns this primary's replicas, its predecessors, and the replicas of both. Any of them may have followed it, or have won an
     /// election, without its knowledge.
     pub fn shard_members(&self) -> impl Iterator<Item = NodeIx> {
-        let replicas = |primary: NodeIx| self.nodes.replicas_of(primary).map(|(ix, _)| ix);
         let predecessors = self.tenure.predecessors.iter().filter_map(|id| self.find_peer(*id));
-        replicas(self.me()).chain(predecessors).flat_map(move |ix| replicas(ix).chain([ix]))
+        self.nodes.replicas_of(self.me()).map(|(ix, _)| ix).chain(predecessors).flat_map(|ix| self.with_replicas(ix))
+    }
+
+    pub fn with_replicas(&self, node: NodeIx) -> impl Iterator<Item = NodeIx> {
+        self.nodes.replicas_of(node).map(|(ix, _)| ix).chain([node])
     }
 
     /// Records this replica's promotion. Must be called after its epoch is raised, and before its role changes.
@@ -114,11 +109,12 @@ impl View {
 
     /// Begins a history that follows all those of the shard that this node knows.
     pub fn begin_term(&mut self) {
-        let primary = self.shard_of(self.me());
-        let members = self.nodes.replicas_of(primary).map(|(ix, _)| ix).chain([primary]);
-        let known = members.filter_map(|member| self.position_of(member)?.term());
+        let known = self.with_replicas(self.shard_of(self.me())).filter_map(|member| self.position_of(member)?.term);
         self.tenure.term = known.fold(self.tenure.term, Term::max).next();
-        self.pending.save |= self.tenure_variable().is_some();
+        // The voters need the term to tell whether a replica is in sync.
+        let is_shared = self.tenure_variable().is_some();
+        self.pending.save |= is_shared;
+        self.pending.announce |= is_shared;
     }
 
     pub fn record_files(&mut self, files: Files) {
@@ -127,18 +123,16 @@ impl View {
         }
     }
 
-    /// Records the current epoch from before this primary could have been replaced, if there has been an election since.
-    pub fn record_open_election(&mut self, since: Option<u64>) {
-        let open_election = since.filter(|epoch| *epoch < self.epochs().current());
-        self.pending.write_later |= std::mem::replace(&mut self.tenure.open_election, open_election) != open_election;
-    }
-
-    /// Forgets a predecessor once its header, which has been applied, shows that it has another role.
-    pub fn release_predecessor(&mut self, sender: NodeIx, header: &Header) {
-        if let Some(index) = self.tenure.predecessors.iter().position(|id| *id == header.sender)
-            && (header.replicaof.is_some() || self.is_voter(sender) || header.slots.iter().all(|bits| *bits == 0))
-        {
-            self.tenure.predecessors.remove(index);
+    /// Forgets a predecessor once its header, which has been applied, shows that it has another role. A replica that turns out to
+    /// have won an election, or to follow such a winner, counts as a predecessor for as long as that claim is not settled.
+    pub fn track_predecessor(&mut self, sender: NodeIx, header: &Header, was_my_replica: bool) {
+        let was_predecessor = self.tenure.predecessors.contains(&header.sender);
+        let claimant = || header.replicaof.map_or(Some(sender), |id| self.nodes.find(id));
+        let is_rival = || !claimant().is_some_and(|ix| self.is_voter(ix)) && header.slots.iter().any(|bits| *bits != 0);
+        let is_predecessor = (was_predecessor || was_my_replica) && is_rival();
+        if is_predecessor != was_predecessor {
+            self.tenure.predecessors.retain(|id| *id != header.sender);
+            self.tenure.predecessors.extend(is_predecessor.then_some(header.sender));
             self.pending.write_later = true;
         }
     }

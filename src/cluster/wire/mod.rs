@@ -2,6 +2,7 @@
 
 pub mod codec;
 mod extensions;
+pub(crate) mod poll;
 
 use super::options::MAX_IP_LENGTH;
 use super::stats::MessageKind;

@@ -104,6 +104,8 @@ pub struct ExtraFacts {
     pub open_slots: String,
     /// The replication histories in which the data was written.
     pub lineage: Option<String>,
+    /// Whether a node saved the snapshot for itself, rather than for a full sync.
+    pub is_saved: bool,
 }
 
 /// Loads a stream on the caller's thread.
@@ -163,6 +165,7 @@ impl Facts {
             b"repl-offset" => self.replication_offset = value.parse().ok(),
             b"repl-diverged" => self.diverged = value == "1",
             b"repl-lineage" => extra.lineage = Some(value.into()),
+            b"repl-saved" => extra.is_saved = value == "1",
             b"cluster-slot-states" => extra.open_slots = value.into(),
             b"slot-imports" => self.imports = Some(value.into()),
             b"repl-stream-db" => self.replication_db = value.parse().ok(),

@@ -18,12 +18,11 @@ use coreslot_plane::push::order;
 use state::FOR_PROMOTION;
 
 impl Controller {
-    /// Enables or disables the annotations that record replication offsets in the AOF. A primary writes them if it or its
-    /// replicas use `ack-policy` or `read-policy`. After a restart, comparing the last recorded offset with the replicas'
-    /// offsets shows whether the AOF lacks writes that a replica has acknowledged.
+    /// Makes the AOF record the offset after each append, if this shard uses `ack-policy` or `read-policy`. After a restart, a replica
+    /// then reports every write that it has acknowledged, and a primary can be compared with replicas that report only offsets.
     pub(crate) fn annotate_aof(&mut self) {
         let is_strict = self.cluster().is_some_and(|cluster| cluster.is_in_strict_shard());
-        let is_wanted = is_strict && !self.replication.is_replica() && !self.loading.is_loading();
+        let is_wanted = is_strict && !self.loading.is_loading();
         self.replication.log().record_offsets(is_wanted);
     }
 

@@ -24,7 +24,7 @@ use crate::controller::fan_out::Answers;
 use coreslot_base::simulation::Threshold;
 use coreslot_cluster::command::awaits_confirmation;
 use coreslot_cluster::gossip::LinkStats;
-use coreslot_cluster::{Action, Cluster, DataStatus, Files, LinkId};
+use coreslot_cluster::{Action, Cluster, DataStatus, Files, LastWrite, LinkId};
 use coreslot_contract::publications::Publications;
 use coreslot_contract::settings::Fsync;
 use coreslot_cores::bus::driver::Outgoing;
@@ -55,6 +55,7 @@ impl Controller {
         if let Some(driver) = &mut self.cluster {
             let actions = feed(&mut driver.cluster);
             self.replication.is_heir = driver.cluster.acks_as_eligible();
+            self.replication.has_never_served = !driver.cluster.may_have_served();
             self.queue_actions(actions, Then::Nothing, outgoing);
             self.advance_startup(outgoing);
         }
@@ -72,12 +73,20 @@ impl Controller {
             false if self.aof.is_on() => Files::Log,
             false => Files::Stale,
         };
-        // A snapshot can still complete after its sender has restarted with less data.
-        let is_syncing = self.replication.upstream().is_some_and(|upstream| upstream.may_get_snapshot());
+        let last_write = match self.role.has_begun() {
+            true => self.replication.with_lineage(|lineage, complete| {
+                let (ids, written, end) = lineage.last_write()?;
+                Some(LastWrite::new(ids, written.min(complete), end.min(complete)))
+            }),
+            false => self.loading.last_write(),
+        };
+        let upstream = self.replication.upstream();
         let status = driver.status(&self.replication, self.pause.is_drained());
         driver.cluster.data_status(DataStatus {
             replication_id: self.replication.id_at(status.offset),
-            is_loading: !has_started || is_syncing,
+            last_write,
+            is_loading: !has_started || upstream.is_some_and(|upstream| upstream.has_snapshot()),
+            is_syncing: upstream.is_some_and(|upstream| upstream.may_get_snapshot()),
             is_stopping: self.shutdown.is_active(),
             files: has_started.then_some(files),
         });

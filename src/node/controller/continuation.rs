@@ -118,7 +118,7 @@ impl Controller {
                 self.with_replication(outgoing, |replication| replication.wait(ticket, replicas, timeout, answered))
             }
             Then::WaitForDisks(ticket, wait) => self.await_local_sync(ticket, wait, outgoing),
-            Then::SyncLog(offset) => self.aof.sync_stream(offset),
+            Then::SyncLog(offset) => self.sync_log(offset),
             Then::SyncPromotion => self.aof.request_sync(FOR_PROMOTION),
             Then::Unwritten(number) => self.replication.log().disk().mark_written(number),
             Then::SavePoint => {
@@ -167,6 +167,12 @@ impl Controller {
             }
             Then::Nothing => {}
         }
+    }
+
+    fn sync_log(&mut self, offset: u64) {
+        // After a restart, the AOF's position must cover the writes that this fsync confirms.
+        self.replication.log().record_lineage();
+        self.aof.sync_stream(offset)
     }
 
     fn on_state_applied(&mut self, outgoing: &mut Outgoing) {

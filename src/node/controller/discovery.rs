@@ -16,7 +16,8 @@ pub(super) struct Revealed {
 
 impl Controller {
     pub(super) fn replication_info(&self) -> String {
-        let info = self.replication.info() + &self.rollbacks.info();
+        let mut info = self.replication.info() + &self.rollbacks.info();
+        info.extend(self.cluster().map(|cluster| format!("shard_position:{}\r\n", cluster.position())));
         match self.config.uses_tls().then(|| self.identity.status((clock::unix_us() / 1_000_000) as i64)).flatten() {
             Some(status) => format!("{info}tls_cert_status:{status}\r\n"),
             None => info,

@@ -9,21 +9,19 @@
 //! primary's stream, full syncs, slot imports and the deletion of keys in slots that this node no longer owns all wait until the
 //! load ends, because the load would undo their changes.
 //!
-//! After the initial load, the node checks the slots of the loaded keys against nodes.conf and compares replication offsets with
-//! its replicas. It then starts as a primary or a replica.
+//! After the initial load, the node checks the slots of the loaded keys against nodes.conf and compares its position with
+//! the rest of its shard. It then starts as a primary or a replica.
 
 pub(super) mod state;
 
 use super::{Controller, Handled, Holder, Reload, Requester, Then, interrupted_imports, now};
 use crate::aof::directory::Directory;
 use crate::config::key;
-use crate::controller::rdb::state::NO_DATA_YET;
-use crate::controller::rdb::state::Purpose;
+use crate::controller::rdb::state::{NO_DATA_YET, Purpose, has_save_points};
 use crate::log::last_words;
 use crate::service;
 use coreslot_cluster::Loaded;
 use coreslot_contract::audit::{self, Event};
-use coreslot_contract::settings::Fsync;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::clock;
 use coreslot_plane::holds::UNTIL_RELOADED;
@@ -199,6 +197,7 @@ impl Controller {
         let facts = self.loading.resumption().as_ref().map(|(facts, _)| facts);
         let position = facts
             .and_then(|facts| Some((facts.replication_id.clone()?, u64::try_from(facts.replication_offset?).ok()?)));
+        let saved_at = facts.and_then(|facts| facts.made).map(|seconds| seconds.saturating_mul(1000));
         let has_keys = !slots.is_empty();
         let interrupted = interrupted_imports(&self.config, facts.and_then(|facts| facts.imports.as_deref()));
         let interrupted = interrupted.unwrap_or_else(|reason| self.fatal(&reason));
@@ -208,16 +207,12 @@ impl Controller {
         slots.retain(|slot| !lost.has(*slot));
         self.with_cluster(outgoing, |cluster| cluster.adopt_loaded(slots, now()));
         self.loading.enter(Startup::Replicas);
-        // Compare offsets with the replicas, in case one has newer data. The AOF records offsets only once this node or its
-        // replicas use `ack-policy` or `read-policy`. An AOF without an offset thus either predates that use or has lost the
-        // record, so assume offset 0. Under `appendfsync always` such an AOF is complete, so skip the comparison instead.
-        let may_be_incomplete = self.config.settings().appendfsync != Fsync::Always;
-        let loaded = match &position {
-            _ if self.loading.has_log() => Loaded::Log(self.loading.log_offset().or(may_be_incomplete.then_some(0))),
-            Some((id, offset)) => Loaded::Snapshot(id, *offset),
-            None if has_keys => Loaded::Snapshot("", 0),
-            None => Loaded::Nothing,
-        };
+        self.loading.set_has_keys(has_keys);
+        let is_log = self.loading.has_log();
+        let in_snapshot = position.as_ref().map(|(id, offset)| (id.as_str(), *offset));
+        let stream = if is_log { self.loading.log_offset().map(|offset| ("", offset)) } else { in_snapshot };
+        let is_leftover = !is_log && !self.loading.is_saved() && !has_save_points(&self.config);
+        let loaded = Loaded { is_log, stream, saved_at, is_leftover };
         self.with_cluster(outgoing, |cluster| cluster.compare(loaded, now()));
         if self.loading.stage() == Startup::Replicas {
             // Comparing offsets with the replicas can take seconds, so accept clients meanwhile and reply LOADING.

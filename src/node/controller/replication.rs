@@ -33,6 +33,7 @@ use coreslot_plane::message::replication::ReplicaHandoff;
 use coreslot_plane::message::{GlobalOp, Message, Notice, ThreadId};
 use coreslot_plane::registry::Registry;
 use coreslot_replication::commit::SharedLog;
+use coreslot_replication::lineage::Lineage;
 use coreslot_replication::options::{Load, Options};
 use coreslot_replication::pacing::STANDBY_DELAY;
 use coreslot_replication::primary::{DiskWait, ReplicaCommandError};
@@ -142,7 +143,8 @@ impl Controller {
         if let Some(offset) = self.loading.log_offset().filter(|_| !is_replica) {
             self.replication.continue_after(offset);
         }
-        self.replication.restore_lineage(self.loading.take_lineage(), self.loading.has_log());
+        let may_have_keys = self.cluster.is_none() || self.loading.last_write().is_some();
+        self.replication.restore_lineage(self.loading.take_lineage(), self.loading.has_log(), may_have_keys);
         self.run_replication(outgoing);
         self.set_log_role();
     }
@@ -208,7 +210,7 @@ impl Controller {
                 let op = GlobalOp::Cut(number, self.migrations.slots_of_snapshot(number));
                 outgoing.push((ThreadId(0), Message::GlobalOp(QueryId(0), Box::new(op))));
             }
-            Action::FileCut(number, facts) => self.rdb.set_position(number, facts, self.replication.lineage()),
+            Action::FileCut(number, facts) => self.rdb.set_position(number, facts, self.lineage_for_file()),
             Action::Abandon(number) => self.cores.notify(|| Notice::EndSnapshot(number), outgoing),
             Action::Proceed(core, number) => outgoing.notify(core.into(), Notice::MakePart(number)),
             Action::Connect(link, host, port) => {
@@ -270,6 +272,11 @@ impl Controller {
             }
             Action::SyncLog(offset) => self.cores.drain(&[], Then::SyncLog(offset), outgoing),
         }
+    }
+
+    /// Elections need the lineage in an AOF's base too, because the next file may not reach the disk.
+    fn lineage_for_file(&self) -> Lineage {
+        if self.cluster.is_some() || !self.rdb.is_rewriting() { self.replication.lineage() } else { Lineage::default() }
     }
 
     /// Handles the commit log reaching the cut of snapshot `number`: starts the save or slot export, then resumes the log.
@@ -468,9 +475,8 @@ impl Controller {
         }
         self.annotate_aof();
         for (mut request, offset) in requests {
-            // If the policy requires an fsync on replicas, fsync locally too. After this node and its replicas all lose power,
-            // the replicas have no replication offsets, so they replace their data with this node's. A write that was only on
-            // their disks would then be lost.
+            // If the policy requires an fsync on replicas, fsync locally too. After the whole shard has lost power, this
+            // node may have to resume without them. A write that was only on their disks would then be lost.
             request.policy.disk |=
                 request.policy.replica_disks > 0 && self.aof.is_on() && self.config.settings().appendfsync != Fsync::No;
             needs_sync |= request.policy.disk;

@@ -29,7 +29,7 @@ pub struct DiskFeed {
     /// The last timestamp written to the current file, or 0 if none applies.
     timestamp: u64,
     /// Whether the AOF records replication offsets.
-    has_offsets: bool,
+    pub(super) has_offsets: bool,
     /// The last replication offset recorded in the current file.
     offset: Option<u64>,
     /// The slots that are being imported, if any.
@@ -113,10 +113,6 @@ impl DiskFeed {
         };
         self.timestamp = timestamp;
         self.chunks.push(line.into());
-    }
-
-    pub(super) fn set_offsets(&mut self, has_offsets: bool) {
-        self.has_offsets = has_offsets;
     }
 
     pub(super) fn add(&mut self, db: Db, commands: Bytes) {

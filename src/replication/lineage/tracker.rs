@@ -7,9 +7,9 @@
 //! ```
 //!
 //! With the last form, a primary needs an annotation only after its stream and its AOF have differed, as for a PING. A replica
-//! writes at most one per tick. A node that has never replicated writes none.
+//! writes one per tick, or after each window in a strict shard. A node that has never replicated writes none.
 
-use super::{Lineage, MAX_SEGMENTS, Segment, parse_offsets};
+use super::{ASSUMED, Lineage, MAX_SEGMENTS, Segment, parse_offsets};
 
 const LINEAGE: &str = "#LINEAGE:";
 const WRITTEN: &str = "#WRITTEN:";
@@ -36,8 +36,10 @@ impl Tracker {
     }
 
     pub fn set_id(&mut self, id: &str) {
-        id.clone_into(&mut self.id);
-        self.is_open = false;
+        if self.id != id {
+            id.clone_into(&mut self.id);
+            self.is_open = false;
+        }
     }
 
     pub fn share(&mut self) {
@@ -55,8 +57,16 @@ impl Tracker {
         self.is_only_copy = is_primary;
         if is_primary && self.lineage.0.is_empty() {
             // Data of unknown origin counts as this node's own write.
-            self.wrote(None, 1);
+            self.assume_write();
         }
+    }
+
+    /// Records a write that may have happened. An empty snapshot shows that it did not matter.
+    pub fn assume_write(&mut self) {
+        let id = self.id.clone();
+        self.set_id(&id.get(ASSUMED.len()..).map(|rest| format!("{ASSUMED}{rest}")).unwrap_or_default());
+        self.wrote(None, 1);
+        self.set_id(&id);
     }
 
     /// Returns the offset of the last write, if only this node has it.

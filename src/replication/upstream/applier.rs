@@ -4,6 +4,7 @@
 use crate::apply_queue::{ApplyQueue, QueuedFrame};
 use crate::commit::SharedLog;
 use crate::framer::Framer;
+use crate::replication_ids::ReplicationIds;
 use crate::router::{Router, Window};
 use crate::{Action, LinkId};
 use bytes::Bytes;
@@ -145,13 +146,16 @@ impl Applier {
 
     /// Appends applied windows to this node's stream, stopping at the first unapplied window. Returns whether any appended window
     /// requested an acknowledgement.
-    pub fn commit(&mut self, log: &SharedLog) -> bool {
+    pub fn commit(&mut self, log: &SharedLog, history: &ReplicationIds) -> bool {
         let mut wants_ack = false;
         while let Some(window) = self.in_flight.pop_front_if(|window| window.applied) {
             let mut log = lock(log);
             let start = log.stream().end();
             log.append(&window.bytes);
-            log.lineage().applied(window.last_write.map(|at| start + at), start + window.bytes.len() as u64);
+            let (written, end) = (window.last_write.map(|at| start + at), log.stream().end());
+            // After a failover, a lagging replica has the new ID while it still applies writes of the old history.
+            let (id, history_end) = history.history_at(written.unwrap_or(end));
+            log.record_applied(id, written, end.min(history_end));
             wants_ack |= window.wants_ack;
         }
         wants_ack

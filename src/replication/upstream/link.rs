@@ -136,6 +136,12 @@ impl Upstream {
         self.is_synchronising() || matches!(self.state, State::Handshake) && self.handshake.has_sent_psync()
     }
 
+    /// Returns whether a whole snapshot has arrived, and is being loaded.
+    #[doc(hidden)]
+    pub fn has_snapshot(&self) -> bool {
+        matches!(self.state, State::Loading)
+    }
+
     /// Returns the link's state as ROLE reports it.
     pub fn state_name(&self) -> &'static str {
         match self.state {

@@ -1,8 +1,9 @@
 //! `coreslot cluster recover`: restores service after the loss of a majority of primaries or of a whole shard.
 
-use super::member::{Access, Member, forget, request, wait_for_ownership};
+use super::member::{Access, Info, Member, forget, request, wait_for_ownership};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, switch, value};
+use crate::cluster::succession::Position;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
 use crate::tools::progress::{print, wait_until};
@@ -100,9 +101,8 @@ fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
     for dead in cluster.primaries().filter(|primary| primary.member.is_none()) {
         check_dead(cluster, dead)?;
         let replicas = cluster.replicas(&dead.row.id).into_iter().map(|node| Ok((node, node.live()?.info()?)));
-        let best = replicas.collect::<Result<Vec<_>>>()?.into_iter().max_by_key(|(_, info)| {
-            (info.keys() > 0, info.number("replica_diverged") == 0, info.number("slave_repl_offset"))
-        });
+        let replicas = replicas.collect::<Result<Vec<_>>>()?.into_iter();
+        let best = replicas.reduce(|best, next| if is_better(&next.1, &best.1) { next } else { best });
         let Some((replica, info)) = best else {
             plan.abandoned.push(dead.row.id.clone());
             plan.lost.extend(dead.row.slots.iter());
@@ -139,6 +139,19 @@ fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
         ));
     }
     Ok((plan, lines))
+}
+
+/// Returns whether one replica is a better successor than another, by the rule of an election.
+fn is_better(one: &Info, other: &Info) -> bool {
+    let reported = |info: &Info| Position::parse(info.text("shard_position"));
+    // Redis, Valkey and earlier releases report only the stream. Without its keys, a replica can still show their offset.
+    let in_stream = |info: &Info| Position::of_stream(info.text("master_replid"), info.number("slave_repl_offset"));
+    let state = |info: &Info| (info.keys() > 0, info.number("replica_diverged") == 0);
+    match reported(one).zip(reported(other)) {
+        Some((one, other)) if one.is_ahead_of(other) || other.is_ahead_of(one) => one.is_ahead_of(other),
+        _ if state(one) != state(other) => state(one) > state(other),
+        _ => in_stream(one).is_ahead_of(in_stream(other)),
+    }
 }
 
 /// Fails if a live node is in contact with a node that `entry` does not know. That node may have the slots that seem lost.

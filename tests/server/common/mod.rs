@@ -58,10 +58,14 @@ impl Node {
 
     /// Starts `redis-server` (8.8) or `valkey-server` (9.1). Panics unless `scripts/check/newer-servers` has installed it.
     pub fn newer(program: &str, args: &[&str]) -> Node {
+        Node::spawn(&Node::newer_path(program), Ports::reserve(), args).ready()
+    }
+
+    fn newer_path(program: &str) -> String {
         let target = std::path::Path::new(env!("CARGO_BIN_EXE_coreslot")).ancestors().nth(2).expect("target");
         let program = target.join("newer-servers/bin").join(program);
         assert!(program.exists(), "{} is missing: run scripts/check/newer-servers to install it", program.display());
-        Node::spawn(program.to_str().expect("a UTF-8 path"), Ports::reserve(), args).ready()
+        program.to_str().expect("a UTF-8 path").to_owned()
     }
 
     /// Starts Redis 6.2, which is installed with the newer servers.
@@ -163,6 +167,13 @@ impl Node {
     /// Starts coreslot in the directory and on the ports of this node, which must have exited. Waits until it is ready.
     pub fn restart(&mut self, args: &[&str]) {
         self.relaunch(args);
+        self.await_ready();
+    }
+
+    /// Like `restart`, with a program of [`Node::newer`].
+    pub fn restart_newer(&mut self, program: &str, args: &[&str]) {
+        self.crash_expected = false;
+        self.child = launch(&Node::newer_path(program), &[], self.port(), args, self.folder.path());
         self.await_ready();
     }
 

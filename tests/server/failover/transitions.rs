@@ -251,7 +251,6 @@ fn an_operator_can_start_from_old_files() {
     ok(replica, "CONFIG SET cluster-startup-wait 0");
     await_service(replica, "bar");
     assert_eq!(replica.connect().run("GET bar").strings(), ["old"]);
-    assert!(!replica.log().contains("did not report"));
 }
 
 #[test]
@@ -278,7 +277,7 @@ fn a_manual_failover_counts_slow_votes_from_redis() {
 }
 
 #[test]
-fn a_restarted_primary_settles_an_election_while_other_shards_take_epochs() {
+fn a_restarted_primary_resumes_while_other_shards_take_epochs() {
     for signal in ["KILL", "STOP"] {
         let args = args(&ALWAYS);
         let [primary, second, third, replica] = &mut start(&args);
@@ -288,11 +287,12 @@ fn a_restarted_primary_settles_an_election_while_other_shards_take_epochs() {
         let bump = || [&*second, third].map(|node| node.connect().run("CLUSTER BUMPEPOCH"));
         bump();
         primary.restart(&args);
-        eventually("the primary takes a higher epoch", || {
+        eventually("the primary serves", || {
             bump();
             std::thread::sleep(Duration::from_millis(100));
-            primary.log().contains("keeping the slots")
+            primary.connect().run("CLUSTER INFO").contains("cluster_state:ok")
         });
+        assert!(!primary.log().contains("Starting a failover election"));
         await_service(primary, "bar");
         assert_eq!(primary.connect().run("GET bar").strings(), ["kept"]);
     }

@@ -1,4 +1,4 @@
-//! Files with `repl-lineage`, `#LINEAGE` and `#WRITTEN`.
+//! Files with `repl-lineage`, `repl-saved`, `#LINEAGE` and `#WRITTEN`.
 
 use super::{check_replies, folder_with, sample};
 use crate::common::Node;
@@ -32,5 +32,14 @@ fn the_lineage_is_restored_and_other_servers_ignore_it() {
         assert!(saved.contains(LINEAGE), "appendonly {appendonly}: {saved}");
         resave(Node::redis, appendonly);
         resave(|args| Node::newer("valkey-server", args), appendonly);
+    }
+}
+
+#[test]
+fn all_servers_load_a_snapshot_that_is_marked_as_saved() {
+    let servers: [fn(&[&str]) -> Node; 3] = [Node::start, Node::redis, |args| Node::newer("valkey-server", args)];
+    for start in servers {
+        let folder = folder_with("coreslot-saved");
+        check_replies(&start(&["--dir", folder.path().to_str().unwrap(), "--save", ""]), "coreslot-saved");
     }
 }

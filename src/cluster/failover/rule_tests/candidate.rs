@@ -9,9 +9,6 @@ use crate::position::{Label, ShardHash};
 
 fn failover_of(view: &mut View, facts: &Facts) -> Failover {
     let mut failover = Failover::default();
-    if facts.has("@lifting") {
-        failover.fence.begin_unfencing(view.nodes[NodeIx(0)].id, 0, NOW);
-    }
     if facts.has("@coordinated") {
         failover.manual.start(view, Mode::Coordinated, NOW);
     }
@@ -24,7 +21,8 @@ fn failover_of(view: &mut View, facts: &Facts) -> Failover {
 /// Returns an election that has just requested votes.
 fn requesting(view: &mut View) -> Election {
     let mut election = Election::default();
-    election.schedule(view, NodeIx(0), 0, 0, ago(5000));
+    view.own.may_lead = true;
+    election.schedule(view, NodeIx(0), 0, ago(5000));
     assert_eq!(election.poll(view, NodeIx(0), NOW), Ok(Step::RequestVotes(1)));
     election
 }
@@ -32,21 +30,15 @@ fn requesting(view: &mut View) -> Election {
 #[test]
 fn a_replica_that_has_not_reached_its_new_primary_can_replace_it() {
     let rows = [
-        (true, "-4:eligible @followed @after=175000, -4:eligible @followed @after=175001 any_age"),
-        (false, "-4:eligible, -4:term, 4:term=1, 4:offset=5, 4:failed, -0:failed, -@labelled, -@labelled @followed"),
-        (false, "-4:eligible @followed @after=175001, -4:eligible @followed @led"),
+        (true, "@after=175000, @after=175001 any_age, -@followed any_age"),
+        (false, "@after=175001, -@followed, -0:failed, -@labelled"),
     ];
-    check("me=3 034:shard=0 0:failed offset=5 4:eligible 4:term @labelled", &rows, |view, _, facts| {
+    check("me=3 034:shard=0 0:failed offset=5 @labelled @followed", &rows, |view, _, facts| {
         let label = Label { shard: ShardHash::of(view.myself().shard_id()), term: Term::default() };
         let id = if facts.has("@labelled") { format!("{:014}{label}", 0) } else { String::new() };
         view.set_data_status(DataStatus { replication_id: &id, ..DataStatus::default() });
         if facts.has("@followed") {
             view.track_dataset();
-        }
-        if facts.has("@led") {
-            view.set_primary(view.me());
-            view.track_dataset();
-            view.set_replica_of(view.me(), NodeIx(0));
         }
         view.replication = view.replication.without_link();
         view.own.clock = Some(facts.now());
@@ -65,7 +57,7 @@ fn the_delay_orders_the_candidates() {
         (600, "3:offset=5"),
         (900, "0:promised=900"),
         (1000, "-3:heard, @request=0"),
-        (1115, "3:offset=5 @retries=1"),
+        (115, "3:offset=5 @retries=1"),
         (1500, "3:offset=6, 3:offset=6 slow_failover @retries=1"),
     ];
     check("me=4 offset=5 3:heard", &rows, |view, _, facts| {
@@ -78,15 +70,15 @@ fn the_delay_orders_the_candidates() {
 #[test]
 fn votes_are_requested_once_nothing_blocks_the_election() {
     let rows = [
-        (Ok(Step::RequestVotes(1)), "strict 4:failed"),
+        (Ok(Step::RequestVotes(1)), "-may_lead forced"),
         (Ok(Step::Schedule), "@primary=1"),
         (Err(Blocker::Delay), "@after=999"),
-        (Err(Blocker::Sibling), "strict"),
+        (Err(Blocker::NotInSync), "-may_lead"),
         (Err(Blocker::Ineligible(Ineligible::NoData)), "no_data"),
     ];
-    check("me=3 @after=1000", &rows, |view, _, facts| {
+    check("me=3 may_lead @after=1000", &rows, |view, _, facts| {
         let mut election = Election::default();
-        election.schedule(view, NodeIx(0), 0, 0, NOW);
+        election.schedule(view, NodeIx(0), 0, NOW);
         election.poll(view, facts.node("@primary"), facts.now())
     });
 }
@@ -96,9 +88,9 @@ fn only_a_delayed_election_sets_a_timer() {
     let rows = [(Some(after(1000)), ""), (Some(NOW), "forced"), (None, "@behind")];
     check("me=3", &rows, |view, _, facts| {
         let mut election = Election::default();
-        election.schedule(view, NodeIx(0), 0, 0, NOW);
+        election.schedule(view, NodeIx(0), 0, NOW);
         if facts.has("@behind") {
-            election.await_sync();
+            assert_eq!(election.poll(view, NodeIx(0), NOW), Err(Blocker::NotInSync));
         }
         election.wake_at().map(at)
     });
@@ -115,22 +107,31 @@ fn a_request_expires_and_is_retried() {
 }
 
 #[test]
+fn a_blocked_candidate_withdraws_and_forgets_its_backoff() {
+    check("me=3", &[(0, "")], |view, _, _| {
+        let mut election = requesting(view);
+        view.own.may_lead = false;
+        assert_eq!(election.poll(view, NodeIx(0), NOW), Ok(Step::Schedule));
+        election.schedule(view, NodeIx(0), 0, NOW);
+        assert_eq!(election.poll(view, NodeIx(0), NOW), Err(Blocker::NotInSync));
+        election.tries()
+    });
+}
+
+#[test]
 fn a_retry_keeps_votes_that_cannot_be_requested_again() {
     let rows = [(false, "forced @primary=1"), (true, "forced, 1:foreign")];
     check("me=3", &rows, |view, _, facts| {
-        requesting(view).schedule(view, facts.node("@primary"), 0, 0, NOW);
+        requesting(view).schedule(view, facts.node("@primary"), 0, NOW);
         view.own.is_candidate
     });
 }
 
 #[test]
 fn an_election_pings_the_siblings_and_repeats_a_recent_failure() {
-    let rows = [
-        (["4", "0124"], ""),
-        (["4", ""], "0:failed=15001, slow_failover"),
-        (["", ""], "-0:failed forced, 0:replied=1"),
-    ];
-    check("me=3 0:failed 0:replied", &rows, |view, bus, _| {
+    let rows =
+        [(["4", "0124"], ""), (["4", ""], "0:failed=15001, slow_failover, -may_lead"), (["", ""], "-0:failed forced")];
+    check("me=3 may_lead 0:failed 0:replied", &rows, |view, bus, _| {
         let mut failover = Failover::default();
         failover.elect(view, bus, NOW);
         failover.elect(view, bus, after(1100));
@@ -141,7 +142,7 @@ fn an_election_pings_the_siblings_and_repeats_a_recent_failure() {
 #[test]
 fn an_epoch_is_fsynced_unless_the_election_follows_another_shard() {
     let rows = [(false, ""), (true, "slow_failover, @delayed, @age=30000")];
-    check("me=3 current=1 0:failed 0:replied 4:follows=1 @from=4", &rows, |view, bus, facts| {
+    check("me=3 may_lead current=1 0:failed 0:replied 4:follows=1 @from=4", &rows, |view, bus, facts| {
         let mut failover = Failover::default();
         failover.auth_requested(view, bus, &Lease::default(), NodeIx(4), &facts.header(view), ago(facts.get("@age")));
         failover.elect(view, bus, NOW);
@@ -178,42 +179,9 @@ fn a_peer_may_be_elected_unless_there_is_evidence_against_it() {
 }
 
 #[test]
-fn the_freshest_replica_has_fenced_siblings_that_are_not_ahead() {
-    let rows =
-        [(true, "4:offset=1 4:failed, 4:offset=1 4:foreign"), (false, "-4:answered, -4:fenced, 4:offset=1, stopping")];
-    check("me=3 electing 4:answered 4:fenced 4:eligible", &rows, |view, _, _| view.is_freshest());
-}
-
-#[test]
-fn a_sibling_that_was_lost_with_the_primary_is_awaited() {
-    let rows = [(false, ""), (true, "0:heard, 4:failed=30000, 4:crashed")];
-    check("me=3 electing ack_replicas 4:failed", &rows, |view, _, _| view.is_freshest());
-}
-
-#[test]
 fn acknowledgements_count_only_without_a_fence() {
-    let rows = [
-        (true, "@lifting 4:answered, @lifting @after=30001, @lifting 34:follows=1"),
-        (false, "me=0, 0:failed, no_failover, forced, @lifting, @lifting 4:answered 4:fenced"),
-    ];
-    check("me=3", &rows, |view, bus, facts| {
-        let mut failover = failover_of(view, facts);
-        failover.advance(view, bus, facts.now());
-        failover.acknowledgements_count(view)
-    });
-}
-
-#[test]
-fn siblings_are_polled_only_while_their_replies_are_needed() {
-    let rows = [
-        (["4", "4"], ""),
-        (["4", ""], "4:fenced, 0:failed=15001, -0:failed @lifting"),
-        (["", ""], "-electing, -strict, -0:failed"),
-    ];
-    check("me=3 electing strict 0:failed", &rows, |view, bus, facts| {
-        failover_of(view, facts).poll_siblings(view, bus, NOW);
-        [MessageKind::Ping, MessageKind::Fail].map(|kind| sent(view, kind))
-    });
+    let rows = [(true, ""), (false, "me=0, 0:failed, no_failover, forced")];
+    check("me=3", &rows, |view, _, _| Failover::default().acknowledgements_count(view));
 }
 
 #[test]
@@ -223,7 +191,7 @@ fn the_primary_is_asked_to_pause_until_it_has_paused() {
         let mut failover = failover_of(view, facts);
         let mut header = facts.header(view);
         header.message_flags.paused = true;
-        failover.header_received(view, facts.node("@from"), &header);
+        failover.manual.header_received(view, &header);
         (0..3).for_each(|node| failover.request_pause(view, bus, NodeIx(node)));
         sent(view, MessageKind::ManualFailoverStart)
     });

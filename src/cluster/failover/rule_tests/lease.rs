@@ -79,7 +79,7 @@ fn a_replaceable_primary_uses_and_announces_a_short_lease() {
 fn an_awaited_lease_is_requested_again_sooner() {
     let rows = [
         (false, "@wanted @grants=01, slow_detection @wanted @grants=01 >rejoining"),
-        (true, "@wanted, lapsed, rejoining, settling"),
+        (true, "@wanted, lapsed, rejoining"),
     ];
     check("lease=3000 3:eligible", &rows, |view, _, facts| {
         let mut lease = lease_of(view, facts);
@@ -96,7 +96,7 @@ fn a_renewal_asks_the_voters_only_if_it_needs_them() {
         (Some(vec![3, 4]), ""),
         (Some(vec![3]), "4:failed, 4:follows=1"),
         (Some(vec![1, 2, 3]), "4:follows=1 @wanted"),
-        (Some(vec![1, 2, 3, 4]), "@after=800, @wanted -lease, rejoining, settling -lease, settling mixed"),
+        (Some(vec![1, 2, 3, 4]), "@after=800, @wanted -lease, rejoining"),
         (None, "-lease @after=9000, @wanted 0:empty, @wanted mixed"),
     ];
     check("lease=3000 3:eligible", &rows, |view, _, facts| {

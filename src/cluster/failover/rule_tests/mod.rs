@@ -14,12 +14,13 @@ mod lease;
 mod offsets;
 mod orphans;
 mod primary;
+mod succession;
 mod voter;
 
 use super::Failover;
 use crate::gossip::Bus;
 use crate::lease::Lease;
-use crate::nodes::{Link, NodeIx, Pong, ShardId};
+use crate::nodes::{Link, NodeIx, ShardId};
 use crate::now::Now;
 use crate::position::{Report, Term};
 use crate::slots::bits_of;
@@ -152,15 +153,15 @@ fn set_own(view: &mut View, name: &str, value: u64) {
         "slow_detection" => view.options_mut().fast_failure_detection = false,
         "slow_failover" => view.options_mut().fast_failover = false,
         "current" => _ = view.raise_current_epoch(value),
-        "electing" => view.own.election_ping = Some(0),
+        "running" => view.track_dataset(),
+        "may_lead" => view.own.may_lead = true,
+        "followed" => view.own.followed_at = Some(ago(value)),
         "forced" => view.own.force_ack = true,
         "manual" => view.own.in_manual_failover = true,
         "strict" => view.own.is_strict = true,
         "lapses" => view.own.lapses = true,
         "lapsed" => view.state.has_lapsed = true,
         "rejoining" => _ = view.state.rejoin(NOW),
-        "settling" => view.own.is_settling = true,
-        "votes_requested" => view.own.vote_requested_at = Some(after(value)),
         "mixed" => _ = view.set_foreign_nodes(1),
         "link_up" => view.replication.link_up = true,
         "no_data" => view.replication.data_missing = true,
@@ -188,10 +189,8 @@ fn set_node(view: &mut View, ix: NodeIx, name: &str, value: u64) {
             node.dialing.refused = Some((3, NOW));
             node.dialing.failures = 3;
         }
-        "granted" => node.lease.last_pong = Some(Pong { at: after(value), is_grant: true }),
-        "denied" => node.lease.last_pong = Some(Pong { at: after(value), is_grant: false }),
-        "dialed" => node.dialing.last = Some(after(value)),
-        "dialing" => node.dialing.attempt = Some((LinkId(99), NOW)),
+        "down_for" => node.sync.down_ms = value,
+        "polls" => node.report.get_or_insert_default().takes_polls = true,
         "timed_out" => node.sync.has_timed_out = true,
         "down" => node.reports_down = true,
         "demoted" => node.demoted_in = value,
@@ -208,11 +207,12 @@ fn set_node(view: &mut View, ix: NodeIx, name: &str, value: u64) {
         "had_replicas" => _ = node.set_flag(NodeFlags::MIGRATE_TO, true),
         "no_address" => _ = node.set_flag(NodeFlags::NO_ADDRESS, true),
         "no_failover" => _ = node.set_flag(NodeFlags::NO_FAILOVER, true),
-        "offset" => (node.replication_offset, node.reply.offset) = (value, value),
+        "offset" => node.replication_offset = value,
         "promised" => node.lease.promised_until = after(value).mono_ms,
         "loading" => node.report.get_or_insert_default().is_loading = true,
         "term" => node.report.get_or_insert_default().term = Some(Term::elected(value)),
         "zone" => node.zone = value as u32,
+        "voted" => view.open_ballot(ix, ago(value)),
         "successor" => view.successor = Some(node.id),
         "predecessor" => view.succeed(ix),
         "shard" => view.nodes[ix].shard = ShardId::Known(view.nodes[NodeIx(value as u16)].id),
@@ -225,11 +225,7 @@ fn set_node(view: &mut View, ix: NodeIx, name: &str, value: u64) {
         "gave" => view.slots.arrive(slot(value as u16), ix),
         "source" => view.slots.open(slot(value as u16), Direction::Importing, ix),
         "target" => view.slots.open(slot(value as u16), Direction::Migrating, ix),
-        _ => {
-            let terms = node.lease.terms.get_or_insert_default();
-            *flag(terms, name) = true;
-            node.reply.terms = *terms;
-        }
+        _ => *flag(node.lease.terms.get_or_insert_default(), name) = true,
     }
 }
 
@@ -240,7 +236,6 @@ fn flag<'a>(terms: &'a mut Terms, name: &str) -> &'a mut bool {
         "confirms" => &mut terms.confirms,
         "eligible" => &mut terms.is_eligible,
         "fenced" => &mut terms.is_fenced,
-        "freshest" => &mut terms.is_freshest,
         "lapses" => &mut terms.lapses,
         "spreads" => &mut terms.spreads_replicas,
         "stream" => &mut terms.has_stream,

@@ -22,15 +22,6 @@ fn a_lower_offset_on_the_same_link_shows_a_restart() {
 }
 
 #[test]
-fn replicas_are_stale_if_all_lag_a_crashed_primary() {
-    let rows = [
-        (true, "3:offset=5 3:failed"),
-        (false, "3:offset=5, 3:foreign, me=3, slow_detection, -0:crashed, 0:replied=0 0:term=2 34:term=1"),
-    ];
-    check("me=1 0:crashed 0:replied=5", &rows, |view, _, _| view.has_only_stale_replicas(NodeIx(0)));
-}
-
-#[test]
 fn an_announcement_under_a_short_lease_needs_confirmation() {
     let rows = [(true, ""), (false, "-0:lapses, 0:replied=5")];
     check("me=1 0:lapses 0:announced=5", &rows, |view, _, _| view.must_confirm_report(NodeIx(0)));
@@ -39,16 +30,15 @@ fn an_announcement_under_a_short_lease_needs_confirmation() {
 #[test]
 fn a_replica_that_may_lack_writes_waits_for_its_primary() {
     let rows = [
-        ((false, false), "0:crashed, 0:announced=6 0:lapses, 0:announced=6 0:failed=15001"),
-        ((true, false), "0:announced=6, 0:answered, >no_stream"),
-        ((true, true), "0:announced=6 0:lapses 0:crashed"),
+        (true, "0:crashed, 0:announced=6 0:lapses"),
+        (false, "0:announced=6, 0:answered, >no_stream, 0:announced=6 0:lapses 0:crashed"),
     ];
     check("me=3 offset=5 0:replied=5", &rows, |view, _, facts| {
         let mut watch = LinkWatch::default();
         view.track_dataset();
         facts.advance(view);
         watch.update(view, 0);
-        (watch.must_wait(view, NodeIx(0), NOW), view.nodes[NodeIx(0)].sync.is_awaited)
+        watch.is_in_sync(view, NodeIx(0))
     });
 }
 
@@ -96,14 +86,15 @@ fn an_urgent_report_excludes_lower_offsets() {
 #[test]
 fn loaded_data_is_reported_until_it_is_replaced() {
     let rows = [
-        ((5, true, false), ""),
-        ((5, true, true), "@log"),
-        ((0, false, false), "@label=1, @log stale, @log >0:shard=1, >no_data"),
-        ((9, false, false), ">0:follows=1, @started"),
+        ((5, true), "@log, @leftover"),
+        ((5, false), "@log stale"),
+        ((0, false), "@label=1, @log >0:shard=1, >no_data, @leftover >0:follows=1 >no_stream"),
+        ((9, false), ">0:follows=1, @started"),
     ];
     check("offset=9 @label=0", &rows, |view, _, facts| {
-        let id = replication_id(facts);
-        view.set_loaded(if facts.has("@log") { Loaded::Log(Some(5)) } else { Loaded::Snapshot(&id, 5) });
+        let (is_log, is_leftover) = (facts.has("@log"), facts.has("@leftover"));
+        let id = if is_log { String::new() } else { replication_id(facts) };
+        view.set_loaded(Loaded { is_log, stream: Some((&id, 5)), saved_at: None, is_leftover }, NOW);
         facts.advance(view);
         if facts.has("@started") {
             view.end_startup();
@@ -111,7 +102,7 @@ fn loaded_data_is_reported_until_it_is_replaced() {
             Facts::parse("0:follows=1 no_stream", "").apply(view);
         }
         view.track_dataset();
-        (view.reported_offset(), view.report().term.is_some(), view.report().is_whole)
+        (view.reported_offset(), view.report().term.is_some())
     });
 }
 

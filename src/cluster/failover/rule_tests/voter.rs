@@ -4,22 +4,12 @@ use super::*;
 use crate::failover::vote::{Denial, Voter};
 use crate::gossip::failure::{has_returned_early, mark_failed, must_keep_fail_flag};
 
-/// Returns a voter that has voted for node 3 to replace node 0 in epoch 1.
-fn voter_with_ballot() -> Voter {
-    let facts = Facts::parse("me=1 current=1 @from=3 @forced", "");
-    let mut voter = Voter::default();
-    assert_eq!(vote(&mut voter, &mut facts.view(), &facts), Ok(()));
-    voter
-}
-
 fn vote(voter: &mut Voter, view: &mut View, facts: &Facts) -> Result<(), Denial> {
     let mut header = facts.header(view);
     if facts.has("@automatic") {
         header.flags = header.flags.with(NodeFlags::PRIMARY_FAILED);
     }
-    let result = voter.vote(view, &Lease::default(), facts.node("@from"), &header, facts.now());
-    voter.check_invariants();
-    result
+    voter.vote(view, &Lease::default(), facts.node("@from"), &header, facts.now())
 }
 
 #[test]
@@ -29,13 +19,12 @@ fn each_denial_has_its_cause() {
         (Err(Denial::NoVoter), "1:empty"),
         (Err(Denial::RoleUnconfirmed), "rejoining"),
         (Err(Denial::AlreadyVoted(0)), "-current"),
-        (Err(Denial::CandidateIsPrimary), "3:primary"),
+        (Err(Denial::NoSlots), "3:primary"),
         (Ok(()), "-0:failed @forced @automatic 0:unlinked, -0:failed @forced @automatic 0:silent=3751"),
         (Ok(()), "-0:failed @forced @automatic slow_detection, -0:failed @forced @automatic 0:loading"),
-        (Ok(()), "-0:failed @forced @automatic 0:timed_out"),
+        (Ok(()), "-0:failed @forced @automatic 0:timed_out, 0:crashed, -0:failed @from=0, lapsed"),
         (Err(Denial::PrimaryIsUp), "-0:failed, -0:failed @forced @automatic 0:silent=3750"),
         (Err(Denial::Leased(5)), "0:promised=5, 0:promised=5 0:crashed slow_detection"),
-        (Err(Denial::NotFreshest), "0:crashed 0:strict, 0:crashed 3:strict"),
         (Err(Denial::NotInSync), "0:replied=1, 0:replied=1 @forced @automatic, 3:missed_restart"),
         (Err(Denial::NoLink), "3:unlinked"),
     ];
@@ -64,42 +53,67 @@ fn only_the_last_outage_decides_whether_a_primary_has_returned_early() {
 }
 
 #[test]
-fn a_fenced_sibling_that_is_ahead_refutes_a_candidate() {
-    let rows = [(false, ""), (true, "-4:eligible, -4:fenced, -4:offset")];
-    check("me=1 3:strict 3:freshest 3:eligible 4:eligible 4:fenced 4:offset=1", &rows, |view, _, _| {
-        crate::failover::eligibility::may_be_freshest(view, NodeIx(3), NodeIx(0))
+fn an_open_vote_excludes_the_rest_of_its_shard() {
+    let rows = [
+        (Err(Denial::Rival), "@from=0, @from=0 @after=99000, @after=99000, @epoch=1, @forced, 3:down_for=15000"),
+        (Ok(()), "@from=3, @epoch=2, 3:down_for=15001, @from=0 3:down_for=15001, @from=2 @slots=2"),
+        (Err(Denial::Rival), "4:listed_under=3 3:failed 3:replied"),
+        (Ok(()), "@forced @after=30000, 4:foreign @after=30000"),
+        (Err(Denial::Rival), "@from=2 @slots=02 0:epoch=1, @from=2 @slots=02 0:epoch=1 0:down_for=15001"),
+    ];
+    check("me=1 current=1 3:voted current=3 0:failed 0:replied @from=4", &rows, |view, _, facts| {
+        vote(&mut Voter::default(), view, facts)
     });
 }
 
 #[test]
-fn a_recent_vote_excludes_other_replicas_of_that_primary() {
-    let rows = [(Err(Denial::VotedForAnother(30_000)), ""), (Ok(()), "@from=3, @after=30000, 0:epoch=2, 4:follows=2")];
-    check("me=1 current=3 @from=4 @forced @epoch=2", &rows, |view, _, facts| {
-        vote(&mut voter_with_ballot(), view, facts)
+fn a_vote_is_closed_when_its_candidate_withdraws() {
+    let rows = [
+        (0, "3:foreign @after=30000, @epoch=2"),
+        (1, "@epoch=2 @follows=4, 3:candidate, @from=4, @delayed, 3:foreign @after=29999"),
+    ];
+    check("me=1 current=1 3:voted @from=3", &rows, |view, _, facts| {
+        let mut header = facts.header(view);
+        header.extras.take_if(|_| facts.has("3:foreign"));
+        view.close_ballot(&header, facts.now());
+        view.ballots.candidates().count()
     });
 }
 
 #[test]
-fn a_vote_is_released_when_its_candidate_withdraws() {
-    let rows = [(7, ""), (0, "3:candidate, @from=4, @follows=2, @delayed")];
-    check("me=1 current=1 @from=3 @stamp=7", &rows, |view, _, facts| {
-        let mut voter = voter_with_ballot();
-        let header = facts.header(view);
-        voter.release_ballots(&header);
-        voter.grant_lease(view, NodeIx(0), &header, NOW)
+fn a_vote_is_void_once_its_shard_has_a_later_claim() {
+    let rows = [(1, "0:epoch=1, 2:epoch=2"), (0, "0:epoch=2, @redirect 2:epoch=2")];
+    check("me=1 current=1 3:voted", &rows, |view, _, facts| {
+        if facts.has("@redirect") {
+            view.redirect_ballots(NodeIx(0), NodeIx(2));
+        }
+        view.prune_ballots();
+        view.ballots.candidates().count()
+    });
+}
+
+#[test]
+fn a_new_voter_assumes_a_vote_for_each_node_of_another_shard() {
+    let rows = [(4, ""), (2, "me=0"), (0, "me=3, @loaded")];
+    check("me=1", &rows, |view, _, facts| {
+        if facts.has("@loaded") {
+            view.restore_ballots(Default::default());
+        }
+        view.track_voter();
+        view.ballots.candidates().count()
     });
 }
 
 #[test]
 fn a_lease_is_granted_and_promised_only_to_an_unchallenged_primary() {
     let rows = [
-        ((7, true), "@down, @slots=02 0:epoch=1, @from=0 0:epoch=1, @from=0 @after=30000, me=3 2:lapses"),
+        ((7, true), "@down, @slots=02 0:epoch=1, @from=0 0:epoch=2, @from=0 0:answered @after=30000, me=3 2:lapses"),
         ((7, false), "me=3"),
-        ((0, false), "@from=0, 2:empty, 2:failed, @down @slots=02 0:epoch=1"),
+        ((0, false), "@from=0, @from=0 @after=30000, 2:empty, 2:failed, @down @slots=02 0:epoch=1"),
     ];
-    check("me=1 @from=2 @stamp=7", &rows, |view, _, facts| {
+    check("me=1 current=1 3:voted @from=2 @stamp=7", &rows, |view, _, facts| {
         let primary = facts.node("@from");
-        let stamp = voter_with_ballot().grant_lease(view, primary, &facts.header(view), facts.now());
+        let stamp = Voter::default().grant_lease(view, primary, &facts.header(view), facts.now());
         (stamp, view.nodes[primary].lease.promised_until > 0)
     });
 }

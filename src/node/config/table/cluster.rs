@@ -78,8 +78,8 @@ pub(super) const ROWS: &[Directive] = &[
         -1,
         INT,
         "-1",
-        "Milliseconds a restarted primary waits for nodes of its shard that may have newer data; -1 means two node timeouts, \
-         and 0 serves the local data without comparing.",
+        "Milliseconds for which a majority must have seen a node of this shard down before this node, after a restart, leads \
+         without its data; -1 means cluster-node-timeout, and 0 makes a primary serve the local data without comparing.",
     ),
     number(
         "cluster-lease-time",

@@ -372,4 +372,5 @@ fn changes_primary(action: &Action) -> bool {
 /// Returns whether the receiver relies on this node remembering the packet after a restart.
 fn is_promise(body: &Body) -> bool {
     matches!(body, Body::AuthRequest | Body::AuthAck | Body::OpenSlots(_) | Body::OpenSlotsKnown)
+        && body.poll_text().is_none()
 }

@@ -13,6 +13,7 @@ use crate::snapshot_file::{Read, SnapshotReader};
 use coreslot_base::ids::{Db, QueryId};
 use coreslot_base::limits;
 use coreslot_base::simulation::Threshold;
+use coreslot_cluster::LastWrite;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::clock;
 use coreslot_cores::wake::Waker;
@@ -115,6 +116,10 @@ pub struct LoadState {
     had_data: bool,
     is_ready: bool,
     lineage: Lineage,
+    /// Whether the loaded snapshot was saved by a node for itself, rather than for a full sync.
+    is_saved: bool,
+    /// Whether any key was loaded at startup.
+    has_keys: bool,
     windows: u64,
 }
 
@@ -207,6 +212,20 @@ impl LoadState {
     /// Marks the node as ready. Returns true on the first call.
     pub fn mark_ready(&mut self) -> bool {
         !std::mem::replace(&mut self.is_ready, true)
+    }
+
+    pub fn is_saved(&self) -> bool {
+        self.is_saved
+    }
+
+    pub fn set_has_keys(&mut self, has_keys: bool) {
+        self.has_keys = has_keys;
+    }
+
+    /// Returns the last write in the loaded files. Keys of unknown origin count as a write without a history.
+    pub fn last_write(&self) -> Option<LastWrite> {
+        let known = self.lineage.last_write().map(|(ids, written, end)| LastWrite::new(ids, written, end));
+        known.or(self.has_keys.then(LastWrite::default))
     }
 
     pub fn take_lineage(&mut self) -> Lineage {
@@ -339,6 +358,7 @@ impl LoadState {
                     Source::Snapshot(reader) => reader.lineage(),
                 };
                 self.lineage = lineage.cloned().unwrap_or_default();
+                self.is_saved = matches!(&load.source, Source::Snapshot(reader) if reader.is_saved());
                 self.load = None;
                 return Some(LoadStep::Finish(directory, seconds));
             }

@@ -299,8 +299,11 @@ impl RdbState {
         save.is_snapshot = matches!(destination.format, Format::Snapshot { .. });
         let writer = save.writer.insert(SnapshotWriter::start(destination, waker.try_clone()?)?);
         let mut bytes = header(config.rdb_version(), save.position.as_ref().filter(|_| !base), base);
-        if !base {
+        if !base || save.lineage != Lineage::default() {
             save.lineage.append_to(&mut bytes);
+        }
+        if !base {
+            write::aux(&mut bytes, "repl-saved", b"1");
         }
         if let Some(slots) = imports {
             write::aux(&mut bytes, "slot-imports", slots.to_string().as_bytes());

@@ -122,6 +122,8 @@ impl AofState {
         // The commit log is paused at the snapshot's cut, so nothing is appended between these two calls.
         self.begin_file(incr != Incr::None);
         self.writer.give(Task::Cut(number, incr, names));
+        // A base of commands has no position of its own.
+        lock(&self.log).record_lineage();
         let imports = lock(&self.log).disk().imports();
         if imports.is_some() {
             self.record_imports(imports);
