@@ -1,6 +1,9 @@
 //! Failover on real sockets: a primary is killed, stopped or manually replaced while a client writes.
 
 mod addresses;
+mod cold_starts;
+mod positions;
+mod shard;
 mod stale_replica;
 mod transitions;
 
