@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 const TEST: &str = "nodes::runner::whole_nodes_keep_their_guarantees";
 /// The number of seeds that run if no time is given.
 const FIXED_SEEDS: u64 = 10;
+/// The number of further seeds in CI. They take about two CPU-minutes.
+const CI_SEEDS: u64 = 30;
 /// The seeds of the determinism test.
 const DETERMINISM_SEEDS: [u64; 2] = [1, 2];
 /// The CPU time limit for one seed. A run that exceeds it is assumed to be in a livelock, and is killed.
@@ -127,15 +129,28 @@ fn whole_nodes_keep_their_guarantees() {
     }
 }
 
+/// Adds whole batches of seeds while a goal is missed, so that the same source code always runs the same seeds.
 #[test]
 fn two_cpu_minutes_of_seeds_reach_every_goal() {
+    const BATCH: u64 = 10;
     const MAX_SEEDS: u64 = 300;
-    run(1 + FIXED_SEEDS..MAX_SEEDS, |it| cpu_seconds() >= 120 && it.missed().is_empty()).require_goals();
+    let first = 1 + FIXED_SEEDS;
+    let mut summary = run(first..first + CI_SEEDS, |_| false);
+    while !summary.missed().is_empty() && summary.seeds < MAX_SEEDS {
+        let next = first + summary.seeds;
+        summary = extend(summary, next..next + BATCH, |_| false);
+    }
+    summary.require_goals();
 }
 
 /// Runs seeds on all CPUs until `is_done`, and asserts that they pass.
 fn run(seeds: Range<u64>, is_done: impl Fn(&Summary) -> bool + Sync) -> Summary {
-    let (began, seeds, summary) = (Instant::now(), Mutex::new(seeds), Mutex::new(Summary::default()));
+    extend(Summary::default(), seeds, is_done)
+}
+
+/// Like [`run`], after the seeds of `summary`.
+fn extend(summary: Summary, seeds: Range<u64>, is_done: impl Fn(&Summary) -> bool + Sync) -> Summary {
+    let (began, seeds, summary) = (Instant::now(), Mutex::new(seeds), Mutex::new(summary));
     let is_over = |summary: &Summary| summary.failures.len() >= MAX_FAILURES || is_done(summary);
     let next_seed = || seeds.lock().unwrap().next().filter(|_| !is_over(&summary.lock().unwrap()));
     let reported = Mutex::new(began);
