@@ -376,13 +376,8 @@ fn load_files(fleet: &Fleet, node: Node) {
         disk.lose_power(true);
         *kernel.disk(fleet.host(spare)) = disk;
     });
-    // A strict primary waits for a majority, which an isolated copy never reaches. The manual gives this remedy.
-    let is_strict = kernel::with(|kernel| {
-        let conf = kernel.disk(fleet.host(spare)).inspect("data/nodes.conf", kernel::disk::View::Durable);
-        conf.is_some_and(|(_, text)| String::from_utf8_lossy(text).contains(" strict 1"))
-    });
-    let wait = if is_strict || fleet.plan.ack_policy.waits_for_replicas() { "cluster-startup-wait 0\n" } else { "" };
-    fleet.launch_with(spare, fleet.plan.config(node) + "data-cores 2\n" + wait);
+    // A primary gives up its replicas only with a majority, which an isolated copy never reaches. The manual gives this remedy.
+    fleet.launch_with(spare, fleet.plan.config(node) + "data-cores 2\ncluster-startup-wait 0\n");
     eventually("the copy has loaded", || require_zero(spare, &info(fleet, spare)?, &["loading"]));
     kernel::sleep(TICK);
     eventually("the logs explain all data", || {
