@@ -1,12 +1,15 @@
 //! The losses that `docs/guarantees.md` allows.
 //!
 //! A fault does not excuse a case, only a copy. A write may be lost only if *each* of its copies in the shard was either erased
-//! by a stop that the persistence setting does not cover, or passed over because its node was unreachable when another took
-//! over. Data from before the scenario may be passed over only when the startup wait expires.
+//! by a stop that the persistence setting does not cover, or passed over in one of the ways that the manual names. Each allowance
+//! covers a bounded tail of writes, in exactly the situation of its row.
 
-use super::claims;
-use super::ledger::{Custody, Fate, Incident, Ledger, Origin, Stop, Takeover, Trouble, Write};
-use super::setup::{NEIGHBOR, NODE_TIMEOUT, Persistence, SLOW_FSYNC, Tag, deployment};
+use super::ledger::{Custody, Fate, Incident, Ledger, Mandate, Origin, Stop, Takeover, Trouble, Write};
+use super::setup::{
+    NEIGHBOR, NODE_TIMEOUT, Persistence, Policy, REPLICA, SHORT_LEASE, SLOW_FSYNC, SLOW_KEY_LOAD, Tag, deployment,
+};
+use super::{claims, lag};
+use crate::kernel::disk::Health;
 use crate::kernel::{MS, SECOND};
 use crate::nodes::fleet::Node;
 
@@ -22,9 +25,14 @@ const POWER_LOSS: Row = "Power loss without a replica, `appendfsync everysec`";
 const REPORT_IN_FLIGHT: Row = "Writes acknowledged while that report is being sent";
 const SILENT_STALL: Row = "Paused, or its link stalls silently";
 const LATE_REPORT: Row = "a slow fsync of `nodes.conf` delays them";
-const STARTUP_WAIT: Row = "the nodes with newer data stay down for `cluster-startup-wait`";
 const REBOOT: Row = "Power loss with `appendfsync everysec`, and the primary restarts before it is replaced";
-const LOST_COPY: Row = "counts as a lost copy";
+const GIVEN_UP: Row = "is given up, because a majority has seen it down for `cluster-node-timeout`";
+const UNREPLICATED: Row = "The primary restarts from files that lack its latest writes";
+const LATE_POSITION: Row = "A replica's AOF records its position up to 0.1 s late";
+const REPLICA_LOST: Row = "loss of the primary and N - 1 replicas";
+const UNREPLICATED_IMPORT: Row = "for a replica of the target that is marked `fail`";
+const RESTORED: Row = "A node's files are replaced by older ones";
+const FORCED: Row = "`TAKEOVER` and Sentinel bypass these guarantees";
 
 /// The time for a write to cross a healthy network.
 const IN_FLIGHT: u64 = 10 * MS;
@@ -37,12 +45,12 @@ const RECONNECT: u64 = 1300 * MS;
 
 /// Returns the rows that allow the loss of a write, or the kind of failure. `shard` has the nodes that should now hold it.
 pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>, String> {
+    let loss = Loss { ledger, write, shard };
     let mut copies: Vec<_> = deployment().nodes().filter_map(|node| Some((node, write.copies[node]?))).collect();
-    let is_confirmed = deployment().setup.is_strict && !write.is_old;
-    if is_confirmed && copies.len() < 2 {
+    if loss.is_confirmed() && copies.len() < 2 {
         return Err("no replica kept it".into());
     }
-    if !is_confirmed && was_isolated(ledger, write) {
+    if !loss.is_confirmed() && loss.was_isolated() {
         return Ok(vec![PARTITION]);
     }
     // A replica that moves away gives up its copy, and so does the source of a slot once the target has one.
@@ -53,190 +61,340 @@ pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>,
     if copies.iter().any(is_of_shard) {
         copies.retain(is_of_shard);
     }
-    copies.retain(|(_, copy)| !arrived_after_restart(ledger, write, *copy));
-    let excuse = |(node, copy): (Node, Custody)| {
+    copies.retain(|(_, copy)| !loss.was_in_transit(*copy));
+    let mut rows = Vec::new();
+    if let [(target, import @ Custody { origin: Origin::Import, .. })] = copies[..] {
+        if shard.iter().any(|node| *node != target && !loss.was_absent(*node, import.since)) {
+            return Err("the slot's target had not replicated it".into());
+        }
+        rows.push(UNREPLICATED_IMPORT);
+    }
+    for (node, copy) in &copies {
+        rows.push(loss.excuse(*node, *copy, copies.len() == 1)?);
+    }
+    Ok(rows)
+}
+
+/// A write that is lost.
+struct Loss<'a> {
+    ledger: &'a Ledger,
+    write: &'a Write,
+    shard: &'a [Node],
+}
+
+impl Loss<'_> {
+    fn is_confirmed(&self) -> bool {
+        deployment().setup.waits_for_replica() && !self.write.is_old
+    }
+
+    fn incidents_of(&self, node: Node) -> impl DoubleEndedIterator<Item = &Incident> {
+        self.ledger.incidents.iter().filter(move |it| it.node == node)
+    }
+
+    fn was_abandoned(&self, node: Node) -> bool {
+        self.incidents_of(node).any(|it| it.trouble == Trouble::Abandoned)
+    }
+
+    /// Returns the row that allows the shard to go on without a copy.
+    fn excuse(&self, node: Node, copy: Custody, is_sole: bool) -> Result<Row, String> {
         let holder = match copy.origin {
             Origin::Client => "the primary",
             Origin::Replication => "a replica",
             Origin::Import => "the slot's target",
         };
+        // The abandoned site goes on with its own history until it hears of the takeover.
+        let outranks = |it: &Takeover| it.mandate == Mandate::Forced && it.role.epoch > self.write.epoch;
+        if self.was_abandoned(node) && self.ledger.takeovers.iter().any(outranks) {
+            return Ok(FORCED);
+        }
         match copy.fate {
             Fate::Erased(incident) => {
-                let stop = &ledger.incidents[incident];
-                let row = erased(ledger, copy, stop).or_else(|| passed_over(ledger, write, node, copy));
+                let stop = &self.ledger.incidents[incident];
+                let mut row = self.erased(copy, stop, copy.since);
+                // The rows about a crash without a replica do not cover a write that a replica should have had.
+                if is_sole && copy.origin == Origin::Client && self.shard.len() > 1 {
+                    row = row.and_then(|_| self.unreplicated(node, copy, stop));
+                }
+                let row = row.or_else(|| self.passed_over(node, copy));
                 row.ok_or_else(|| format!("{holder} had not saved it when it went {:?}", stop.trouble))
             }
-            _ => passed_over(ledger, write, node, copy).ok_or_else(|| format!("{holder} still had it")),
+            Fate::Overwritten(_) => Ok(RESTORED),
+            Fate::Held | Fate::Discarded(_) => self.passed_over(node, copy).ok_or(format!("{holder} still had it")),
         }
-    };
-    let is_sole_import = matches!(copies[..], [(_, Custody { origin: Origin::Import, .. })]) && shard.len() > 1;
-    if is_sole_import && ledger.incidents.len() < 2 {
-        return Err("the slot's target had not replicated it".into());
     }
-    copies.into_iter().map(excuse).collect()
-}
 
-/// Returns whether a primary took the write during a partition that got it replaced, before it had to notice.
-fn was_isolated(ledger: &Ledger, write: &Write) -> bool {
-    // The timeout runs from the first unanswered ping, which is due after half of it.
-    let limit = NODE_TIMEOUT * 3 / 2 + 3 * TICK;
-    ledger.incidents.iter().any(|it| {
-        let was_won_meanwhile = |takeover: &Takeover| {
-            let won = ledger.promotions.iter().rfind(|(node, time)| *node == takeover.node && *time < takeover.time);
-            write.sent < it.end && won.is_some_and(|(node, time)| *node != it.node && (it.start..it.end).contains(time))
+    /// Returns whether a primary took the write during a partition that got it replaced, before it had to notice.
+    fn was_isolated(&self) -> bool {
+        // The timeout runs from the first unanswered ping, which is due after half of it.
+        let limit = NODE_TIMEOUT * 3 / 2 + 3 * TICK;
+        self.incidents_of(self.write.node).any(|it| {
+            let was_won_meanwhile = |takeover: &Takeover| {
+                takeover.mandate == Mandate::Elected && takeover.node != it.node && covers(it, takeover.decided)
+            };
+            it.trouble == Trouble::Partitioned
+                && (it.start - IN_FLIGHT..it.start + limit).contains(&self.write.sent)
+                && self.ledger.takeovers.iter().any(was_won_meanwhile)
+        })
+    }
+
+    /// Returns whether a copy that no client was told of arrived only when a node without it was already leading.
+    fn was_in_transit(&self, copy: Custody) -> bool {
+        let may_have_confirmed = self.is_confirmed() && Some(copy.since) <= self.write.acknowledged;
+        let came_first = |it: &Takeover| (self.write.sent..copy.since).contains(&it.decided) && self.lacks(it);
+        copy.origin == Origin::Replication && !may_have_confirmed && self.ledger.takeovers.iter().any(came_first)
+    }
+
+    /// Returns whether a replica was out of reach, or not yet in its shard, when an import ended.
+    fn was_absent(&self, replica: Node, imported: u64) -> bool {
+        self.incidents_of(replica).any(|it| match it.trouble {
+            Trouble::Reassigned => true,
+            _ => is_silencing(it) && it.start < imported + NODE_TIMEOUT * 3 / 2 && imported < it.end + RECONNECT,
+        })
+    }
+
+    /// Returns the row that allows the files to lack, after a stop, what a node has had `since`.
+    fn erased(&self, copy: Custody, stop: &Incident, since: u64) -> Option<Row> {
+        let setup = deployment().setup;
+        // A paused node makes no fsync, but a primary's reply follows its write to the AOF.
+        let is_pause_a_cause = stop.trouble == Trouble::Down(Stop::Power) || copy.origin == Origin::Replication;
+        let is_within = |time: u64| {
+            let could_not_save = |it: &Incident| {
+                let is_cause =
+                    matches!(it.trouble, Trouble::Disk(_)) || it.trouble == Trouble::Paused && is_pause_a_cause;
+                is_cause && it.start < since + time && stop.start < it.end + SECOND
+            };
+            stop.start < since + time || self.incidents_of(stop.node).any(could_not_save)
         };
-        let mut elections = ledger.takeovers.iter().filter(|takeover| takeover.is_election);
-        (it.node, it.trouble) == (write.node, Trouble::Partitioned)
-            && (it.start - IN_FLIGHT..it.start + limit).contains(&write.sent)
-            && elections.any(|takeover| covers(it, takeover) || was_won_meanwhile(takeover))
-    })
-}
+        match (setup.persistence, stop.trouble) {
+            (Persistence::None, _) => Some(SNAPSHOTS_ONLY),
+            (_, Trouble::Down(Stop::Clean)) => self.ledger.had_full_disk(stop.node, since).then_some(CRASH),
+            (Persistence::Snapshots, _) => Some(SNAPSHOTS_ONLY),
+            _ if copy.origin == Origin::Import => None,
+            _ if copy.origin == Origin::Client && matches!(setup.policy, Policy::Disk | Policy::ReplicasDisk) => None,
+            (Persistence::EverySecond, Trouble::Down(Stop::Power)) => {
+                is_within(SECOND + 2 * TICK).then_some(POWER_LOSS)
+            }
+            // A replica's AOF follows its memory: only `replicas-disk` waits for it.
+            _ if copy.origin == Origin::Replication => is_within(TO_DISK).then_some(REPLICA_LOST),
+            (Persistence::EverySecond, _) => is_within(TO_DISK).then_some(CRASH),
+            (Persistence::Always, _) => None,
+        }
+    }
 
-/// Returns whether a copy was still in transit when the primary that sent it had resumed without it.
-fn arrived_after_restart(ledger: &Ledger, write: &Write, copy: Custody) -> bool {
-    let has_resumed = |it: &Takeover| it.node == write.node && !it.is_election && lacks(ledger, it, write);
-    copy.origin == Origin::Replication
-        && ledger.takeovers.iter().any(|it| (write.sent..copy.since).contains(&it.time) && has_resumed(it))
-}
+    /// Returns the row that allows a primary to come back without a write that none of its replicas has received.
+    fn unreplicated(&self, primary: Node, copy: Custody, stop: &Incident) -> Option<Row> {
+        // While it was down, nobody knew that its copy was gone, so the rules of a failover applied.
+        let successor = self.first_leader_without(primary, copy);
+        if successor.is_some_and(|it| it.mandate == Mandate::Elected && it.decided < stop.end) {
+            return None;
+        }
+        let is_earlier = |it: &&Write| it.node == primary && it.sent < self.write.sent && it.copies[primary].is_some();
+        let Some(previous) = self.ledger.writes.iter().rfind(is_earlier) else { return Some(UNREPLICATED) };
+        let had_trouble =
+            |node| self.incidents_of(node).any(|it| it.start <= stop.start && previous.sent < it.end + TICK);
+        let should_have_it = |replica: &Node| {
+            let transit = IN_FLIGHT + lag::of(*replica);
+            let was_keeping_up = previous.copies[*replica].is_some_and(|it| it.since < previous.sent + transit);
+            let had_time = stop.trouble == Trouble::Down(Stop::Clean) || copy.since + transit < stop.start;
+            *replica != primary && was_keeping_up && had_time && !had_trouble(*replica) && !had_trouble(primary)
+        };
+        (!self.shard.iter().any(should_have_it)).then_some(UNREPLICATED)
+    }
 
-/// Returns whether another node has taken over during an incident.
-fn covers(incident: &Incident, takeover: &Takeover) -> bool {
-    takeover.node != incident.node && (incident.start..incident.end + RECONNECT).contains(&takeover.time)
-}
+    /// Returns whether a node has begun to lead the write's shard without it.
+    fn lacks(&self, takeover: &Takeover) -> bool {
+        let has_it = self.write.copies[takeover.node].is_some_and(|copy| {
+            let until = match copy.fate {
+                Fate::Held => u64::MAX,
+                Fate::Erased(stop) => self.ledger.incidents[stop].start,
+                Fate::Discarded(time) | Fate::Overwritten(time) => time,
+            };
+            (copy.since < takeover.time || takeover.node == self.write.node) && takeover.time < until
+        });
+        !has_it && (takeover.role.is_in_shard_of(self.write.tag) || self.ledger.moves_keys)
+    }
 
-/// Returns the row that allows a copy to be missing from the files after a stop.
-fn erased(ledger: &Ledger, copy: Custody, stop: &Incident) -> Option<Row> {
-    let age = stop.start - copy.since;
-    let could_not_save = |within: u64| {
-        let overlaps = |it: &Incident| it.start < copy.since + within && stop.start < it.end + SECOND;
-        ledger
+    /// Returns the takeover that decides the loss of a copy.
+    fn first_leader_without(&self, node: Node, copy: Custody) -> Option<&Takeover> {
+        // A node that is paused in the middle of a command finishes it afterwards.
+        let since = if node == self.write.node { self.write.sent } else { copy.since };
+        let was_held = |time: u64| since < time && !matches!(copy.fate, Fate::Discarded(at) if at < time);
+        // Once it has a write, the operator's takeover outranks whatever the abandoned site decides.
+        let is_at_second_site = |it: &Write| it.tag == self.write.tag && !self.was_abandoned(it.node);
+        let has_written = self.ledger.writes.iter().any(|it| is_at_second_site(it) && it.copies[it.node].is_some());
+        let is_void = |takeover: &Takeover| {
+            let is_cut_off = |it: &Incident| it.trouble == Trouble::Abandoned && takeover.time < it.end;
+            has_written && self.incidents_of(takeover.node).any(is_cut_off)
+        };
+        self.ledger.takeovers.iter().find(|it| it.node != node && was_held(it.time) && self.lacks(it) && !is_void(it))
+    }
+
+    /// Returns the row that allows another node to take over without this copy.
+    fn passed_over(&self, node: Node, copy: Custody) -> Option<Row> {
+        let takeover = self.first_leader_without(node, copy)?;
+        // `MIGRATE` and imports write old data anew.
+        let is_old = self.write.is_old && (node == self.write.node || copy.origin == Origin::Replication);
+        match takeover.mandate {
+            Mandate::Forced => self.is_silent(node, takeover).then_some(FORCED),
+            // A replica without the shard's data is never elected, but the abandoned site may have begun anew.
+            Mandate::Elected if is_old && !self.was_abandoned(takeover.node) => None,
+            Mandate::Elected | Mandate::Resumed => self
+                .given_up(node, copy, takeover)
+                .or_else(|| self.failed_over_early(node, copy, takeover))
+                .or_else(|| self.rebooted(node, takeover))
+                .or_else(|| self.has_late_position(node, copy, takeover)),
+        }
+    }
+
+    /// Returns whether the new leader could not hear from a node, for however short a time.
+    fn is_silent(&self, node: Node, takeover: &Takeover) -> bool {
+        let is_cut =
+            |it: &Incident| matches!(it.trouble, Trouble::Partitioned | Trouble::CutFromPeers | Trouble::BusStalled);
+        self.ledger
             .incidents
             .iter()
-            .any(|it| it.node == stop.node && matches!(it.trouble, Trouble::Disk(_) | Trouble::Paused) && overlaps(it))
-    };
-    let is_within = |time: u64| age < time || could_not_save(time);
-    match (deployment().setup.persistence, stop.trouble) {
-        (Persistence::None, _) => Some(SNAPSHOTS_ONLY),
-        (_, Trouble::Down(Stop::Clean)) => ledger.had_full_disk(stop.node, copy.since).then_some(CRASH),
-        (Persistence::Snapshots, _) => Some(SNAPSHOTS_ONLY),
-        _ if copy.origin == Origin::Import => None,
-        (Persistence::EverySecond, Trouble::Down(Stop::Power)) => is_within(SECOND + 2 * TICK).then_some(POWER_LOSS),
-        // A replica's AOF follows its memory: only `replicas-disk` waits for it.
-        _ if copy.origin == Origin::Replication => is_within(TO_DISK).then_some(LOST_COPY),
-        (Persistence::EverySecond, _) => is_within(TO_DISK).then_some(CRASH),
-        (Persistence::Always, _) => None,
+            .filter(|it| covers(it, takeover.decided))
+            .any(|it| it.node == node && (is_silencing(it) || is_cut(it)) || it.node == takeover.node && is_cut(it))
     }
-}
 
-/// Returns the row that allows another node to take over without this copy.
-fn passed_over(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Option<Row> {
-    // `MIGRATE` writes old data anew.
-    let is_old = write.is_old && !(copy.origin == Origin::Client && node != write.node);
-    unreachable(ledger, write, node, copy).filter(|row| !is_old || *row == STARTUP_WAIT)
-}
-
-/// Like `passed_over`, whatever the age of the write.
-fn unreachable(ledger: &Ledger, write: &Write, node: Node, copy: Custody) -> Option<Row> {
-    // A node that is paused in the middle of a command finishes it afterwards.
-    let since = if node == write.node { write.sent } else { copy.since };
-    let was_held = |time: u64| since < time && !matches!(copy.fate, Fate::Discarded(at) if at < time);
-    // The first leader without the write decides its loss.
-    let takeover =
-        ledger.takeovers.iter().find(|it| it.node != node && was_held(it.time) && lacks(ledger, it, write))?;
-    if has_rebooted(ledger, takeover, write, node) {
-        return Some(REBOOT);
-    }
-    if takeover.is_election && has_restarted_alone(ledger, takeover, write, node) {
-        return Some(LOST_COPY);
-    }
-    // No node can take over from a restarted primary that it cannot reach for the whole startup wait.
-    let is_cut_off = |it: &Incident| {
-        [node, takeover.node].contains(&it.node)
-            && matches!(it.trouble, Trouble::BusStalled | Trouble::Partitioned)
-            && (it.start + 2 * NODE_TIMEOUT..it.end + RECONNECT).contains(&takeover.time)
-            // A strict primary gives up only on a node that two of the three voters cannot reach.
-            && (!deployment().setup.is_strict || it.node == node && deployment().takes_part(NEIGHBOR))
-    };
-    if !takeover.is_election && ledger.incidents.iter().any(is_cut_off) {
-        return resumed_alone(ledger, takeover);
-    }
-    ledger.incidents.iter().filter(|it| it.node == node && covers(it, takeover)).find_map(|outage| {
-        let has_timed_out = takeover.time.min(outage.end) + TICK >= outage.start + NODE_TIMEOUT;
-        match outage.trouble {
-            // A bad disk that silences a primary for the node timeout takes it down, but only excuses earlier writes.
-            Trouble::Disk(_) if takeover.is_election && has_timed_out && !outage.was_replica => {
-                (since < outage.start).then_some(STAYS_DOWN)
-            }
-            // A replica cannot take over while its disk fails.
-            Trouble::Disk(_) if !takeover.is_election && takeover.time < outage.end => resumed_alone(ledger, takeover),
-            Trouble::BusStalled | Trouble::StreamStalled | Trouble::Disk(_) => None,
-            Trouble::Down(_) | Trouble::Paused if since > outage.start => None,
-            _ if !takeover.is_election => resumed_alone(ledger, takeover).filter(|_| has_timed_out),
-            _ if outage.was_replica => Some(LOST_COPY),
-            Trouble::Down(Stop::Power) => Some(MACHINE_FAILS),
-            _ if has_timed_out => Some(STAYS_DOWN),
-            Trouble::Down(Stop::Kill) => unreported(ledger, copy, outage),
-            _ => None,
+    /// Returns the row that allows a leader to ignore a node that a majority has seen down for long enough.
+    fn given_up(&self, node: Node, copy: Custody, takeover: &Takeover) -> Option<Row> {
+        let setup = deployment().setup;
+        let time = takeover.decided;
+        // The only voter of a single shard is a majority by itself, and cannot tell who is cut off.
+        let hides_node = |it: &&Incident| {
+            it.node == node && is_silencing(it)
+                || setup.is_single_shard && it.node == takeover.node && it.trouble == Trouble::Partitioned
+        };
+        let outages = || self.ledger.incidents.iter().filter(hides_node);
+        // A primary that went on serving was not down. A hung disk silences it only at its next save, and it must then stop
+        // serving half a node timeout before it is replaced.
+        let has_served = |it: &Incident| {
+            let is_running = !matches!(it.trouble, Trouble::Down(_));
+            let has_stopped = it.trouble == Trouble::Disk(Health::Hung) && self.write.sent + NODE_TIMEOUT / 2 < time;
+            is_running && !has_stopped && node == self.write.node && it.start < self.write.sent && copy.since < it.end
+        };
+        let may_have_served = takeover.mandate == Mandate::Resumed || self.is_confirmed();
+        let mut outage = outages().find(|it| covers(it, time) && (may_have_served || !has_served(it)))?;
+        while let Some(earlier) = outages().find(|it| it.start < outage.start && covers(it, outage.start)) {
+            outage = earlier;
         }
-    })
-}
+        let has_restarted = takeover.mandate == Mandate::Resumed
+            && self.incidents_of(takeover.node).any(|it| matches!(it.trouble, Trouble::Down(_)));
+        let due = outage.start + setup.startup_wait.filter(|_| has_restarted).unwrap_or(NODE_TIMEOUT) - TICK;
+        let was_absent = |voter: Node| {
+            let is_away =
+                |it: &Incident| matches!(it.trouble, Trouble::Down(_) | Trouble::Paused | Trouble::Partitioned);
+            self.incidents_of(voter).any(|it| is_away(it) && it.start + TICK < due && time < it.end)
+        };
+        let mut others = deployment().nodes().filter(|it| !self.shard.contains(it));
+        let has_majority = setup.is_single_shard || !was_absent(takeover.node) && others.any(|it| !was_absent(it));
+        let row = if outage.was_replica || takeover.mandate == Mandate::Resumed { GIVEN_UP } else { STAYS_DOWN };
+        (time >= due && has_majority).then_some(row)
+    }
 
-/// Returns whether a replica has restarted while its primary was down, and so could not reconnect before the takeover.
-fn has_restarted_alone(ledger: &Ledger, takeover: &Takeover, write: &Write, replica: Node) -> bool {
-    let stops =
-        |node| ledger.incidents.iter().filter(move |it| it.node == node && matches!(it.trouble, Trouble::Down(_)));
-    stops(write.node).filter(|outage| covers(outage, takeover)).any(|outage| {
-        stops(replica).any(|restart| restart.was_replica && (outage.start..takeover.time).contains(&restart.end))
-    })
-}
-
-/// Returns whether a node has begun to lead the write's shard without it.
-fn lacks(ledger: &Ledger, takeover: &Takeover, write: &Write) -> bool {
-    let has_it = write.copies[takeover.node].is_some_and(|copy| match copy.fate {
-        Fate::Held => true,
-        Fate::Erased(stop) => takeover.time < ledger.incidents[stop].start,
-        Fate::Discarded(time) => takeover.time < time,
-    });
-    !has_it && (takeover.role.is_in_shard_of(write.tag) || ledger.moves_keys)
-}
-
-/// Returns the row that allows a restarted primary to serve without hearing from an unreachable node.
-fn resumed_alone(ledger: &Ledger, takeover: &Takeover) -> Option<Row> {
-    let is_restart = |it: &&Incident| it.node == takeover.node && matches!(it.trouble, Trouble::Down(_));
-    let restart = ledger.incidents.iter().filter(is_restart).rfind(|it| it.end < takeover.time)?;
-    (takeover.time + TICK >= restart.end + 2 * NODE_TIMEOUT).then_some(STARTUP_WAIT)
-}
-
-/// Returns whether a primary has resumed without a write that it had not fsynced, and may ignore the copy on `holder`.
-fn has_rebooted(ledger: &Ledger, takeover: &Takeover, write: &Write, holder: Node) -> bool {
-    let Some(own @ Custody { fate: Fate::Erased(stop), .. }) = write.copies[takeover.node] else { return false };
-    let has_stopped = |it: &Incident| {
-        it.node == holder && matches!(it.trouble, Trouble::Down(_)) && (write.sent..takeover.time).contains(&it.start)
-    };
-    !takeover.is_election
-        && erased(ledger, own, &ledger.incidents[stop]) == Some(POWER_LOSS)
-        && (!deployment().setup.is_strict || ledger.incidents.iter().any(has_stopped))
-}
-
-/// Returns the row that allows an early failover to miss a write, because the primary had not reported it when it crashed.
-fn unreported(ledger: &Ledger, copy: Custody, crash: &Incident) -> Option<Row> {
-    let age = crash.start - copy.since.min(crash.start);
-    let mut others = ledger.incidents.iter().filter(|it| it.start < crash.start && copy.since < it.end + RECONNECT);
-    let stall = others.find_map(|it| match it.trouble {
-        Trouble::BusStalled | Trouble::Partitioned | Trouble::Disk(_) | Trouble::Paused if it.node == crash.node => {
-            (it.start < copy.since + 3 * TICK).then_some(LATE_REPORT)
+    /// Returns the row that allows a replica to replace its primary before the node timeout, without this copy.
+    fn failed_over_early(&self, node: Node, copy: Custody, takeover: &Takeover) -> Option<Row> {
+        let setup = deployment().setup;
+        let is_cause = |it: &&Incident| match it.trouble {
+            _ if takeover.mandate != Mandate::Elected => false,
+            _ if it.was_replica || it.node == takeover.node || !covers(it, takeover.decided) => false,
+            Trouble::Down(Stop::Kill) => true,
+            Trouble::Down(Stop::Clean) => false,
+            _ => setup.has_short_lease && is_silencing(it) && it.start + SHORT_LEASE / 2 < takeover.decided,
+        };
+        let failure = self.ledger.incidents.iter().filter(|it| self.shard.contains(&it.node)).rfind(is_cause)?;
+        // A sibling that answers is awaited, and in a strict shard every sibling is.
+        if node != failure.node && (setup.is_strict() || !self.is_silent(node, takeover)) {
+            return None;
         }
-        Trouble::Down(Stop::Kill | Stop::Clean) => None,
-        _ => (age < 3 * TICK + IN_FLIGHT).then_some(SILENT_STALL),
-    });
-    (age < IN_FLIGHT).then_some(REPORT_IN_FLIGHT).or(stall)
+        let since = self.write.copies[failure.node].unwrap_or(copy).since;
+        let age = failure.start.saturating_sub(since);
+        if age < IN_FLIGHT {
+            return Some(if failure.trouble == Trouble::Down(Stop::Power) { MACHINE_FAILS } else { REPORT_IN_FLIGHT });
+        }
+        let is_unreported = age < 3 * TICK + IN_FLIGHT;
+        let mut others =
+            self.ledger.incidents.iter().filter(|it| it.start < failure.start && since < it.end + RECONNECT);
+        let stall = others.find_map(|it| match it.trouble {
+            Trouble::Down(Stop::Kill | Stop::Clean) | Trouble::Reassigned => None,
+            Trouble::Down(_) | Trouble::StreamStalled => is_unreported.then_some(SILENT_STALL),
+            _ if it.node == failure.node => (it.start < since + 3 * TICK).then_some(LATE_REPORT),
+            _ => is_unreported.then_some(SILENT_STALL),
+        });
+        stall.or((is_unreported && lag::of(takeover.node) > 0).then_some(SILENT_STALL))
+    }
+
+    /// Returns the row that allows a primary with complete files to resume, or to hand over, without a write that it had not
+    /// saved, because the node that has it is silent or loading.
+    fn rebooted(&self, holder: Node, takeover: &Takeover) -> Option<Row> {
+        let setup = deployment().setup;
+        if !setup.has_aof() || setup.is_strict() {
+            return None;
+        }
+        let primary = if takeover.mandate == Mandate::Resumed { takeover.node } else { self.write.node };
+        let has_invited = |it: &Incident| {
+            let is_restart = matches!(it.trouble, Trouble::Down(_)) && !it.was_replica;
+            is_restart && (it.end..it.end + 2 * NODE_TIMEOUT).contains(&takeover.decided)
+        };
+        if takeover.mandate == Mandate::Elected && !self.incidents_of(primary).any(has_invited) {
+            return None;
+        }
+        let own = self.write.copies[primary]?;
+        let row = match own.fate {
+            Fate::Erased(stop) => self.erased(own, &self.ledger.incidents[stop], own.since).map(|_| REBOOT),
+            // It cannot know that its files are not the ones that it has written.
+            Fate::Overwritten(_) => Some(RESTORED),
+            Fate::Held | Fate::Discarded(_) => None,
+        };
+        let load_time = if setup.has_slow_load && holder == REPLICA { 7 * SLOW_KEY_LOAD } else { TICK };
+        let is_loading = |it: &Incident| {
+            matches!(it.trouble, Trouble::Down(_)) && (it.end..it.end + load_time).contains(&takeover.time)
+        };
+        row.filter(|_| self.is_silent(holder, takeover) || self.incidents_of(holder).any(is_loading))
+    }
+
+    /// Returns the row that allows a restarted replica to report less than its AOF has.
+    fn has_late_position(&self, node: Node, copy: Custody, takeover: &Takeover) -> Option<Row> {
+        let setup = deployment().setup;
+        let delay = match setup.policy {
+            _ if !setup.has_aof() || copy.origin != Origin::Replication => return None,
+            Policy::ReplicasDisk if self.is_confirmed() && Some(copy.since) <= self.write.acknowledged => return None,
+            Policy::Memory => TICK,
+            _ => 0,
+        };
+        let is_stop =
+            |it: &&Incident| matches!(it.trouble, Trouble::Down(_)) && (copy.since..takeover.time).contains(&it.start);
+        let stop = self.incidents_of(node).find(is_stop)?;
+        self.erased(copy, stop, copy.since + delay).map(|_| LATE_POSITION)
+    }
+}
+
+/// Returns whether an incident keeps a node from answering a majority of the voters, or from being elected.
+fn is_silencing(incident: &Incident) -> bool {
+    match incident.trouble {
+        Trouble::Down(_) | Trouble::Paused | Trouble::Partitioned | Trouble::Abandoned => true,
+        Trouble::Disk(health) => matches!(health, Health::Hung | Health::Full { .. }),
+        Trouble::CutFromPeers => incident.was_replica && deployment().takes_part(NEIGHBOR),
+        Trouble::BusStalled | Trouble::StreamStalled | Trouble::Reassigned => false,
+    }
+}
+
+/// Returns whether the other nodes may still be affected by an incident at this time.
+fn covers(incident: &Incident, time: u64) -> bool {
+    let aftermath = match incident.trouble {
+        Trouble::Down(Stop::Kill | Stop::Clean) | Trouble::Paused | Trouble::Disk(_) => 3 * TICK,
+        _ => RECONNECT,
+    };
+    (incident.start..incident.end + aftermath).contains(&time)
 }
 
 #[test]
 fn each_allowance_quotes_the_manual() {
     let manual = include_str!("../../../../docs/guarantees.md").split_whitespace().collect::<Vec<_>>().join(" ");
-    let failovers = [STAYS_DOWN, MACHINE_FAILS, PARTITION, REPORT_IN_FLIGHT, SILENT_STALL, LATE_REPORT, LOST_COPY];
-    for row in failovers.into_iter().chain([SNAPSHOTS_ONLY, CRASH, POWER_LOSS, STARTUP_WAIT, REBOOT]) {
+    let failovers = [STAYS_DOWN, MACHINE_FAILS, PARTITION, REPORT_IN_FLIGHT, SILENT_STALL, LATE_REPORT, GIVEN_UP];
+    let crashes = [SNAPSHOTS_ONLY, CRASH, POWER_LOSS, REBOOT, UNREPLICATED, LATE_POSITION, REPLICA_LOST];
+    for row in failovers.into_iter().chain(crashes).chain([UNREPLICATED_IMPORT, RESTORED, FORCED]) {
         assert!(manual.contains(row), "guarantees.md no longer says \"{row}\": update or remove that allowance");
     }
 }

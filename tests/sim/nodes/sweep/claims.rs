@@ -62,7 +62,7 @@ impl<'a> Header<'a> {
 #[derive(Clone, Copy)]
 pub struct Role {
     pub is_replica: bool,
-    epoch: u64,
+    pub epoch: u64,
     tags: [bool; Tag::ALL.len()],
     /// For each tag, the epoch of a better claim, and when the node read it.
     rivals: [Option<(u64, u64)>; Tag::ALL.len()],

@@ -5,11 +5,11 @@
 use super::fault::{self, FAULTS, Fault};
 use super::setup::{PRIMARY, deployment};
 use super::steps::{self, Medium, Step};
-use super::verdict;
+use super::{key, verdict};
 use crate::kernel::{self, MS};
 use crate::nodes::fleet::Node;
 use crate::nodes::round::spawn;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -20,10 +20,14 @@ const INSTANT: u64 = MS / 10;
 /// A silence of this length after a transfer or a file write is a step too. The clients have written meanwhile.
 const LULL: u64 = 50 * MS;
 /// After a first fault, one in this many second faults is tried.
-const SECOND_FAULTS: u64 = 100;
+const SECOND_FAULTS: u64 = 250;
 
 pub enum Search {
     Sample(Sample),
+    /// Prints the key of each case with one of these faults, and runs none.
+    Census(Vec<&'static str>),
+    /// Runs these cases, which have one fault each.
+    Cases(BTreeSet<String>),
     /// Makes these injections, each of the form `step:fault:node`, without forking.
     Replay(Vec<String>),
 }
@@ -66,7 +70,9 @@ pub fn begin(search: Search) {
         loop {
             kernel::sleep(LULL);
             let lull = EXPLORER.lock().unwrap().as_mut().and_then(|it| it.lull_at.take_if(|at| *at <= kernel::now()));
-            lull.into_iter().for_each(|_| mark("a lull"));
+            if lull.is_some() {
+                mark("a lull");
+            }
         }
     });
     mark("the scenario begins");
@@ -88,8 +94,8 @@ pub fn finish() -> ! {
         Search::Replay(wanted) if wanted.len() > explorer.injections => {
             verdict::fail("no such case", "step numbers change with the source code: run the sweep again")
         }
-        Search::Sample(_) if explorer.injections == 0 => {
-            kernel::print(&format!("\n{}\t{}", verdict::COUNTED, explorer.candidates));
+        _ if explorer.injections == 0 => {
+            kernel::print(&format!("\n{}\t{}\t{}", verdict::COUNTED, verdict::case(), explorer.candidates));
         }
         _ => {}
     }
@@ -110,6 +116,16 @@ impl Explorer {
         self.steps += 1;
         self.lull_at = matches!(step.medium, Medium::Stream(_) | Medium::Write).then(|| kernel::now() + LULL);
         trace!("--- step {}: {}", self.steps, step.label);
+        // Most cases get no further fault.
+        let takes_more = match &self.search {
+            Search::Replay(wanted) => self.injections < wanted.len(),
+            Search::Sample(sample) => self.injections <= usize::from(!sample.second_faults.is_empty()),
+            Search::Census(_) | Search::Cases(_) => self.injections == 0,
+        };
+        if !takes_more {
+            return None;
+        }
+        let mut situation = None;
         let prefix = verdict::case() + if self.injections == 0 { "" } else { "+" };
         for (fault, node) in FAULTS.iter().flat_map(|fault| deployment().nodes().map(move |node| (fault, node))) {
             if !self.is_candidate(fault, node, step) {
@@ -121,6 +137,12 @@ impl Explorer {
             let is_chosen = match &self.search {
                 Search::Replay(wanted) => wanted[self.injections] == injection,
                 Search::Sample(sample) => sample.has(&case, self.injections) && is_copy(&case),
+                Search::Cases(cases) => cases.contains(&case) && is_copy(&case),
+                Search::Census(_) => {
+                    let key = situation.get_or_insert_with(key::Situation::observe).key(step, fault, node);
+                    kernel::print(&format!("\n{}\t{case}\t{key}", verdict::LISTED));
+                    false
+                }
             };
             if is_chosen {
                 verdict::rename(case);
@@ -134,10 +156,11 @@ impl Explorer {
 
     fn is_candidate(&mut self, fault: &'static Fault, node: Node, step: &Step) -> bool {
         let is_selected = match (&self.search, self.injections) {
-            (Search::Replay(wanted), made) => return made < wanted.len(),
-            (Search::Sample(sample), 0) => sample.faults.contains(&fault.name),
-            (Search::Sample(sample), 1) => sample.second_faults.contains(&fault.name),
-            _ => false,
+            (Search::Replay(_), _) => return true,
+            (Search::Cases(_), _) => true,
+            (Search::Census(faults) | Search::Sample(Sample { faults, .. }), 0) => faults.contains(&fault.name),
+            (Search::Sample(sample), _) => sample.second_faults.contains(&fault.name),
+            (Search::Census(_), _) => false,
         };
         if !is_selected || !fault.applies_to(node, step) {
             return false;
@@ -166,7 +189,7 @@ impl Sample {
 }
 
 /// Forks, and returns true in the copy.
-fn is_copy(case: &str) -> bool {
+pub fn is_copy(case: &str) -> bool {
     let Some(status) = kernel::fork::fork() else { return true };
     if status.code().is_none() {
         kernel::print(&verdict::failure(case, "the simulation crashes or spins", &status.to_string()));

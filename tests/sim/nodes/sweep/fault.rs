@@ -1,14 +1,15 @@
 //! The faults, and the operator's commands that are injected like faults. Each heals by itself.
 
-use super::ledger::{self, Stop, Trouble};
+use super::ledger::{self, Stop, Trouble, during};
 use super::setup::{MANUAL_FAILOVER_TIMEOUT, NODE_TIMEOUT, Tag, deployment, host_of};
 use super::steps::{Medium, Step};
-use super::{claims, machines};
+use super::{claims, machines, outage};
 use crate::kernel::disk::Health;
 use crate::kernel::network::Rule;
 use crate::kernel::{self, MS, SECOND};
 use crate::net::Verdict;
 use crate::nodes::fleet::{BUS_PORT, Node, PORT};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A restart that comes before any failover.
@@ -17,7 +18,7 @@ pub const QUICK: u64 = 10 * MS;
 pub const SHORT: u64 = 550 * MS;
 /// A failover after the node timeout, and the write pause of a manual failover, both end within this time.
 pub const LONG: u64 = 2 * NODE_TIMEOUT + SECOND;
-const DELAY: u64 = 300 * MS;
+pub const DELAY: u64 = 300 * MS;
 
 /// Which of a node's connections with other nodes a fault affects. Clients always reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,15 +98,14 @@ pub fn inject(fault: &'static Fault, node: Node) {
 }
 
 impl Fault {
-    /// Returns whether it can be the second of a pair.
-    pub fn may_follow(&self) -> bool {
-        matches!(self.action, Action::Stop(_) | Action::Failover)
-    }
-
     pub fn applies_to(&self, node: Node, step: &Step) -> bool {
         let is_replica = claims::role(node).is_replica;
         match self.action {
             _ if !machines::is_up(node) => false,
+            // The end of the first such fault would end the second too.
+            Action::Pause if ledger::lock().troubles(node).any(|it| it == Trouble::Paused) => false,
+            Action::Disk(_) if ledger::lock().troubles(node).any(|it| matches!(it, Trouble::Disk(_))) => false,
+            Action::Replicate | Action::Cut(Links::PeerBus) if deployment().setup.is_single_shard => false,
             Action::Stop(Stop::Power) | Action::Pause if step.node == node => true,
             _ if !deployment().takes_part(node) => false,
             Action::Failover | Action::Replicate => is_replica,
@@ -149,9 +149,9 @@ impl Fault {
             }),
             Action::Cut(links) => cut(node, links, wait),
             Action::Delay(links) => during(node, links.trouble(Trouble::BusStalled), || {
-                kernel::with(|kernel| kernel.network.set_delay(&links.rules(node), DELAY));
+                delay(&links.rules(node));
                 wait();
-                kernel::with(|kernel| kernel.network.set_delay(&[], 0));
+                end_delay(&links.rules(node));
             }),
             Action::Reset => during(node, Trouble::BusStalled, || {
                 kernel::with(|kernel| kernel.network.reset_connections(host, 1));
@@ -163,6 +163,7 @@ impl Fault {
                 kernel::with(|kernel| kernel.disk(host).set_health(Health::Good));
             }),
             Action::Failover => {
+                outage::restart_clock();
                 if machines::run(node, "CLUSTER FAILOVER").is_ok() {
                     machines::wait_until(self.duration, || !claims::role(node).is_replica);
                 }
@@ -186,22 +187,34 @@ pub fn cut(node: Node, links: Links, wait: impl FnOnce()) {
     });
 }
 
-fn during(node: Node, trouble: Trouble, work: impl FnOnce()) {
-    let incident = ledger::lock().open(node, trouble);
-    work();
-    ledger::lock().close(incident);
+/// The connections whose packets are late. The network takes only the whole list.
+static DELAYED: Mutex<Vec<Rule>> = Mutex::new(Vec::new());
+
+pub fn delay(rules: &[Rule]) {
+    let mut delayed = DELAYED.lock().unwrap();
+    delayed.extend(rules);
+    kernel::with(|kernel| kernel.network.set_delay(&delayed, DELAY));
+}
+
+fn end_delay(rules: &[Rule]) {
+    let mut delayed = DELAYED.lock().unwrap();
+    for rule in rules {
+        let index = delayed.iter().position(|other| other == rule).expect("the rule was added");
+        delayed.remove(index);
+    }
+    kernel::with(|kernel| kernel.network.set_delay(&delayed, DELAY));
 }
 
 impl Links {
     fn trouble(self, with_voters: Trouble) -> Trouble {
         match self {
             Links::Bus | Links::All => with_voters,
-            Links::PeerBus => Trouble::BusStalled,
+            Links::PeerBus => Trouble::CutFromPeers,
             Links::Streams => Trouble::StreamStalled,
         }
     }
 
-    fn rules(self, node: Node) -> Vec<Rule> {
+    pub fn rules(self, node: Node) -> Vec<Rule> {
         let port = match self {
             Links::Bus | Links::PeerBus => Some(BUS_PORT),
             Links::Streams => Some(PORT),

@@ -3,14 +3,15 @@
 //! A write appends a unique token to a string, so its copies can be found in streams, stores and files alike.
 
 use super::claims;
-use super::setup::{MAX_NODES, Tag, deployment, host_of};
+use super::setup::{MAX_NODES, Persistence, Tag, deployment, host_of};
 use crate::kernel;
 use crate::kernel::disk::{Health, View};
 use crate::nodes::fleet::Node;
 use crate::nodes::oracle;
 use coreslot::contract::audit::{Event, Occasion};
 use coreslot::data::types::value::Value;
-use std::collections::BTreeSet;
+use memchr::memmem;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{LazyLock, Mutex, MutexGuard};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,8 +28,14 @@ pub enum Trouble {
     Paused,
     /// The bus does not reach the majority.
     Partitioned,
+    /// The bus reaches only the nodes that do nothing but vote.
+    CutFromPeers,
     BusStalled,
     StreamStalled,
+    /// It is at the site that the operator has abandoned, and does not reach the other.
+    Abandoned,
+    /// It is told to follow another primary.
+    Reassigned,
     Disk(Health),
 }
 
@@ -38,6 +45,14 @@ pub struct Incident {
     pub start: u64,
     pub end: u64,
     pub was_replica: bool,
+}
+
+impl Incident {
+    const OPEN: u64 = u64::MAX / 2;
+
+    pub fn is_open(&self) -> bool {
+        self.end == Incident::OPEN
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +71,8 @@ pub enum Fate {
     Erased(usize),
     /// Replaced by a full sync at this time.
     Discarded(u64),
+    /// Missing from the files that the operator has put in place at this time.
+    Overwritten(u64),
 }
 
 #[derive(Clone, Copy)]
@@ -67,22 +84,44 @@ pub struct Custody {
     pub is_with_neighbor: bool,
 }
 
+#[derive(Clone)]
 pub struct Write {
     pub tag: Tag,
     pub node: Node,
     pub sent: u64,
-    pub is_acknowledged: bool,
+    /// The configuration epoch of its node.
+    pub epoch: u64,
+    /// When a client has learned that it is safe, from its reply or from a read under `read-policy lease`.
+    pub acknowledged: Option<u64>,
     /// Whether it is from before the scenario, and was replicated and saved as far as the setup allows.
     pub is_old: bool,
     pub copies: [Option<Custody>; MAX_NODES],
+}
+
+impl Write {
+    pub fn is_held_by(&self, node: Node) -> bool {
+        self.copies[node].is_some_and(|copy| copy.fate == Fate::Held)
+    }
+}
+
+/// How a node has come to lead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mandate {
+    /// It was a replica, and has won an election.
+    Elected,
+    /// It was the primary, and serves again after a restart or an election.
+    Resumed,
+    /// It was a replica, and the operator has promoted it without an election.
+    Forced,
 }
 
 /// A node has begun to lead.
 pub struct Takeover {
     pub node: Node,
     pub time: u64,
-    /// If false, it has restarted as a primary.
-    pub is_election: bool,
+    /// When it has won. That is earlier than `time` if it has stopped before it could announce that.
+    pub decided: u64,
+    pub mandate: Mandate,
     pub role: claims::Role,
 }
 
@@ -91,17 +130,29 @@ pub struct Ledger {
     pub writes: Vec<Write>,
     pub incidents: Vec<Incident>,
     pub takeovers: Vec<Takeover>,
-    /// When each election was won. The takeover is later if the winner stops before it has announced that.
-    pub promotions: Vec<(Node, u64)>,
     /// Whether keys move with `MIGRATE`, which is a client of its target.
     pub moves_keys: bool,
-    /// The nodes that have not led since they stopped.
-    restarted: BTreeSet<Node>,
+    /// Whether the operator is promoting replicas with `TAKEOVER`.
+    pub is_forcing: bool,
+    /// When each node has last finished loading data.
+    pub loaded: [u64; MAX_NODES],
+    /// The primaries that have stopped or stood for election, and have not served since. Also the replicas that have stopped.
+    returning: BTreeSet<Node>,
+    /// The replica that has won an election and does not lead yet, and when.
+    winners: BTreeMap<Node, u64>,
 }
 
 pub fn lock() -> MutexGuard<'static, Ledger> {
     static LEDGER: LazyLock<Mutex<Ledger>> = LazyLock::new(Mutex::default);
     LEDGER.try_lock().expect("the ledger is not held during a system call")
+}
+
+/// Records an incident that lasts as long as `work`.
+pub fn during<T>(node: Node, trouble: Trouble, work: impl FnOnce() -> T) -> T {
+    let incident = lock().open(node, trouble);
+    let result = work();
+    lock().close(incident);
+    result
 }
 
 pub fn token(write: usize) -> String {
@@ -117,32 +168,58 @@ pub fn tokens(bytes: &[u8]) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Returns the writes in the files that a node would load.
-pub fn saved(node: Node, view: View) -> BTreeSet<usize> {
-    let host = host_of(node);
-    let names = if deployment().setup.has_aof() { oracle::aof_names(host, view) } else { vec!["dump.rdb".into()] };
-    let files: Vec<_> = names.iter().filter_map(|name| oracle::read_file(host, view, name, 0)).collect();
-    files.iter().flat_map(|(_, bytes)| tokens(bytes)).collect()
+/// Returns the paths of the files that a node would load.
+fn data_files(node: Node, view: View) -> Vec<String> {
+    let names = match deployment().setup.persistence {
+        // The file that a full sync leaves behind does not count.
+        Persistence::None => Vec::new(),
+        Persistence::Snapshots => vec!["dump.rdb".into()],
+        Persistence::EverySecond | Persistence::Always => oracle::aof_names(host_of(node), view),
+    };
+    names.iter().map(|name| format!("data/{name}")).collect()
+}
+
+fn inspect<T>(node: Node, view: View, path: &str, look: impl FnOnce(&[u8]) -> T) -> T {
+    kernel::with(|kernel| look(kernel.disk(host_of(node)).inspect(path, view).unwrap_or_default().1))
+}
+
+/// Returns the writes that a node would load after a crash of its process.
+pub fn saved(node: Node) -> BTreeSet<usize> {
+    let mut saved = BTreeSet::new();
+    for path in data_files(node, View::Cached) {
+        inspect(node, View::Cached, &path, |bytes| saved.extend(tokens(bytes)));
+    }
+    saved
+}
+
+/// Returns whether a node would load a write after a power loss.
+pub fn is_durable(node: Node, write: usize) -> bool {
+    let has_it = |bytes: &[u8]| memmem::rfind(bytes, token(write).as_bytes()).is_some();
+    data_files(node, View::Durable).iter().rev().any(|path| inspect(node, View::Durable, path, has_it))
 }
 
 impl Ledger {
     /// Records a write that is about to be sent to `node`, and returns its number.
     pub fn add(&mut self, node: Node, tag: Tag) -> usize {
-        self.writes.push(Write {
-            tag,
-            node,
-            sent: kernel::now(),
-            is_acknowledged: false,
-            is_old: false,
-            copies: [None; _],
-        });
+        let sent = kernel::now();
+        let epoch = claims::role(node).epoch;
+        self.writes.push(Write { tag, node, sent, epoch, acknowledged: None, is_old: false, copies: [None; _] });
         self.writes.len() - 1
+    }
+
+    /// Returns the troubles that a node has now.
+    pub fn troubles(&self, node: Node) -> impl Iterator<Item = Trouble> {
+        self.incidents.iter().filter(move |it| it.node == node && it.is_open()).map(|it| it.trouble)
+    }
+
+    pub fn is_returning(&self, node: Node) -> bool {
+        self.returning.contains(&node)
     }
 
     pub fn open(&mut self, node: Node, trouble: Trouble) -> usize {
         trace!("=== node{node} is {trouble:?}");
         let was_replica = claims::role(node).is_replica;
-        self.incidents.push(Incident { node, trouble, start: kernel::now(), end: u64::MAX / 2, was_replica });
+        self.incidents.push(Incident { node, trouble, start: kernel::now(), end: Incident::OPEN, was_replica });
         self.incidents.len() - 1
     }
 
@@ -160,11 +237,11 @@ impl Ledger {
     /// Records a node's exit, and returns the incident. `asked` is when its shutdown began.
     pub fn stop(&mut self, node: Node, stop: Stop, asked: Option<u64>) -> usize {
         let incident = self.open(node, Trouble::Down(stop));
-        let saved = saved(node, View::Cached);
-        self.restarted.insert(node);
+        let saved = saved(node);
+        self.returning.insert(node);
         self.keep_only(node, &saved, Fate::Erased(incident));
         // A stopping replica need not save what still arrives, but must then not count as a copy.
-        let promises_to_save = stop == Stop::Clean && deployment().setup.persistence != super::setup::Persistence::None;
+        let promises_to_save = stop == Stop::Clean && deployment().setup.persistence != Persistence::None;
         for write in self.writes.iter_mut().filter(|_| promises_to_save) {
             write.copies[node].take_if(|it| {
                 it.fate == Fate::Erased(incident) && it.origin == Origin::Replication && Some(it.since) > asked
@@ -173,7 +250,19 @@ impl Ledger {
         incident
     }
 
+    /// Records that the operator has replaced the files of a node that is down.
+    pub fn replace_files(&mut self, node: Node) {
+        let saved = saved(node);
+        self.keep_only(node, &saved, Fate::Overwritten(kernel::now()));
+        for write in saved {
+            self.copy(write, node, Origin::Client);
+        }
+    }
+
     pub fn observe(&mut self, node: Node, event: Event<'_>) {
+        if matches!(event, Event::Data(Occasion::Loaded, _) | Event::AofLoaded) {
+            self.loaded[node] = kernel::now();
+        }
         match event {
             Event::Changed(args) => args.iter().for_each(|arg| self.execute(node, arg)),
             Event::Logged(_, bytes, _) => self.execute(node, bytes),
@@ -189,7 +278,13 @@ impl Ledger {
                 self.keep_only(node, &loaded, Fate::Discarded(kernel::now()));
                 loaded.into_iter().for_each(|write| self.copy(write, node, Origin::Replication));
             }
-            Event::Promoted => _ = self.restarted.remove(&node),
+            // It may have announced its promotion while it still counted as returning.
+            Event::Promoted => {
+                let was_returning = self.returning.remove(&node);
+                if was_returning && !claims::role(node).is_replica {
+                    self.announce(node);
+                }
+            }
             _ => {}
         }
     }
@@ -204,20 +299,44 @@ impl Ledger {
 
     /// Records that a node executes a write or feeds a full sync.
     pub fn serve(&mut self, node: Node) {
-        if self.restarted.remove(&node) {
-            self.take_over(node, false);
+        if self.returning.remove(&node) {
+            self.take_over(node, Mandate::Resumed);
         }
     }
 
-    pub fn take_over(&mut self, node: Node, is_election: bool) {
-        trace!("=== node{node} leads");
-        self.takeovers.push(Takeover { node, time: kernel::now(), is_election, role: claims::role(node) });
+    /// Records that a node has won an election.
+    pub fn win(&mut self, node: Node) {
+        if claims::role(node).is_replica {
+            self.winners.insert(node, kernel::now());
+        } else {
+            self.returning.insert(node);
+        }
     }
 
-    /// Records that a node has acknowledged a write.
+    /// Records that a replica calls itself a primary. If it has restarted since its promotion, it leads only once it serves.
+    pub fn announce(&mut self, node: Node) {
+        if self.is_forcing && !self.winners.contains_key(&node) {
+            self.take_over(node, Mandate::Forced);
+        } else if !self.returning.contains(&node) {
+            self.take_over(node, Mandate::Elected);
+        }
+    }
+
+    fn take_over(&mut self, node: Node, mandate: Mandate) {
+        let time = kernel::now();
+        let won = self.winners.remove(&node);
+        let mandate = if won.is_some() { Mandate::Elected } else { mandate };
+        trace!("=== node{node} leads: {mandate:?}");
+        let role = claims::role(node);
+        let is_home = role.is_in_shard_of(Tag::Resident);
+        self.winners.retain(|rival, _| claims::role(*rival).is_in_shard_of(Tag::Resident) != is_home);
+        self.takeovers.push(Takeover { node, time, decided: won.unwrap_or(time), mandate, role });
+    }
+
+    /// Records that a client may rely on a write.
     pub fn acknowledge(&mut self, write: usize) {
-        let Write { node, sent, is_acknowledged, copies, .. } = &mut self.writes[write];
-        *is_acknowledged = true;
+        let Write { node, sent, acknowledged, copies, .. } = &mut self.writes[write];
+        acknowledged.get_or_insert_with(kernel::now);
         // A node without replicas and without an AOF has no log.
         let is_with_neighbor = claims::role(*node).is_in_shard_of(Tag::Neighbor);
         copies[*node].get_or_insert(Custody {

@@ -1,7 +1,7 @@
 //! The nodes' processes, and a supervisor that restarts each one that exits.
 
-use super::ledger::{self, Stop};
-use super::setup::{Tag, deployment, host_of};
+use super::ledger::{self, Stop, Trouble};
+use super::setup::{Lag, SPARE, Tag, deployment, host_of};
 use super::{claims, steps, verdict};
 use crate::kernel::{self, MS, Pid, SECOND};
 use crate::nodes::client::{Client, args};
@@ -13,6 +13,9 @@ use std::sync::Mutex;
 
 const POLL_INTERVAL: u64 = 10 * MS;
 const SHUTDOWN_TIMEOUT: u64 = 20 * SECOND;
+const SOCKET_BUFFER: usize = 256 << 10;
+/// The buffer in a setup with a backlog. It is small, so that little data fills it.
+pub const SMALL_SOCKET_BUFFER: usize = 8 << 10;
 const KILLED: i32 = 128 + libc::SIGKILL;
 
 #[derive(Default)]
@@ -27,6 +30,8 @@ struct Machine {
     outage: Option<(usize, u64)>,
     /// Whether the scenario keeps it down.
     is_held: bool,
+    /// The number of requests to shut down that it has neither followed nor refused yet.
+    requests: usize,
 }
 
 static MACHINES: Mutex<Vec<Machine>> = Mutex::new(Vec::new());
@@ -55,18 +60,28 @@ pub fn is_up(node: Node) -> bool {
     status(node).is_none()
 }
 
+pub fn is_stopping(node: Node) -> bool {
+    with(node, |it| it.requests > 0)
+}
+
 pub fn start() {
-    for node in deployment().nodes() {
-        kernel::with(|kernel| kernel.add_host(&format!("node{node}"), *address(node).ip(), 256 << 10));
-        kernel::with(kernel::Kernel::calm);
+    let has_backlog = matches!(deployment().setup.lag, Some(Lag::Backlog(_)));
+    let buffer = if has_backlog { SMALL_SOCKET_BUFFER } else { SOCKET_BUFFER };
+    for node in 0..=SPARE {
+        kernel::with(|kernel| kernel.add_host(&format!("node{node}"), *address(node).ip(), buffer));
         MACHINES.lock().unwrap().push(Machine::default());
+    }
+    kernel::with(kernel::Kernel::calm);
+    for node in deployment().nodes() {
         launch(node);
         let id = run_until_ok(node, "CLUSTER MYID");
         with(node, |it| it.id = id.text().into());
     }
     spawn("supervisor".into(), || {
         loop {
-            deployment().nodes().for_each(supervise);
+            for node in deployment().nodes() {
+                supervise(node);
+            }
             kernel::sleep(POLL_INTERVAL);
         }
     });
@@ -76,10 +91,13 @@ fn launch(node: Node) {
     trace!("=== start node{node}");
     steps::restart(node);
     claims::forget_rivals(node);
-    let pid = kernel::with(|kernel| {
-        kernel.spawn(host_of(node), 1024, move || fleet::serve(&deployment().setup.config(node)))
-    });
+    let pid = serve(node, deployment().config(node));
     with(node, |it| it.pid = pid);
+}
+
+/// Starts a server on a machine.
+pub fn serve(node: Node, config: String) -> Pid {
+    kernel::with(|kernel| kernel.spawn(host_of(node), 1024, move || fleet::serve(&config)))
 }
 
 fn supervise(node: Node) {
@@ -147,6 +165,7 @@ fn request_exit(node: Node, downtime: u64, request: impl FnOnce() -> bool) {
     let process = with(node, |it| {
         it.downtime = it.downtime.max(downtime);
         it.stopping_since.get_or_insert(began);
+        it.requests += 1;
         it.pid
     });
     let is_binding = request();
@@ -156,6 +175,7 @@ fn request_exit(node: Node, downtime: u64, request: impl FnOnce() -> bool) {
     if !wait_until(SHUTDOWN_TIMEOUT, || has_exited() || may_refuse()) {
         verdict::fail("a node ignores SIGTERM", &format!("node{node}"));
     }
+    with(node, |it| it.requests -= 1);
 }
 
 /// Polls for up to `timeout`, and returns whether the condition came true.
@@ -183,5 +203,6 @@ pub fn run_until_ok(node: Node, line: &str) -> Value {
 
 /// Makes a node a replica of the tag's owner.
 pub fn replicate(node: Node, tag: Tag) -> Result<Value, String> {
-    run(node, &format!("CLUSTER REPLICATE {}", id(claims::owner(tag).ok_or("the slot has no owner")?)))
+    let primary = claims::owner(tag).ok_or("the slot has no owner")?;
+    ledger::during(node, Trouble::Reassigned, || run(node, &format!("CLUSTER REPLICATE {}", id(primary))))
 }

@@ -5,7 +5,9 @@
 //!
 //! - every acknowledged write survives, unless an [`allowance`] covers each of its copies in the [`ledger`];
 //! - a node that knows of its replacement acknowledges nothing ([`claims`]);
-//! - the cluster serves again within a bound, without an operator ([`recovery`]).
+//! - [`readers`] get stale data only where the guarantees allow it;
+//! - a shard that can serve does so within a limit, even while the fault lasts ([`outage`]);
+//! - the whole cluster recovers within a bound, without an operator ([`recovery`]).
 //!
 //! The checkers run inside the nodes' threads. They take no simulated time, and hold no lock during a system call.
 
@@ -13,8 +15,13 @@ mod allowance;
 mod claims;
 mod explorer;
 mod fault;
+mod key;
+mod lag;
 mod ledger;
 mod machines;
+mod operator;
+mod outage;
+mod readers;
 mod recovery;
 mod runner;
 mod scenario;
@@ -30,26 +37,32 @@ use explorer::Search;
 use scenario::Scenario;
 use setup::{Deployment, Setup};
 
-/// Runs a scenario with the cases that `search` selects, and exits the process.
-fn simulate(scenario: &'static Scenario, setup: &'static Setup, search: Search) -> ! {
-    verdict::install(format!("{}/{}/", scenario.name, setup.name));
+/// Runs scenarios of one shape with the cases that `search` selects, and exits the process. They share the forming of the cluster.
+fn simulate(scenarios: Vec<&'static Scenario>, setup: &'static Setup, search: Search) -> ! {
+    let name = move |scenario: &Scenario| format!("{}/{}/", scenario.name, setup.name);
+    let shape = scenarios[0].shape;
+    verdict::install(name(scenarios[0]));
     if !cfg!(debug_assertions) {
         verdict::fail("the simulation needs debug assertions", "use --profile sim");
     }
     // jemalloc's background thread is a real thread, and would call the simulated clock and locks.
     coreslot::base::heap::give_back_in_background(false);
     kernel::fork::limit_life();
-    Deployment::install(setup, scenario.shape);
+    Deployment::install(setup, shape);
     audit::install(on_event);
     log::set_logger(&Logger).expect("the only logger");
     log::set_max_level(log::LevelFilter::Info);
-    let seed = xxhash_rust::xxh3::xxh3_64(verdict::case().as_bytes());
+    let seed = xxhash_rust::xxh3::xxh3_64(format!("{shape:?}/{}", setup.name).as_bytes());
     let is_tracing = matches!(search, Search::Replay(_));
     kernel::run(seed, is_tracing, kernel::Taps { after_fsync: |_| {}, on_io }, move || {
         // Fixes the origin of the nodes' monotonic clocks, as in `nodes::simulate`.
         coreslot::cores::clock::monotonic_ns();
         machines::start();
         scenario::prepare();
+        let Some(scenario) = scenarios.into_iter().find(|it| is_tracing || explorer::is_copy(&name(it))) else {
+            kernel::finish("", true)
+        };
+        verdict::rename(name(scenario));
         explorer::begin(search);
         (scenario.run)();
         recovery::wait();
@@ -69,7 +82,7 @@ fn on_io(host: HostId, io: Io<'_>) {
     let was_replica = claims::role(node).is_replica;
     claims::observe(node, io);
     if was_replica && !claims::role(node).is_replica {
-        ledger::lock().take_over(node, true);
+        ledger::lock().announce(node);
     } else if matches!(io, Io::Send(_, bytes) if bytes.trim_ascii_start().starts_with(b"+FULLRESYNC")) {
         ledger::lock().serve(node);
     }
@@ -99,9 +112,9 @@ impl log::Log for Logger {
             // Formatting can read a clock, so it must not depend on whether the run is traced.
             let text = record.args().to_string();
             trace!("{text}");
+            let Some(node) = setup::node_of(kernel::with(|kernel| kernel.host())) else { return };
             if text.starts_with("Failover election won") {
-                let winner = setup::node_of(kernel::with(|kernel| kernel.host())).expect("only nodes log");
-                ledger::lock().promotions.push((winner, kernel::now()));
+                ledger::lock().win(node);
             }
             if hooks::DAMAGE.iter().any(|sign| text.contains(sign)) {
                 verdict::fail("a node logs damage", &text);

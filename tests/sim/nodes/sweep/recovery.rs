@@ -2,8 +2,8 @@
 
 use super::ledger::{self, Fate, Write};
 use super::setup::{NODE_TIMEOUT, Tag, deployment};
-use super::{allowance, claims, fault, machines, verdict, writers};
-use crate::kernel::disk::View;
+use super::verdict::seconds;
+use super::{allowance, claims, fault, machines, readers, verdict, writers};
 use crate::kernel::{self, MS, SECOND};
 use crate::nodes::client::{Client, Lost};
 use crate::nodes::fleet::Node;
@@ -80,7 +80,7 @@ pub fn wait() {
             for (tag, owner) in Tag::ALL.into_iter().zip(&owners) {
                 let is_owner = node == *owner;
                 let reply = match is_owner {
-                    true if shard(tag).len() == 1 && deployment().setup.is_strict => continue,
+                    true if shard(tag).len() == 1 && deployment().setup.waits_for_replica() => continue,
                     true => writers::write(&mut client, node, tag, None)?,
                     false => client.run(&format!("GET {}", writers::key(tag, 0)))?,
                 };
@@ -96,10 +96,9 @@ pub fn wait() {
 fn read(node: Node, tag: Tag) -> Result<Vec<usize>, Obstacle> {
     let mut client = connect(node)?;
     client.run(if claims::role(node).is_replica { "READONLY" } else { "CONFIG SET read-policy local" })?;
-    let keys: Vec<_> = (0..writers::KEYS).map(|number| writers::key(tag, number)).collect();
-    let reply = client.run(&format!("MGET {}", keys.join(" ")))?;
+    let reply = client.call(readers::command(tag))?;
     require(!reply.is_error(), "a slot cannot be read", || format!("node{node} replies {reply:?}"))?;
-    Ok(reply.items().iter().flat_map(|value| ledger::tokens(value.text().as_bytes())).collect())
+    Ok(readers::writes_in(&reply).collect())
 }
 
 /// Checks the data of the owners, their replicas and their AOFs.
@@ -111,7 +110,7 @@ pub fn check() {
     for tag in Tag::ALL {
         within_bound(|| {
             let owner = sole_owner(tag)?;
-            let is_due = |(_, write): &(usize, &Write)| write.tag == tag && write.is_acknowledged;
+            let is_due = |(_, write): &(usize, &Write)| write.tag == tag && write.acknowledged.is_some();
             let due: Vec<_> =
                 ledger::lock().writes.iter().enumerate().filter(is_due).map(|(number, _)| number).collect();
             let data = read(owner, tag)?;
@@ -120,16 +119,19 @@ pub fn check() {
                 verdict::fail("a write is applied twice", &format!("node{owner} has {data:?}"));
             }
             rows.extend(judge(due.into_iter().filter(|number| !found.contains(number)), tag));
+            readers::judge(tag, &found);
             for node in shard(tag) {
                 let details = || format!("node{node}, {tag:?}");
                 require(node == owner || read(node, tag)? == data, "a replica differs from its primary", details)?;
-                let is_saved = !deployment().setup.has_aof() || ledger::saved(node, View::Cached).is_superset(&found);
+                let is_saved = !deployment().setup.has_aof() || ledger::saved(node).is_superset(&found);
                 require(is_saved, "an AOF lacks writes", details)?;
             }
             Ok(())
         });
     }
-    rows.into_iter().for_each(|row| kernel::print(&format!("\n{}\t{row}", verdict::ALLOWED)));
+    for row in rows {
+        kernel::print(&format!("\n{}\t{row}", verdict::ALLOWED));
+    }
 }
 
 /// Returns the rows that allow these losses, or fails the case.
@@ -140,7 +142,6 @@ fn judge(lost: impl Iterator<Item = usize>, tag: Tag) -> Vec<allowance::Row> {
     let mut failures = verdicts.iter().filter_map(|(number, verdict)| Some((*number, verdict.as_ref().err()?)));
     if let Some((number, reason)) = failures.next() {
         let write = &ledger.writes[number];
-        let seconds = |time: u64| format!("{:.3}", time as f64 / SECOND as f64);
         let mut details = format!(
             "{} lost, first w{number}, sent to node{} at {}",
             1 + failures.count(),
@@ -152,6 +153,7 @@ fn judge(lost: impl Iterator<Item = usize>, tag: Tag) -> Vec<allowance::Row> {
                 Fate::Held => format!("; node{node} got it at {}", seconds(copy.since)),
                 Fate::Erased(stop) => format!("; node{node} stopped at {}", seconds(ledger.incidents[stop].start)),
                 Fate::Discarded(time) => format!("; node{node} discarded it at {}", seconds(time)),
+                Fate::Overwritten(time) => format!("; node{node} got other files at {}", seconds(time)),
             };
         }
         verdict::fail(&format!("{} is lost: {reason}", if write.is_old { "old data" } else { "a write" }), &details);

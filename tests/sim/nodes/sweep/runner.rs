@@ -2,22 +2,23 @@
 
 use super::explorer::{Sample, Search};
 use super::fault::FAULTS;
-use super::scenario::SCENARIOS;
-use super::setup::SETUPS;
-use super::verdict::{self, ALLOWED, COUNTED, FAILED, PASSED};
+use super::scenario::{SCENARIOS, Scenario};
+use super::setup::{SETUPS, Setup};
+use super::verdict::{self, ALLOWED, COUNTED, FAILED, LISTED, PASSED};
 use crate::nodes::runner::cpu_seconds;
 use crate::number;
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The name of the test that a child process runs.
 const TEST: &str = "nodes::sweep::runner::every_fault_at_every_step";
-/// The fixed part runs each scenario in this many setups, and one in `FIXED_SAMPLE` of their cases.
-const FIXED_SETUPS: usize = 3;
-const FIXED_SAMPLE: u64 = 250;
+/// The fixed part runs each scenario in each setup, and one in this many of their cases.
+const FIXED_SAMPLE: u64 = 4000;
 /// The default sample of each pass of a run with a time budget, for single faults and for the first faults of pairs.
 const TIMED_SAMPLES: [u64; 2] = [100, 500];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
@@ -38,29 +39,92 @@ fn select(variable: &str, names: impl Iterator<Item = &'static str>) -> Vec<&'st
     names.iter().copied().filter(|name| patterns.split(',').any(|pattern| matches(name, pattern))).collect()
 }
 
-fn sample(part: u64, parts: u64) -> Sample {
-    let followers = FAULTS.iter().filter(|fault| fault.may_follow()).map(|fault| fault.name);
-    let second_faults = match std::env::var("SWEEP_PAIRS").as_deref() {
-        Ok("all") => followers.collect(),
-        Ok(_) => select("SWEEP_PAIRS", followers),
-        Err(_) => Vec::new(),
-    };
-    Sample { parts, part, faults: select("SWEEP_FAULTS", FAULTS.iter().map(|fault| fault.name)), second_faults }
+fn select_faults(variable: &str) -> Vec<&'static str> {
+    let names = FAULTS.iter().map(|fault| fault.name);
+    if std::env::var(variable).is_ok_and(|value| value == "all") { names.collect() } else { select(variable, names) }
 }
 
-/// Simulates `scenario/setup/rest` in this process. `search` interprets the rest.
-fn simulate(name: &str, search: impl FnOnce(&str) -> Search) -> ! {
-    let mut parts = name.splitn(3, '/');
+fn has_pairs() -> bool {
+    std::env::var_os("SWEEP_PAIRS").is_some()
+}
+
+/// Splits `scenario/setup/rest`.
+fn parse(case: &str) -> (&'static Scenario, &'static Setup, &str) {
+    let mut parts = case.splitn(3, '/');
     let scenario = parts.next().and_then(|name| SCENARIOS.iter().find(|it| it.name == name));
     let setup = parts.next().and_then(|name| SETUPS.iter().find(|it| it.name == name));
     let (scenario, setup) = scenario.zip(setup).expect("a case such as manual-failover/always-1/7:kill-quick:0");
-    super::simulate(scenario, setup, search(parts.next().unwrap_or_default()))
+    (scenario, setup, parts.next().unwrap_or_default())
 }
 
 fn child(variable: &str, value: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("the path of this test"));
     command.args(["--exact", TEST, "--nocapture"]).env(variable, value).stdout(Stdio::piped());
     command
+}
+
+/// The work of one child process. Its cases have the same setup and shape.
+struct Job {
+    /// `census`, `cases`, or the `part/parts` of a sample.
+    search: String,
+    /// Each is a whole case, or just `scenario/setup/`.
+    cases: Vec<String>,
+}
+
+impl Job {
+    fn spawn(&self, variables: &[(&str, &str)]) -> Child {
+        let mut command = child("SWEEP_JOB", &self.search);
+        let mut child = command.envs(variables.iter().copied()).stdin(Stdio::piped()).spawn().expect("a child process");
+        child.stdin.take().unwrap().write_all(self.cases.join("\n").as_bytes()).expect("the child reads its cases");
+        child
+    }
+
+    /// The child's side of [`Job::spawn`].
+    fn simulate(search: &str) -> ! {
+        let cases: BTreeSet<_> = std::io::stdin().lines().map(Result::unwrap).collect();
+        let mut scenarios: Vec<_> = cases.iter().map(|case| parse(case).0).collect();
+        scenarios.dedup_by_key(|scenario| scenario.name);
+        let setup = parse(cases.first().expect("a job has a case")).1;
+        let faults = select_faults("SWEEP_FAULTS");
+        let search = match search.split_once('/') {
+            Some((part, parts)) => {
+                let second_faults = if has_pairs() { select_faults("SWEEP_PAIRS") } else { Vec::new() };
+                let (part, parts) = (part.parse().unwrap(), parts.parse().unwrap());
+                Search::Sample(Sample { parts, part, faults, second_faults })
+            }
+            None if search == "census" => Search::Census(faults),
+            None => Search::Cases(cases),
+        };
+        super::simulate(scenarios, setup, search)
+    }
+
+    /// `report` gets each line, and returns whether to go on.
+    fn run(&self, mut report: impl FnMut(&str) -> bool) {
+        let mut child = self.spawn(&[]);
+        let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines().map_while(Result::ok);
+        let is_complete = lines.all(|line| report(&line));
+        if !is_complete {
+            child.kill().unwrap();
+        }
+        let status = child.wait().unwrap();
+        if is_complete && !status.success() {
+            report(verdict::failure(&self.cases[0], "the cluster does not form", &status.to_string()).trim());
+        }
+    }
+}
+
+/// Returns the selected `scenario/setup/`, in groups that one job can run. Every prefix of the list is well spread.
+fn groups() -> Vec<Vec<String>> {
+    let scenarios = select("SWEEP_SCENARIOS", SCENARIOS.iter().map(|it| it.name));
+    let setups = select("SWEEP_SETUPS", SETUPS.iter().map(|it| it.name));
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for setup in SETUPS.iter().filter(|it| setups.contains(&it.name)) {
+        for scenario in SCENARIOS.iter().filter(|it| scenarios.contains(&it.name) && it.runs_in(setup)) {
+            let order = xxh3_64_with_seed(setup.name.as_bytes(), scenario.shape as u64);
+            groups.entry(order).or_default().push(format!("{}/{}/", scenario.name, setup.name));
+        }
+    }
+    groups.into_values().collect()
 }
 
 #[derive(Default)]
@@ -70,22 +134,38 @@ struct Summary {
     /// The number of single faults of each scenario and setup.
     sizes: BTreeMap<String, u64>,
     allowed: BTreeMap<String, u64>,
+    /// The seed of a reduced sweep, and for each key the rank and the name of the case that represents it.
+    seed: u64,
+    representatives: HashMap<String, (u64, String)>,
+    /// The file that gets the name of each case that passes.
+    journal: Option<File>,
     /// For each kind of failure, the cases and their details.
     failures: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Summary {
-    fn add(&mut self, base: &str, line: &str) {
+    fn add(&mut self, line: &str) {
         let faults = |case: &str| case.matches(':').count() / 2;
         match line.split('\t').collect::<Vec<_>>()[..] {
-            [PASSED, case, ..] => self.cases[faults(case)] += 1,
+            [PASSED, case, ..] => {
+                self.cases[faults(case)] += 1;
+                if let Some(journal) = &mut self.journal {
+                    journal.write_all(format!("{case}\n").as_bytes()).expect("SWEEP_JOURNAL is writable");
+                }
+            }
+            [LISTED, case, key] => {
+                let rival = (xxh3_64_with_seed(case.as_bytes(), self.seed), case.to_owned());
+                if self.representatives.get(key).is_none_or(|best| rival < *best) {
+                    self.representatives.insert(key.into(), rival);
+                }
+            }
             [FAILED, case, kind, details] => {
                 println!("{line}");
                 self.cases[faults(case)] += 1;
                 self.failures.entry(kind.into()).or_default().insert(case.into(), details.into());
             }
             [ALLOWED, row] => *self.allowed.entry(row.into()).or_default() += 1,
-            [COUNTED, count] => _ = self.sizes.insert(base.into(), count.parse().expect("a count")),
+            [COUNTED, base, count] => _ = self.sizes.insert(base.into(), count.parse().expect("a count")),
             _ => {}
         }
     }
@@ -105,7 +185,9 @@ impl Summary {
     }
 
     fn print_groups(&self) {
-        self.allowed.iter().for_each(|(row, count)| println!("{count:>7} cases lost writes as allowed: {row}"));
+        for (row, count) in &self.allowed {
+            println!("{count:>7} cases lost writes as allowed: {row}");
+        }
         for (kind, cases) in &self.failures {
             println!("\n{} cases: {kind}", cases.len());
             for scenario in SCENARIOS {
@@ -122,85 +204,98 @@ impl Summary {
     }
 }
 
-/// Returns each selected `scenario/setup/`, in an order in which every prefix is well spread.
-fn bases(setups_each: usize) -> Vec<String> {
-    let scenarios = select("SWEEP_SCENARIOS", SCENARIOS.iter().map(|it| it.name));
-    let setups = select("SWEEP_SETUPS", SETUPS.iter().map(|it| it.name));
-    let mut bases = Vec::new();
-    for turn in 0..setups.len().min(setups_each) {
-        for (index, scenario) in scenarios.iter().enumerate() {
-            bases.push(format!("{scenario}/{}/", setups[(3 * index + turn) % setups.len()]));
-        }
-    }
-    bases
-}
-
-/// Runs one part of a scenario's cases. `report` gets each line, and returns whether to go on.
-fn run_job(base: &str, part: u64, parts: u64, mut report: impl FnMut(&str) -> bool) {
-    let mut child = child("SWEEP_JOB", &format!("{base}{part}/{parts}")).spawn().expect("a child process");
-    let mut has_verdict = false;
-    let is_complete = BufReader::new(child.stdout.as_mut().unwrap()).lines().map_while(Result::ok).all(|line| {
-        has_verdict |= line.split('\t').nth(1) == Some(base);
-        report(&line)
-    });
-    if !is_complete {
-        child.kill().unwrap();
-    }
-    let status = child.wait().unwrap();
-    if is_complete && !has_verdict {
-        report(verdict::failure(base, "the simulation crashes or spins", &status.to_string()).trim());
-    }
-}
-
-/// Replays one case (`SWEEP_CASE`), runs the cases that the other variables select, or else runs the fixed part.
-#[test]
-fn every_fault_at_every_step() {
-    if let Ok(case) = std::env::var("SWEEP_CASE") {
-        simulate(&case, |rest| Search::Replay(rest.split_terminator('+').map(str::to_owned).collect()));
-    }
-    if let Ok(job) = std::env::var("SWEEP_JOB") {
-        simulate(&job, |rest| {
-            let (part, parts) = rest.split_once('/').expect("set by `run_job`");
-            Search::Sample(sample(part.parse().unwrap(), parts.parse().unwrap()))
-        });
-    }
-    let selectors = ["SCENARIOS", "SETUPS", "FAULTS", "PAIRS", "SAMPLE", "SECONDS"];
-    let is_fixed = selectors.iter().all(|name| std::env::var_os(format!("SWEEP_{name}")).is_none());
-    let has_pairs = !sample(0, 1).second_faults.is_empty();
-    let budget = number("SWEEP_SECONDS").map(Duration::from_secs);
-    let parts = number("SWEEP_SAMPLE")
-        .or(is_fixed.then_some(FIXED_SAMPLE))
-        .or(budget.map(|_| TIMED_SAMPLES[usize::from(has_pairs)]));
-    let parts = parts.unwrap_or(1).max(1);
-    let passes = budget.map_or(1, |_| if has_pairs { usize::MAX } else { parts as usize });
-    let bases = bases(if is_fixed { FIXED_SETUPS } else { SETUPS.len() });
-    let jobs =
-        (number("SWEEP_FIRST").unwrap_or(0)..).take(passes).flat_map(|part| bases.iter().map(move |base| (base, part)));
+/// Runs jobs on all CPUs, until the time budget or the failures allowed are used up.
+fn run_jobs(jobs: impl Iterator<Item = Job> + Send, summary: &mut Summary, began: Instant) {
     let jobs = Mutex::new(jobs);
-    let began = Instant::now();
-    let state = Mutex::new((Summary::default(), began));
+    let state = Mutex::new((summary, Instant::now()));
+    let budget = number("SWEEP_SECONDS").map(Duration::from_secs);
     let max_failures = number("SWEEP_MAX_FAILURES").unwrap_or(u64::MAX);
-    let report = |base: &str, line: &str| {
+    let report = |line: &str| {
         let (summary, reported) = &mut *state.lock().unwrap();
-        summary.add(base, line);
+        summary.add(line);
         if reported.elapsed() > PROGRESS_INTERVAL {
             *reported = Instant::now();
-            println!("{}; at {base}", summary.line(began.elapsed()));
+            println!("{}", summary.line(began.elapsed()));
         }
         summary.failed() < max_failures && budget.is_none_or(|budget| began.elapsed() < budget)
     };
-    let next_job = || jobs.lock().unwrap().next().filter(|(base, _)| report(base, ""));
+    let next_job = || jobs.lock().unwrap().next().filter(|_| report(""));
     let cpus = std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u64);
     std::thread::scope(|scope| {
         for _ in 0..number("SWEEP_CPUS").unwrap_or(cpus).max(1) {
             scope.spawn(|| {
-                while let Some((base, part)) = next_job() {
-                    run_job(base, part, parts, |line| report(base, line));
+                while let Some(job) = next_job() {
+                    job.run(report);
                 }
             });
         }
     });
-    let (summary, _) = state.into_inner().unwrap();
+}
+
+/// Runs the samples that the variables select, or else the fixed part.
+fn run_samples(summary: &mut Summary, began: Instant) {
+    let selectors = ["SCENARIOS", "SETUPS", "FAULTS", "PAIRS", "SAMPLE", "SECONDS"];
+    let is_fixed = selectors.iter().all(|name| std::env::var_os(format!("SWEEP_{name}")).is_none());
+    let budget = number("SWEEP_SECONDS");
+    let parts = number("SWEEP_SAMPLE")
+        .or(is_fixed.then_some(FIXED_SAMPLE))
+        .or(budget.map(|_| TIMED_SAMPLES[usize::from(has_pairs())]));
+    let parts = parts.unwrap_or(1).max(1);
+    let passes = budget.map_or(1, |_| if has_pairs() { usize::MAX } else { parts as usize });
+    let groups = groups();
+    assert!(!groups.is_empty(), "the selected scenarios do not run in the selected setups");
+    let pass = |part| groups.iter().map(move |bases| Job { search: format!("{part}/{parts}"), cases: bases.clone() });
+    run_jobs((number("SWEEP_FIRST").unwrap_or(0)..).take(passes).flat_map(pass), summary, began);
+}
+
+/// Runs one case of each key. A census of the scenarios without faults finds the keys first.
+fn run_reduced(summary: &mut Summary, began: Instant) {
+    let groups = groups();
+    run_jobs(groups.iter().map(|bases| Job { search: "census".into(), cases: bases.clone() }), summary, began);
+    let mut cases: BTreeSet<_> = summary.representatives.drain().map(|(_, (_, case))| case).collect();
+    let keys = cases.len();
+    if let Ok(shard) = std::env::var("SWEEP_SHARD") {
+        let numbers = shard.split_once('/').and_then(|(one, all)| one.parse().ok().zip(all.parse().ok()));
+        let (one, all): (usize, usize) =
+            numbers.filter(|(one, all)| (1..=*all).contains(one)).expect("SWEEP_SHARD is a part such as 1/4");
+        cases = cases.into_iter().skip(one - 1).step_by(all).collect();
+    }
+    if let Ok(path) = std::env::var("SWEEP_JOURNAL") {
+        let journal = File::options().read(true).append(true).create(true).open(path).expect("SWEEP_JOURNAL opens");
+        for case in BufReader::new(&journal).lines().map_while(Result::ok) {
+            cases.remove(&case);
+        }
+        summary.journal = Some(journal);
+    }
+    println!("{keys} keys, of which {} are to run", cases.len());
+    let jobs = groups.iter().map(|bases| {
+        let is_of_group = |case: &&String| bases.iter().any(|base| case.starts_with(base));
+        Job { search: "cases".into(), cases: cases.iter().filter(is_of_group).cloned().collect() }
+    });
+    run_jobs(jobs.filter(|job| !job.cases.is_empty()), summary, began);
+    println!("{} of these cases are left", cases.len() as u64 - summary.cases[1].min(cases.len() as u64));
+}
+
+/// Replays one case (`SWEEP_CASE`), runs the reduced sweep (`SWEEP_REDUCED`), or runs samples.
+#[test]
+fn every_fault_at_every_step() {
+    if let Ok(case) = std::env::var("SWEEP_CASE") {
+        let (scenario, setup, injections) = parse(&case);
+        let injections = injections.split_terminator('+').map(str::to_owned).collect();
+        super::simulate(vec![scenario], setup, Search::Replay(injections));
+    }
+    if let Ok(search) = std::env::var("SWEEP_JOB") {
+        Job::simulate(&search);
+    }
+    let began = Instant::now();
+    let mut summary = Summary::default();
+    if let Some(seed) = number("SWEEP_REDUCED") {
+        assert!(!has_pairs(), "the reduced sweep has only single faults: unset SWEEP_PAIRS");
+        summary.seed = seed;
+        run_reduced(&mut summary, began);
+    } else {
+        run_samples(&mut summary, began);
+    }
     summary.print_groups();
     println!("\n{}", summary.line(began.elapsed()));
     assert!(summary.failures.is_empty(), "{} cases failed. The commands above replay them.", summary.failed());
@@ -209,8 +304,8 @@ fn every_fault_at_every_step() {
 #[test]
 fn a_replay_repeats_a_forked_case() {
     let output = |command: &mut Command| String::from_utf8(command.output().unwrap().stdout).unwrap();
-    let mut job = child("SWEEP_JOB", "manual-failover/always-1/0/1");
-    let mut job = job.env("SWEEP_FAULTS", "kill-quick").env("SWEEP_PAIRS", "all").spawn().unwrap();
+    let cases = vec!["manual-failover/always-1/".into()];
+    let mut job = Job { search: "0/1".into(), cases }.spawn(&[("SWEEP_FAULTS", "kill-quick"), ("SWEEP_PAIRS", "all")]);
     let mut lines = BufReader::new(job.stdout.take().unwrap()).lines().map(Result::unwrap);
     let forked = lines.find(|line| line.starts_with(PASSED) && line.contains('+')).expect("a pair passes");
     job.kill().unwrap();

@@ -3,10 +3,10 @@
 //! Without an injected fault, a scenario must reach each of its goals. With one, it carries on as well as it can.
 
 use super::fault::{self, LONG, Links, QUICK, SHORT};
-use super::ledger::{self, Stop};
+use super::ledger::{self, Stop, Trouble};
 use super::machines::{self, id, run, run_until_ok};
-use super::setup::{NEIGHBOR, PRIMARY, Persistence, REPLICA, Shape, Tag, VOTER, deployment, host_of};
-use super::{claims, explorer, recovery, verdict, writers};
+use super::setup::{NEIGHBOR, PRIMARY, Persistence, REPLICA, Setup, Shape, Tag, VOTER, deployment, host_of};
+use super::{claims, explorer, lag, operator, outage, recovery, verdict, writers};
 use crate::kernel::{self, MS, SECOND};
 use crate::nodes::client::Client;
 use crate::nodes::fleet::{Node, PORT, eventually};
@@ -18,17 +18,34 @@ pub struct Scenario {
     pub name: &'static str,
     pub shape: Shape,
     pub run: fn(),
+    requires: fn(&Setup) -> bool,
 }
 
 const fn scenario(name: &'static str, shape: Shape, run: fn()) -> Scenario {
-    Scenario { name, shape, run }
+    Scenario { name, shape, run, requires: |_| true }
+}
+
+impl Scenario {
+    const fn only_if(self, requires: fn(&Setup) -> bool) -> Scenario {
+        Scenario { requires, ..self }
+    }
+
+    pub fn runs_in(&self, setup: &Setup) -> bool {
+        let needs_neighbor = matches!(self.shape, Shape::TwoShards | Shape::TwoSites | Shape::SpareReplica);
+        (self.requires)(setup) && (has_voters(setup) || !needs_neighbor)
+    }
+}
+
+fn has_voters(setup: &Setup) -> bool {
+    !setup.is_single_shard
 }
 
 pub static SCENARIOS: &[Scenario] = &[
     scenario("manual-failover", Shape::OneShard, manual_failover),
-    scenario("early-failover", Shape::OneShard, || replace_primary(Stop::Kill, SECOND)),
-    scenario("timed-out-failover", Shape::OneShard, || replace_primary(Stop::Power, LONG)),
-    scenario("partition", Shape::OneShard, || fault::cut(PRIMARY, Links::All, || await_successor(LONG))),
+    scenario("early-failover", Shape::OneShard, || replace_primary(Stop::Kill, early())).only_if(has_voters),
+    scenario("timed-out-failover", Shape::OneShard, || replace_primary(Stop::Power, LONG)).only_if(has_voters),
+    scenario("partition", Shape::OneShard, || fault::cut(PRIMARY, Links::All, || await_successor(LONG)))
+        .only_if(has_voters),
     scenario("shutdown-failover", Shape::OneShard, shutdown_failover),
     scenario("join", Shape::Newcomer, || join(REPLICA)),
     scenario("resync", Shape::OneShard, resync),
@@ -46,14 +63,35 @@ pub static SCENARIOS: &[Scenario] = &[
     scenario("move-keys", Shape::TwoShards, move_keys),
     scenario("empty-shard", Shape::TwoShards, || move_slots(&[Tag::Main, Tag::Resident])),
     scenario("rewrite", Shape::OneShard, rewrite),
-    scenario("failover-amid-epochs", Shape::OneShard, || while_epochs_rise(replace_and_rejoin)),
-    scenario("return-amid-epochs", Shape::OneShard, || while_epochs_rise(rejoin_without_replicas)),
+    scenario("failover-amid-epochs", Shape::OneShard, || while_epochs_rise(replace_and_rejoin)).only_if(has_voters),
+    scenario("return-amid-epochs", Shape::OneShard, || while_epochs_rise(rejoin_without_replicas)).only_if(has_voters),
+    // The letters give the order in which the primary, its replicas and the other voters start.
+    scenario("cold-start-prv", Shape::OneShard, || cold_start("prv")).only_if(has_voters),
+    scenario("cold-start-pvr", Shape::OneShard, || cold_start("pvr")).only_if(has_voters),
+    scenario("cold-start-rpv", Shape::OneShard, || cold_start("rpv")).only_if(has_voters),
+    scenario("cold-start-rvp", Shape::OneShard, || cold_start("rvp")).only_if(has_voters),
+    scenario("cold-start-vpr", Shape::OneShard, || cold_start("vpr")).only_if(has_voters),
+    scenario("cold-start-vrp", Shape::OneShard, || cold_start("vrp")).only_if(has_voters),
+    scenario("cold-start-in-failover", Shape::OneShard, cold_start_in_failover).only_if(has_voters),
+    // A site with one copy of each shard can confirm nothing.
+    scenario("second-site", Shape::TwoSites, operator::move_to_second_site).only_if(|it| !it.waits_for_replica()),
+    scenario("recover", Shape::TwoShards, operator::recover),
+    scenario("restore-folder", Shape::OneShard, operator::restore_folder),
+    scenario("clone-folder", Shape::OneShard, operator::clone_folder),
+    scenario("foreign-file", Shape::OneShard, operator::plant_foreign_file).only_if(|it| !it.has_aof()),
+    scenario("seed-file", Shape::Unused, operator::seed)
+        .only_if(|it| it.persistence == Persistence::Snapshots && !it.is_strict()),
 ];
 
 /// Forms the cluster, gives it data that is as safe as the setup can make it, and starts the clients.
 pub fn prepare() {
     let deployment = deployment();
     form_cluster();
+    if deployment.shape == Shape::Unused {
+        let are_linked = || deployment.home_replicas.clone().all(recovery::is_linked);
+        expect("the replicas connect", 2 * LONG, are_linked);
+        return;
+    }
     recovery::wait();
     for tag in Tag::ALL {
         let node = tag.first_owner();
@@ -74,45 +112,67 @@ pub fn prepare() {
     }
     kernel::sleep(100 * MS);
     if deployment.setup.persistence != Persistence::None {
-        deployment.nodes().for_each(|node| _ = run_until_ok(node, save_command()));
+        for node in deployment.nodes() {
+            run_until_ok(node, save_command());
+        }
     }
-    kernel::sleep(SECOND);
-    deployment.nodes().for_each(|node| kernel::with(|kernel| kernel.disk(host_of(node)).sync_all()));
-    ledger::lock().writes.iter_mut().for_each(|write| write.is_old = true);
-    writers::start();
+    kernel::sleep(if deployment.setup.is_single_shard { 2 * SECOND } else { SECOND });
+    for node in deployment.nodes() {
+        kernel::with(|kernel| kernel.disk(host_of(node)).sync_all());
+    }
+    for write in &mut ledger::lock().writes {
+        write.is_old = true;
+    }
+    start_clients();
     kernel::sleep(400 * MS);
+}
+
+pub fn start_clients() {
+    writers::start();
+    lag::start();
+    outage::watch();
 }
 
 fn form_cluster() {
     let deployment = deployment();
     let [main, resident, neighbor] = Tag::ALL.map(Tag::slot);
     let rest = [0, resident - 1, resident + 1, main - 1, main + 1, neighbor - 1, neighbor + 1, 16383];
-    run_until_ok(PRIMARY, &format!("CLUSTER ADDSLOTS {main} {resident}"));
-    run_until_ok(NEIGHBOR, &format!("CLUSTER ADDSLOTS {neighbor}"));
-    run_until_ok(VOTER, &format!("CLUSTER ADDSLOTSRANGE {}", rest.map(|slot| slot.to_string()).join(" ")));
+    if deployment.setup.is_single_shard {
+        run_until_ok(PRIMARY, "CLUSTER ADDSLOTSRANGE 0 16383");
+    } else {
+        run_until_ok(PRIMARY, &format!("CLUSTER ADDSLOTS {main} {resident}"));
+        run_until_ok(NEIGHBOR, &format!("CLUSTER ADDSLOTS {neighbor}"));
+        run_until_ok(VOTER, &format!("CLUSTER ADDSLOTSRANGE {}", rest.map(|slot| slot.to_string()).join(" ")));
+    }
     for node in deployment.nodes() {
         run_until_ok(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", node + 1));
-        (0..node)
-            .for_each(|peer| _ = run_until_ok(node, &format!("CLUSTER MEET {} {PORT}", machines::address(peer).ip())));
+        for peer in deployment.nodes().filter(|peer| *peer < node) {
+            run_until_ok(node, &format!("CLUSTER MEET {} {PORT}", machines::address(peer).ip()));
+        }
     }
-    for node in deployment.nodes().skip(REPLICA + usize::from(deployment.shape == Shape::Newcomer)) {
+    for node in REPLICA + usize::from(deployment.shape == Shape::Newcomer)..deployment.neighbor_replicas.end {
         let primary = if deployment.home_replicas.contains(&node) { PRIMARY } else { NEIGHBOR };
         run_until_ok(node, &format!("CLUSTER REPLICATE {}", id(primary)));
     }
     kernel::sleep(2 * SECOND);
 }
 
-fn expect(goal: &str, timeout: u64, condition: impl FnMut() -> bool) {
+pub fn expect(goal: &str, timeout: u64, condition: impl FnMut() -> bool) {
     if !machines::wait_until(timeout, condition) && !verdict::has_fault() {
         verdict::fail("a scenario misses its goal", goal);
     }
 }
 
 /// Lets the clients write for a while, with a step in the middle.
-fn linger(label: &str) {
+pub fn linger(label: &str) {
     kernel::sleep(SHORT / 2);
     explorer::mark(label);
     kernel::sleep(SHORT / 2);
+}
+
+/// Returns the time for a failover that needs no timeout, unless the replica is behind.
+fn early() -> u64 {
+    if deployment().setup.lag.is_some() { LONG } else { SECOND }
 }
 
 fn await_successor(timeout: u64) {
@@ -122,7 +182,7 @@ fn await_successor(timeout: u64) {
 
 fn manual_failover() {
     _ = run(REPLICA, "CLUSTER FAILOVER");
-    await_successor(SECOND);
+    await_successor(early());
 }
 
 fn shutdown_failover() {
@@ -157,15 +217,12 @@ fn replace_and_rejoin() {
 }
 
 fn rejoin_without_replicas() {
-    for node in deployment().home_replicas.clone() {
-        machines::hold(node, true);
-        machines::stop(node, Stop::Power, 0);
-    }
+    halt(deployment().home_replicas.clone(), Stop::Power);
     fault::cut(PRIMARY, Links::All, || kernel::sleep(LONG));
     let is_up = || run(PRIMARY, "CLUSTER INFO").is_ok_and(|info| info.text().contains("cluster_state:ok"));
     expect("the primary serves again", LONG, is_up);
     linger("the primary serves");
-    deployment().home_replicas.clone().for_each(|node| machines::hold(node, false));
+    release(deployment().home_replicas.clone());
 }
 
 fn join(node: Node) {
@@ -176,7 +233,7 @@ fn join(node: Node) {
 
 /// Disconnects the replicas twice. The second time, the backlog lacks what they have missed, unless `ack-policy` reserves it.
 fn resync() {
-    _ = run(PRIMARY, "CLIENT KILL TYPE replica");
+    _ = ledger::during(PRIMARY, Trouble::StreamStalled, || run(PRIMARY, "CLIENT KILL TYPE replica"));
     linger("the replicas have reconnected");
     _ = run(PRIMARY, "CONFIG SET repl-backlog-size 16kb");
     fault::cut(PRIMARY, Links::Streams, || {
@@ -192,7 +249,9 @@ fn resync() {
     let full_syncs =
         || Client::connect(machines::address(PRIMARY)).ok()?.quiet().fields("INFO stats").ok()?.number("sync_full");
     expect("a full sync starts", LONG, || {
-        verdict::has_fault() || deployment().setup.is_strict || full_syncs() > Some(deployment().setup.replicas as u64)
+        verdict::has_fault()
+            || deployment().setup.waits_for_replica()
+            || full_syncs() > Some(deployment().setup.replicas as u64)
     });
 }
 
@@ -225,6 +284,43 @@ fn restart(stops: &[Node], starts: &[Node]) {
     }
 }
 
+/// Stops machines, which stay down until they are released.
+pub fn halt(nodes: impl IntoIterator<Item = Node>, stop: Stop) {
+    for node in nodes {
+        machines::hold(node, true);
+        machines::stop(node, stop, 0);
+    }
+}
+
+pub fn release(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        machines::hold(node, false);
+    }
+}
+
+/// Cuts the power of all machines, and starts them in groups.
+fn cold_start(order: &str) {
+    halt(deployment().nodes(), Stop::Power);
+    for group in order.chars() {
+        match group {
+            'p' => release([PRIMARY]),
+            'r' => release(deployment().home_replicas.clone()),
+            _ => release([NEIGHBOR, VOTER]),
+        }
+        kernel::sleep(SHORT + 100 * MS);
+    }
+}
+
+/// Kills all nodes just after a failover, whose winner has not saved. The other voters start long after the shard.
+fn cold_start_in_failover() {
+    halt([PRIMARY], Stop::Clean);
+    await_successor(early());
+    halt(deployment().nodes(), Stop::Kill);
+    release(deployment().home());
+    kernel::sleep(LONG);
+    release([NEIGHBOR, VOTER]);
+}
+
 fn has_moved() -> bool {
     claims::owner(Tag::Main) == claims::owner(Tag::Neighbor)
 }
@@ -232,7 +328,7 @@ fn has_moved() -> bool {
 fn move_slots(tags: &[Tag]) {
     let ranges: String = tags.iter().map(|tag| format!("{0} {0} ", tag.slot())).collect();
     _ = run(PRIMARY, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", id(NEIGHBOR)));
-    expect("the slots move", 2 * SECOND, has_moved);
+    expect("the slots move", 2 * early(), has_moved);
     linger("the target serves");
 }
 

@@ -1,6 +1,6 @@
 //! The name of the case that this process runs, and the lines with which it reports to the runner. Tabs separate their fields.
 
-use crate::kernel;
+use crate::kernel::{self, SECOND};
 use std::sync::Mutex;
 
 /// Followed by the case and a hash of all scheduling decisions.
@@ -9,8 +9,10 @@ pub const PASSED: &str = "PASSED";
 pub const FAILED: &str = "FAILED";
 /// Followed by the text of `guarantees.md` that has allowed a loss.
 pub const ALLOWED: &str = "ALLOWED";
-/// Followed by the number of single faults that the scenario has in this setup, sampled or not.
+/// Followed by a scenario and setup, and the number of their single faults, sampled or not.
 pub const COUNTED: &str = "COUNTED";
+/// Followed by a case that was not run, and its key.
+pub const LISTED: &str = "LISTED";
 
 /// `scenario/setup/`, and then the injections, joined by `+`.
 static CASE: Mutex<String> = Mutex::new(String::new());
@@ -36,6 +38,11 @@ pub fn rename(name: String) {
 
 pub fn has_fault() -> bool {
     !case().ends_with('/')
+}
+
+/// Formats a time as the trace does.
+pub fn seconds(time: u64) -> String {
+    format!("{:.3}", time as f64 / SECOND as f64)
 }
 
 pub fn failure(case: &str, kind: &str, details: &str) -> String {

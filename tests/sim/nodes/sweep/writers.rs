@@ -1,34 +1,36 @@
 //! The clients. Each stays with one node whatever its role, so a former owner gets writes for as long as it takes them.
 
-use super::setup::{Persistence, Tag, deployment};
-use super::{claims, ledger, machines, verdict};
-use crate::kernel::disk::View;
+use super::setup::{Persistence, Policy, Tag, deployment};
+use super::{claims, ledger, machines, outage, readers, verdict};
 use crate::kernel::{self, MS, SECOND, US};
 use crate::nodes::client::{Client, Lost, args};
 use crate::nodes::fleet::Node;
 use crate::nodes::round::spawn;
 use crate::nodes::value::Value;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 /// The number of keys of each tag.
 pub const KEYS: usize = 3;
 /// The pause between a client's writes, unless a step ends it.
 const PAUSE: u64 = 150 * MS;
 /// The time for news to get from a node's bus core to its data cores.
-const REACTION: u64 = 20 * MS;
+pub const REACTION: u64 = 20 * MS;
 /// Rung at each step.
 const BELL: usize = 0;
 
-static IS_STOPPED: AtomicBool = AtomicBool::new(false);
+static IS_RUNNING: AtomicBool = AtomicBool::new(false);
 
 pub fn key(tag: Tag, number: usize) -> String {
-    format!("{{{}}}{}", tag.text(), number % KEYS)
+    format!("{{{}}}{number}", tag.text())
 }
 
+/// Starts the writers, and a reader beside each.
 pub fn start() {
+    IS_RUNNING.store(true, Ordering::Relaxed);
     for node in deployment().nodes().filter(|node| deployment().takes_part(*node)) {
         let tags = [Tag::Main, Tag::Neighbor];
         for tag in tags.into_iter().take(if deployment().home().contains(&node) { 1 } else { 2 }) {
+            readers::start(node, tag);
             spawn(format!("writer{node}{}", tag.text()), move || {
                 while keep_writing(node, tag).is_err() {
                     kernel::sleep(PAUSE / 2);
@@ -39,7 +41,11 @@ pub fn start() {
 }
 
 pub fn stop() {
-    IS_STOPPED.store(true, Ordering::Relaxed);
+    IS_RUNNING.store(false, Ordering::Relaxed);
+}
+
+pub fn are_running() -> bool {
+    IS_RUNNING.load(Ordering::Relaxed)
 }
 
 /// Makes the clients write now, so that even the shortest phase of a protocol gets a write.
@@ -52,7 +58,7 @@ fn keep_writing(node: Node, tag: Tag) -> Result<(), Lost> {
         return Err(Lost::Closed);
     }
     let mut client = Client::connect(machines::address(node))?.quiet();
-    while !IS_STOPPED.load(Ordering::Relaxed) {
+    while are_running() {
         let is_refused = write(&mut client, node, tag, None)?.is_error();
         let due = kernel::now() + if is_refused { 2 * PAUSE } else { PAUSE };
         kernel::sleep(if is_refused { 5 * MS } else { 100 * US });
@@ -67,15 +73,20 @@ fn keep_writing(node: Node, tag: Tag) -> Result<(), Lost> {
 }
 
 /// Makes one write and returns the reply. `asked` is the key for which another node has replied `ASK`.
-pub fn write(client: &mut Client, node: Node, tag: Tag, asked: Option<String>) -> Result<Value, Lost> {
+pub fn write(client: &mut Client, node: Node, tag: Tag, asked: Option<usize>) -> Result<Value, Lost> {
     let known = claims::role(node)
         .knows_replacement_since(tag)
         .filter(|since| since + REACTION < kernel::now() && asked.is_none());
+    let index = asked.unwrap_or_else(|| next_key(tag));
     let number = ledger::lock().add(node, tag);
-    let key = asked.unwrap_or_else(|| key(tag, number));
+    let key = key(tag, index);
     client.send(&[args(&format!("APPEND {key} {}", ledger::token(number)))])?;
     let reply = client.read(20 * SECOND)?;
     trace!("node{node} {key} {} -> {reply:?}", ledger::token(number));
+    // A shard that has no replica left to confirm writes still has a leader.
+    if !reply.is_error() || reply.text().starts_with("UNCONFIRMED") {
+        outage::record_service(node);
+    }
     if !reply.is_error() {
         ledger::lock().acknowledge(number);
         if known.is_some() && known == claims::role(node).knows_replacement_since(tag) {
@@ -84,21 +95,34 @@ pub fn write(client: &mut Client, node: Node, tag: Tag, asked: Option<String>) -
                 &format!("node{node}, w{number}"),
             );
         }
-        if deployment().setup.persistence == Persistence::Always
-            && !ledger::saved(node, View::Durable).contains(&number)
-        {
-            verdict::fail(
-                "appendfsync always acknowledges a write that a restart would lack",
-                &format!("node{node}, w{number}"),
-            );
-        }
+        check_disks(node, number);
     } else if reply.text().starts_with("ASK ")
         && let Some(target) =
             deployment().nodes().find(|it| reply.text().ends_with(&machines::address(*it).to_string()))
     {
         let mut client = Client::connect(machines::address(target))?.quiet();
         client.run("ASKING")?;
-        return write(&mut client, target, tag, Some(key));
+        return write(&mut client, target, tag, Some(index));
     }
     Ok(reply)
+}
+
+/// Returns the number of each of a tag's keys in turn.
+pub fn next_key(tag: Tag) -> usize {
+    static WRITES: [AtomicUsize; Tag::ALL.len()] = [const { AtomicUsize::new(0) }; _];
+    WRITES[tag as usize].fetch_add(1, Ordering::Relaxed) % KEYS
+}
+
+/// Checks that an acknowledged write is on the disks that the setup promises.
+fn check_disks(node: Node, write: usize) {
+    let setup = deployment().setup;
+    // The operator lowers the policy to write the old data, and to move keys out of a shard without replicas.
+    let policy = if are_running() && !ledger::lock().moves_keys { setup.policy } else { Policy::Memory };
+    let is_promised = setup.persistence == Persistence::Always || matches!(policy, Policy::Disk | Policy::ReplicasDisk);
+    if is_promised && !ledger::is_durable(node, write) {
+        verdict::fail("a write is acknowledged before it is durable", &format!("node{node}, w{write}"));
+    }
+    if policy == Policy::ReplicasDisk && !deployment().nodes().any(|it| it != node && ledger::is_durable(it, write)) {
+        verdict::fail("a write is acknowledged before it is durable on a replica", &format!("node{node}, w{write}"));
+    }
 }
