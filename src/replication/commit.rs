@@ -285,6 +285,10 @@ impl CommitLog {
         (!std::mem::replace(is_reported, true)).then_some(*number)
     }
 
+    pub(crate) fn is_at_cut(&self) -> bool {
+        self.cut.is_some()
+    }
+
     /// Resumes assigning offsets after a cut.
     pub fn resume(&mut self) {
         self.cut = None;

@@ -202,9 +202,13 @@ impl Replication {
     /// Sends pings, enforces timeouts and frees an unused backlog. Runs once a second.
     pub(super) fn replicas_cron(&mut self) {
         let is_primary = self.upstream.is_none();
-        if self.replicas.poll_ping(self.options.ping_period, self.now) && is_primary && self.failover.is_none() {
-            self.log().append(&Bytes::from_static(b"*1\r\n$4\r\nPING\r\n"));
+        let mut log = lock(&self.log);
+        // The stream must still end at a cut when the snapshot takes its offset.
+        let is_due = !log.is_at_cut() && self.replicas.poll_ping(self.options.ping_period, self.now);
+        if is_due && is_primary && self.failover.is_none() {
+            log.append(&Bytes::from_static(b"*1\r\n$4\r\nPING\r\n"));
         }
+        drop(log);
         self.replicas.send_keepalives(&mut self.actions);
         while let Some((replica, phase)) = self.replicas.find_timed_out(self.options.timeout) {
             log::warn!("Disconnecting timedout replica ({phase}): {}", replica.name());
