@@ -581,7 +581,7 @@ impl CommitLog {
 
     /// Sets whether the AOF records a primary's offset after each append. If so, records the current offset immediately.
     pub fn record_offsets(&mut self, is_wanted: bool) {
-        self.disk.has_offsets = is_wanted;
+        self.disk.set_offsets(is_wanted);
         self.disk.flush((!self.is_copy).then_some(self.stream.end()));
     }
 
@@ -598,11 +598,7 @@ impl CommitLog {
 
     /// Records that a replica has applied history `id` up to `end`. In a strict shard, its AOF says so at once.
     pub(crate) fn record_applied(&mut self, id: &str, written: Option<u64>, end: u64) {
-        self.disk.lineage.set_id(id);
-        self.disk.lineage.applied(written, end);
-        if self.disk.has_offsets {
-            self.record_lineage();
-        }
+        self.disk.record_applied(id, written, end, !self.is_copy);
     }
 
     /// Starts or stops collecting the commands for a slot export.

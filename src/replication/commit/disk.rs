@@ -29,7 +29,7 @@ pub struct DiskFeed {
     /// The last timestamp written to the current file, or 0 if none applies.
     timestamp: u64,
     /// Whether the AOF records replication offsets.
-    pub(super) has_offsets: bool,
+    has_offsets: bool,
     /// The last replication offset recorded in the current file.
     offset: Option<u64>,
     /// The slots that are being imported, if any.
@@ -113,6 +113,19 @@ impl DiskFeed {
         };
         self.timestamp = timestamp;
         self.chunks.push(line.into());
+    }
+
+    pub(super) fn set_offsets(&mut self, has_offsets: bool) {
+        self.has_offsets = has_offsets;
+    }
+
+    pub(super) fn record_applied(&mut self, id: &str, written: Option<u64>, end: u64, is_primary: bool) {
+        self.lineage.set_id(id);
+        self.lineage.applied(written, end);
+        if self.has_offsets {
+            self.add_lineage(is_primary, false);
+            self.flush(None);
+        }
     }
 
     pub(super) fn add(&mut self, db: Db, commands: Bytes) {
