@@ -219,12 +219,9 @@ impl Loss<'_> {
         // A node that is paused in the middle of a command finishes it afterwards.
         let since = if node == self.write.node { self.write.sent } else { copy.since };
         let was_held = |time: u64| since < time && !matches!(copy.fate, Fate::Discarded(at) if at < time);
-        // Once it has a write, the operator's takeover outranks whatever the abandoned site decides.
-        let is_at_second_site = |it: &Write| it.tag == self.write.tag && !self.was_abandoned(it.node);
-        let has_written = self.ledger.writes.iter().any(|it| is_at_second_site(it) && it.copies[it.node].is_some());
+        // The operator's takeover outranks whatever the abandoned site decides.
         let is_void = |takeover: &Takeover| {
-            let is_cut_off = |it: &Incident| it.trouble == Trouble::Abandoned && takeover.time < it.end;
-            has_written && self.incidents_of(takeover.node).any(is_cut_off)
+            self.incidents_of(takeover.node).any(|it| it.trouble == Trouble::Abandoned && takeover.time < it.end)
         };
         self.ledger.takeovers.iter().find(|it| it.node != node && was_held(it.time) && self.lacks(it) && !is_void(it))
     }
