@@ -151,9 +151,9 @@ impl Replication {
     }
 
     /// Sets the lineage of the data that was loaded at startup, once the node has its role.
-    pub fn restore_lineage(&mut self, lineage: Lineage, is_from_aof: bool, may_have_keys: bool) {
+    pub fn restore_lineage(&mut self, lineage: Lineage, is_from_aof: bool) {
         self.name_writes();
-        self.log().lineage().restore(lineage, is_from_aof, !self.is_replica() && may_have_keys);
+        self.log().lineage().restore(lineage, is_from_aof, !self.is_replica());
     }
 
     /// Returns whether loading `snapshot` would discard writes.

@@ -143,8 +143,10 @@ impl Controller {
         if let Some(offset) = self.loading.log_offset().filter(|_| !is_replica) {
             self.replication.continue_after(offset);
         }
-        let may_have_keys = self.cluster.is_none() || self.loading.last_write().is_some();
-        self.replication.restore_lineage(self.loading.take_lineage(), self.loading.has_log(), may_have_keys);
+        // An empty cluster node must not count as having had a write.
+        if self.cluster.is_none() || self.loading.last_write().is_some() {
+            self.replication.restore_lineage(self.loading.take_lineage(), self.loading.has_log());
+        }
         self.run_replication(outgoing);
         self.set_log_role();
     }
