@@ -10,6 +10,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of histories that a position names. A lineage has no more.
 const HISTORIES: usize = 10;
+/// TAKEOVER skips this many epochs, so that it outranks the elections that the other side of a partition holds meanwhile.
+pub(crate) const TAKEOVER_EPOCHS: u64 = 1 << 16;
 
 /// Orders the histories of one shard: by the epoch of their primary's election, then by its restarts since.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

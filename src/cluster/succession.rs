@@ -5,7 +5,7 @@
 #![allow(missing_docs, reason = "public only for the model and the tools")]
 
 pub use crate::position::Position;
-use crate::position::{LastWrite, Term, Writes};
+use crate::position::{LastWrite, TAKEOVER_EPOCHS, Term, Writes};
 
 impl Position {
     /// Returns whether this stream has reached `other`. A history that was abandoned in a failover reaches no later one, however
@@ -19,11 +19,18 @@ impl Position {
         self.beats(other, false)
     }
 
-    /// Like `is_ahead_of`. If `other` is the primary's position, it keeps the role against unrelated histories of its epoch.
+    /// Like `is_ahead_of`. If `other` is the primary's position, it keeps the role against unrelated histories of its epoch,
+    /// and against all other histories from before a takeover.
     fn beats(self, other: Position, is_incumbent: bool) -> bool {
         match (self.writes, other.writes) {
             (Writes::None, _) => false,
-            (Writes::Last(own), Writes::Last(other)) => is_later(own, other, is_incumbent),
+            (Writes::Last(own), Writes::Last(last)) => {
+                let takeovers = |term: Term| term.epoch() / TAKEOVER_EPOCHS;
+                let is_overruled =
+                    self.term.zip(other.term).is_some_and(|(own, other)| takeovers(own) < takeovers(other));
+                is_later(own, last, is_incumbent)
+                    && !(is_incumbent && is_overruled && own.histories[0] != last.histories[0])
+            }
             (Writes::Last(_), Writes::None) => true,
             (Writes::Unreported, _) | (_, Writes::Unreported) => {
                 let (own_term, other_term) = self.term.zip(other.term).unwrap_or_default();
