@@ -26,7 +26,6 @@ use super::LinkId;
 use super::nodes::{Node, NodeIx};
 use super::now::Now;
 use super::view::View;
-use coreslot_contract::topology::NodeId;
 
 /// Renewals per lease time.
 const RENEWALS: u64 = 6;
@@ -70,12 +69,7 @@ pub(super) struct Lease {
     deposed_at: Option<u64>,
     /// Until when the writes that wait for confirmation fail, because they predate this primary's own election.
     void_until: u64,
-    /// When this process last resumed from a pause. Only a peer's silence after that time is evidence that the peer's lease has
-    /// expired.
-    awake_since: u64,
     voter_since: Option<u64>,
-    /// The primary and link last notified of this replica's eligibility.
-    notified: Option<(NodeId, LinkId)>,
 }
 
 impl Lease {
@@ -132,9 +126,6 @@ impl Lease {
         if std::mem::replace(&mut self.time_ms, time_ms) != time_ms || has_jumped {
             (self.held_from, self.valid_from, self.requested_at) = (None, now.mono_ms + 1, 0);
         }
-        if now.since(last) > time_ms / 3 {
-            self.awake_since = now.mono_ms;
-        }
     }
 
     /// Updates the cluster state when the lease expires or is regained.
@@ -159,7 +150,7 @@ impl Lease {
     pub fn tick(&mut self, view: &mut View, now: Now) -> bool {
         let is_voter = view.is_voter(view.me());
         let may_be_replaced = view.state.has_lapsed || eligible_replicas(view).any(|node| !node.has_failed());
-        let lapses = is_voter && view.options().has_short_lease() && view.foreign_nodes() == 0 && may_be_replaced;
+        let lapses = is_voter && view.may_use_short_lease() && may_be_replaced;
         let is_down = view.state.has_lapsed || is_rejoining(view, now);
         self.voter_since = is_voter.then(|| self.voter_since.unwrap_or(now.mono_ms));
         // Announce a switch to or from a short lease, because peers apply the previous failure timeout until they learn of it.
@@ -171,15 +162,6 @@ impl Lease {
             now.mono_ms < self.wanted_until && self.held_from.is_none_or(|from| !self.is_unexpired(from, now));
         let period = if is_awaited || is_down { RETRY_MS } else { self.time_ms / RENEWALS };
         now.mono_ms >= self.requested_at + period
-    }
-
-    /// Returns the primary if it must be notified that this replica is eligible. A primary uses a short lease only once it knows
-    /// of an eligible replica.
-    pub fn primary_to_notify(&mut self, view: &View) -> Option<NodeId> {
-        let primary = view.myself().replicaof().map(|primary| &view.nodes[primary]).filter(|_| view.is_eligible());
-        let link = primary.and_then(|primary| Some((primary.id, primary.link?.id)));
-        let has_changed = std::mem::replace(&mut self.notified, link) != link;
-        link.filter(|_| has_changed).map(|(primary, _)| primary)
     }
 
     /// Starts a renewal if a lease is needed. Returns the links on which to request it.
@@ -232,12 +214,12 @@ impl Lease {
             strict.map_or(0, |terms| self.voter_since.unwrap_or(now.mono_ms) + u64::from(terms.lease_ms));
         node.lease.promised_until.max(assumed_promise).saturating_sub(now.mono_ms)
     }
+}
 
-    /// Returns whether `node`, silent for `silence` milliseconds, must have stopped serving because its short lease has expired.
-    pub fn has_outlasted_lease(&self, view: &View, node: NodeIx, silence: u64, now: Now) -> bool {
-        let (terms, awake_ms) = (view.nodes[node].terms(), now.mono_ms.saturating_sub(self.awake_since));
-        terms.lapses && view.options().fast_failure_detection && silence.min(awake_ms) > terms.lease_ms.into()
-    }
+/// Returns whether `node`, silent for `silence` milliseconds, must have stopped serving because its short lease has expired.
+pub(super) fn has_outlasted_lease(view: &View, node: NodeIx, silence: u64) -> bool {
+    let (terms, down_ms) = (view.nodes[node].terms(), view.nodes[node].sync.down_ms);
+    terms.lapses && view.options().fast_failure_detection && silence.min(down_ms) > terms.lease_ms.into()
 }
 
 /// Returns the expiry time of this node's promise not to help replace `primary`.

@@ -364,7 +364,7 @@ impl Cluster {
     fn check_suspension(&mut self, now: Now) {
         self.lease.check_clocks(&mut self.view, now);
         self.lease.check_expiry(&mut self.view, now);
-        if self.view.was_suspended(self.failover.manual.is_overdue(now), now) {
+        if self.view.was_suspended(now) {
             self.failover.election.cancel(&mut self.view);
             self.bus.record_stall(now);
             self.bus.reset_links(&mut self.view, now);

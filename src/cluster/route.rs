@@ -7,7 +7,7 @@ use super::migration::arrivals::query_sources;
 use super::migration::handover::{ASK_AFTER_MS, Event};
 use super::nodes::{LinkStats, NodeIx};
 use super::now::Now;
-use super::position::{Label, Position};
+use super::position::{Label, Position, TAKEOVER_EPOCHS};
 use super::slots::Phase;
 use super::view::dataset::{DataStatus, Loaded};
 use super::wire::GossipKind;
@@ -17,9 +17,6 @@ use coreslot_contract::topology::NodeId;
 use coreslot_resp::Error;
 use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;
-
-/// TAKEOVER skips this many epochs, so that it outranks the elections that the other side of a partition holds meanwhile.
-const TAKEOVER_EPOCHS: u64 = 1 << 16;
 
 impl Cluster {
     pub(super) fn gossip_tick(&mut self, now: Now) {
@@ -31,7 +28,7 @@ impl Cluster {
         for node in peers {
             match self.bus.expire_handshake(&mut self.view, node, now) {
                 true => self.forget(node),
-                false => self.bus.node_tick(&mut self.view, &self.lease, node, now),
+                false => self.bus.node_tick(&mut self.view, node, now),
             }
         }
         self.bus.probe_primary(&mut self.view, now);
@@ -146,9 +143,6 @@ impl Cluster {
 
     pub(super) fn lease_tick(&mut self, now: Now) {
         count_foreign_nodes(&mut self.view);
-        if let Some(primary) = self.lease.primary_to_notify(&self.view) {
-            self.bus.gossip_with(&mut self.view, GossipKind::Pong, |node| node.id == primary && !node.is_foreign());
-        }
         if self.lease.tick(&mut self.view, now) {
             self.renew_lease(now);
         }
@@ -306,7 +300,7 @@ impl Cluster {
     /// Limits how long the comparison waits for a node. The default is the node timeout.
     #[doc(hidden)]
     pub fn set_startup_wait(&mut self, ms: Option<u64>) {
-        self.failover.startup_wait_ms = ms;
+        self.view.dataset.startup_wait_ms = ms;
     }
 
     /// Returns whether this node may have accepted a write since it started.

@@ -68,12 +68,9 @@ impl State {
         self.started.map_or(0, |first| now.since(first))
     }
 
-    /// Returns whether the process was suspended long enough for a failover to have replaced this node. The threshold is half a
-    /// node timeout, or a few ticks if `overdue` is set, which means that this primary is in a manual failover whose deadline has
-    /// passed.
-    pub fn was_suspended(&mut self, options: &Options, overdue: bool, now: Now) -> bool {
-        let half_timeout = if overdue { 0 } else { options.node_timeout_ms / 2 };
-        let threshold = half_timeout.max(MIN_SUSPENSION_MS);
+    /// Returns whether the process was suspended long enough for a failover to have replaced this node.
+    pub fn was_suspended(&mut self, options: &Options, now: Now) -> bool {
+        let threshold = (options.node_timeout_ms / 2).max(MIN_SUSPENSION_MS);
         let stopped = self.last_awake.replace(now).is_some_and(|last| now.since(last) > threshold);
         if stopped {
             log::warn!(
@@ -312,9 +309,9 @@ mod tests {
         let at = |mono_ms| Now { unix_ms: 0, mono_ms };
         world.down_at(0);
         assert_eq!(world.down_at(2000), None);
-        assert!(!world.state.was_suspended(&world.options, false, at(2000)));
-        assert!(!world.state.was_suspended(&world.options, false, at(9500)), "below the suspension threshold");
-        assert!(world.state.was_suspended(&world.options, false, at(17_001)));
+        assert!(!world.state.was_suspended(&world.options, at(2000)));
+        assert!(!world.state.was_suspended(&world.options, at(9500)), "below the suspension threshold");
+        assert!(world.state.was_suspended(&world.options, at(17_001)));
         assert_eq!(world.down_at(17_001), Some(DownReason::Rejoining));
         let pong = |world: &mut World, node, created, answered| {
             let link = Link::new(LinkId(u64::from(node)), at(created));

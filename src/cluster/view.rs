@@ -179,6 +179,10 @@ impl View {
         self.slots.owners().count() > self.quorum()
     }
 
+    pub fn may_use_short_lease(&self) -> bool {
+        self.options.has_short_lease() && self.foreign_nodes == 0
+    }
+
     /// Returns whether `node` has an outbound link and no outstanding ping.
     pub fn is_idle(&self, node: NodeIx) -> bool {
         self.nodes[node].link.is_some() && self.nodes[node].ping_sent.is_none()
@@ -395,8 +399,8 @@ impl View {
     }
 
     /// See [`State::was_suspended`].
-    pub fn was_suspended(&mut self, overdue: bool, now: Now) -> bool {
-        self.state.was_suspended(&self.options, overdue, now)
+    pub fn was_suspended(&mut self, now: Now) -> bool {
+        self.state.was_suspended(&self.options, now)
     }
 
     pub fn saves_fail(&self) -> bool {

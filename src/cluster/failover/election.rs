@@ -7,7 +7,7 @@
 //! ```
 
 use super::delay::{Ranking, Request, retry_ms};
-use super::eligibility::{Evidence, Ineligible};
+use super::eligibility::Ineligible;
 use crate::nodes::NodeIx;
 use crate::now::Now;
 use crate::view::View;
@@ -97,7 +97,7 @@ impl Election {
     pub fn poll(&mut self, view: &mut View, primary: NodeIx, now: Now) -> Result<Step, Blocker> {
         let manual = view.own.force_ack;
         if !manual && primary != view.me() {
-            Evidence::own(view).check()?;
+            view.check_eligibility()?;
         }
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.primary == view.nodes[primary].id);
         let Some(attempt) = attempt else { return Ok(Step::Schedule) };
@@ -147,7 +147,7 @@ impl Election {
         let keeps_votes = manual || view.slots.owners().any(|voter| view.nodes[voter].is_foreign());
         let rounds = previous.filter(|_| keeps_votes).map(|attempt| attempt.rounds).unwrap_or_default();
         let ranking = Ranking { view, last_request: self.last_request };
-        let rank = ranking.rank_among_replicas(primary);
+        let rank = ranking.rank(primary);
         let until = if manual { now.mono_ms } else { ranking.election_time(primary, now, jitter, retries, now) };
         log::warn!(
             "Start of election delayed for {} milliseconds (rank #{rank}, offset {}).",
@@ -177,12 +177,6 @@ impl Election {
         }
     }
 
-    /// Returns whether a replica of another primary has recently requested votes.
-    pub fn follows_other_shard(&self, view: &View, primary: NodeIx, now: Now) -> bool {
-        self.last_request
-            .is_some_and(|last| last.primary != view.nodes[primary].id && now.since(last.at) < view.vote_timeout_ms())
-    }
-
     pub fn is_requesting(&self) -> bool {
         self.attempt.as_ref().is_some_and(|attempt| !attempt.rounds.is_empty())
     }
@@ -193,7 +187,9 @@ impl Election {
     }
 
     pub fn reset_backoff(&mut self) {
-        self.attempt.iter_mut().for_each(|attempt| attempt.retries = 0);
+        if let Some(attempt) = &mut self.attempt {
+            attempt.retries = 0;
+        }
     }
 
     pub fn cancel(&mut self, view: &mut View) {

@@ -1,8 +1,7 @@
 //! Election eligibility.
 //!
-//! [`Evidence::check`] is the eligibility rule. A replica applies it to itself, and other nodes apply it to what they observe of
-//! that replica. Manual failovers bypass it. Candidates are ranked using a different test, [`Node::is_electable`]: a replica is
-//! *electable* if it has failover enabled and is not marked FAIL. A replica that is marked FAIL may still be eligible.
+//! A replica is *eligible* if it has failover enabled, and data of its shard that is recent enough. Manual failovers bypass that.
+//! Other nodes know less, and treat it as *electable* if it has failover enabled and is not marked FAIL ([`Node::is_electable`]).
 
 use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
@@ -23,54 +22,6 @@ pub enum Ineligible {
     NoData,
 }
 
-/// The inputs to the eligibility rule.
-pub struct Evidence {
-    is_enabled: bool,
-    has_data: bool,
-    is_fresh: bool,
-}
-
-impl Evidence {
-    pub fn own(view: &View) -> Evidence {
-        // Without a stream from its current primary, a replica needs a position that can be ranked. As in Redis, a
-        // validity factor of 0 prefers even an empty replica to an outage.
-        let is_ranked =
-            || view.position().is_some_and(|own| own.term.is_some() || matches!(own.writes, Writes::Last(_)));
-        Evidence {
-            is_enabled: !view.options().replica_no_failover,
-            has_data: !view.replication.data_missing
-                && (view.has_stream() || is_ranked() || view.options().max_data_age_ms().is_none()),
-            is_fresh: view.own.is_age_excused || is_recent(view, 0),
-        }
-    }
-
-    /// Returns whether the node could lead if its data were recent enough.
-    pub fn can_lead(&self) -> bool {
-        self.is_enabled && self.has_data
-    }
-
-    /// Collects what this node has observed of a peer. Without evidence to the contrary, the peer is considered eligible, because
-    /// an unreachable peer may be on the majority side of a partition.
-    fn of_peer(view: &View, node: NodeIx, now: Now) -> Evidence {
-        let replica = &view.nodes[node];
-        let is_silent_for = |ms: u64| replica.waiting_since().is_some_and(|since| now.since(since) >= ms);
-        Evidence {
-            is_enabled: !replica.flags().any(NodeFlags::NO_FAILOVER),
-            has_data: !view.looks_crashed(node) && !replica.has_no_address(),
-            is_fresh: !(replica.has_failed() && is_silent_for(view.options().max_data_age_ms().unwrap_or(0))),
-        }
-    }
-
-    pub fn check(self) -> Result<(), Ineligible> {
-        match self {
-            Evidence { is_enabled: false, .. } => Err(Ineligible::Disabled),
-            Evidence { has_data: false, .. } => Err(Ineligible::NoData),
-            Evidence { is_fresh: false, .. } => Err(Ineligible::DataAge),
-            _ => Ok(()),
-        }
-    }
-}
-
 /// Returns whether this node's data was recent enough `earlier_ms` ago.
 pub fn is_recent(view: &View, earlier_ms: u64) -> bool {
     let age_ms = view.replication.primary_silent_ms.or_else(|| view.data_age_ms());
@@ -89,9 +40,27 @@ pub fn primary_to_replace(view: &View) -> Option<NodeIx> {
 }
 
 impl View {
+    /// Checks whether this node could lead if its data were recent enough.
+    pub fn check_data(&self) -> Result<(), Ineligible> {
+        if self.options().replica_no_failover {
+            return Err(Ineligible::Disabled);
+        }
+        // Without a stream from its current primary, a replica needs a position that can be ranked. As in Redis, a
+        // validity factor of 0 prefers even an empty replica to an outage.
+        let is_ranked =
+            || self.position().is_some_and(|own| own.term.is_some() || matches!(own.writes, Writes::Last(_)));
+        let has_data = self.has_stream() || is_ranked() || self.options().max_data_age_ms().is_none();
+        if has_data && !self.replication.data_missing { Ok(()) } else { Err(Ineligible::NoData) }
+    }
+
+    pub fn check_eligibility(&self) -> Result<(), Ineligible> {
+        self.check_data()?;
+        if self.own.is_age_excused || is_recent(self, 0) { Ok(()) } else { Err(Ineligible::DataAge) }
+    }
+
     /// Returns whether this replica is eligible, and has either replicated from its primary or marked it FAIL.
     pub fn is_eligible(&self) -> bool {
-        (self.has_stream() || self.is_fenced()) && !self.dataset.is_stopping() && Evidence::own(self).check().is_ok()
+        (self.has_stream() || self.is_fenced()) && !self.dataset.is_stopping() && self.check_eligibility().is_ok()
     }
 
     /// Returns whether this replica has replicated from its current primary, however long ago.
@@ -105,9 +74,13 @@ impl View {
         self.own.is_strict || self.options().ack_replicas > 0
     }
 
-    /// Returns whether `node` could be elected without further contact with its primary.
+    /// Returns whether `node` could be elected without further contact with its primary. That is assumed without evidence to the
+    /// contrary, because an unreachable peer may be on the majority side of a partition.
     pub fn may_be_elected(&self, node: NodeIx, now: Now) -> bool {
-        Evidence::of_peer(self, node, now).check().is_ok()
+        let (replica, max_age_ms) = (&self.nodes[node], self.options().max_data_age_ms().unwrap_or(0));
+        let is_stale = replica.has_failed() && replica.waiting_since().is_some_and(|at| now.since(at) >= max_age_ms);
+        let is_gone = self.looks_crashed(node) || replica.has_no_address();
+        !replica.flags().any(NodeFlags::NO_FAILOVER) && !is_gone && !is_stale
     }
 
     /// Returns whether this replica has marked its primary FAIL. Its acknowledgements then confirm no writes.
@@ -132,15 +105,15 @@ mod tests {
     #[test]
     fn a_replica_needs_fresh_data_and_failover_enabled() {
         let mut view = view_of(3);
-        assert_eq!(Evidence::own(&view).check(), Err(Ineligible::NoData));
+        assert_eq!(view.check_eligibility(), Err(Ineligible::NoData));
         view.replication.primary_silent_ms = view.options().max_data_age_ms().map(|max| max + 1);
-        assert_eq!(Evidence::own(&view).check(), Err(Ineligible::DataAge));
+        assert_eq!(view.check_eligibility(), Err(Ineligible::DataAge));
         view.replication.primary_silent_ms = view.options().max_data_age_ms();
         assert!(view.is_eligible());
         view.replication.data_missing = true;
-        assert_eq!(Evidence::own(&view).check(), Err(Ineligible::NoData));
+        assert_eq!(view.check_eligibility(), Err(Ineligible::NoData));
         view.options_mut().replica_no_failover = true;
-        assert_eq!(Evidence::own(&view).check(), Err(Ineligible::Disabled));
+        assert_eq!(view.check_eligibility(), Err(Ineligible::Disabled));
     }
 
     #[test]

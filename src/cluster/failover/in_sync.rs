@@ -128,10 +128,11 @@ impl LinkWatch {
     }
 
     /// Pings the primary while this replica is disconnected or behind. If the primary is down, the unanswered ping also starts
-    /// the node timeout promptly.
+    /// the node timeout promptly. A ping also shows that this replica is eligible, which the primary awaits to start a short lease.
     pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
         let Some(primary) = view.myself().replicaof() else { return };
-        if self.lost_after.is_some() || view.lags_report(view.me(), primary) {
+        let lacks_lease = view.may_use_short_lease() && view.is_voter(primary) && !view.nodes[primary].terms().lapses;
+        if self.lost_after.is_some() || view.lags_report(view.me(), primary) || lacks_lease && view.is_eligible() {
             bus.ping_if_idle(view, primary, now);
         }
     }

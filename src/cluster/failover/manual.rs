@@ -28,11 +28,8 @@ pub struct ManualFailover(Option<(Side, u64)>);
 
 #[derive(Debug)]
 enum Side {
-    Primary {
-        requester: NodeId,
-        /// Whether a replica may have received the paused offset since this primary's role was last confirmed.
-        has_reported: bool,
-    },
+    /// This primary has paused writes.
+    Primary { requester: NodeId },
     /// This replica waits for the paused primary to report its offset, and then replicates up to that offset.
     Coordinated { primary_offset: Option<u64> },
     /// The request of a restarted primary may have been delayed, so a reply to a later ping must show that it still waits.
@@ -84,8 +81,8 @@ impl ManualFailover {
         view.replication.writes_paused = false;
         let until = deadline.saturating_add(view.vote_timeout_ms() + view.options().manual_failover_timeout_ms);
         view.pending.actions.push(Action::PauseWrites(Some(until)));
-        let has_reported = matches!(self.0, Some((Side::Primary { has_reported: true, .. }, _)));
-        self.set(view, Some((Side::Primary { requester: view.nodes[replica].id, has_reported }, deadline)));
+        end_report(view);
+        self.set(view, Some((Side::Primary { requester: view.nodes[replica].id }, deadline)));
         log::warn!("Manual failover requested by replica {}.", view.nodes[replica]);
     }
 
@@ -124,14 +121,11 @@ impl ManualFailover {
     }
 
     pub fn tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        let Some((side, deadline)) = &mut self.0 else { return };
+        let Some((side, deadline)) = &self.0 else { return };
         let mut is_over = now.mono_ms > *deadline;
         match side {
-            Side::Primary { has_reported, .. } if is_over => {
-                view.own.reports_pause = false;
-                if std::mem::take(has_reported) {
-                    view.state.record_absence();
-                }
+            Side::Primary { .. } if is_over => {
+                end_report(view);
                 if now.mono_ms <= deadline.saturating_add(view.vote_timeout_ms()) {
                     is_over = !view.state.is_unconfirmed();
                 } else if view.state.is_unconfirmed() {
@@ -139,7 +133,7 @@ impl ManualFailover {
                     view.pending.publish |= view.state.rejoin(now);
                 }
             }
-            Side::Primary { requester, has_reported } => *has_reported |= report_pause(view, bus, *requester, now),
+            Side::Primary { requester } => report_pause(view, bus, *requester, now),
             Side::Invited { .. } => bus.ping_if_idle(view, view.shard_of(view.me()), now),
             Side::Coordinated { .. } | Side::Forced { .. } => {}
         }
@@ -151,12 +145,7 @@ impl ManualFailover {
 
     /// Returns the replica for which this primary has paused writes.
     pub fn requester(&self) -> Option<NodeId> {
-        if let Some((Side::Primary { requester, .. }, _)) = self.0 { Some(requester) } else { None }
-    }
-
-    /// Returns whether this primary's manual failover has timed out but is not reset yet.
-    pub fn is_overdue(&self, now: Now) -> bool {
-        matches!(self.0, Some((Side::Primary { .. }, deadline)) if now.mono_ms > deadline)
+        if let Some((Side::Primary { requester }, _)) = self.0 { Some(requester) } else { None }
     }
 
     pub fn awaits_pause(&self) -> bool {
@@ -178,14 +167,21 @@ impl ManualFailover {
     }
 }
 
-/// Reports the paused offset, unless the requester's offset counts another history. An earlier release would mistake a higher one
-/// for having caught up. Returns whether it has been reported.
-fn report_pause(view: &mut View, bus: &mut Bus, requester: NodeId, now: Now) -> bool {
-    if let Some(replica) = view.nodes.find(requester).filter(|_| view.replication.writes_paused) {
+/// Reports the paused offset, unless this primary may have been replaced, or the requester's offset counts another history. An
+/// earlier release would mistake a higher one for having caught up.
+fn report_pause(view: &mut View, bus: &mut Bus, requester: NodeId, now: Now) {
+    let is_ready = view.replication.writes_paused && !view.state.is_unconfirmed();
+    if let Some(replica) = view.nodes.find(requester).filter(|_| is_ready) {
         view.own.reports_pause |= view.position_of(replica).is_none_or(|theirs| has_caught_up(view.position(), theirs));
         bus.ping_again(view, replica, now);
     }
-    view.own.reports_pause
+}
+
+/// Stops reporting the paused offset. A replica that has received it may have been elected.
+fn end_report(view: &mut View) {
+    if std::mem::take(&mut view.own.reports_pause) {
+        view.state.record_absence();
+    }
 }
 
 #[cfg(test)]

@@ -42,12 +42,13 @@ use crate::succession::{Candidate, Decision, Verdict};
 use coreslot_base::simulation::RarePath;
 use coreslot_contract::topology::{DownReason, NodeId};
 use election::Step;
-use eligibility::Evidence;
 use rand_xoshiro::rand_core::Rng;
 use restart::Restart;
 
 /// The most pings per tick that ask a node whether it is still a candidate.
 const MAX_CANDIDATE_PINGS: usize = 32;
+/// How long a replica waits for the answer of a sibling that seems to be up, before it may skip that sibling.
+const SIBLING_WAIT_MS: u64 = 150;
 
 /// Why this node polls the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +69,6 @@ pub(super) struct Failover {
     purpose: Option<Purpose>,
     survey: survey::Survey,
     restart: Option<Restart>,
-    /// `cluster-startup-wait`, unless it is derived from the node timeout.
-    pub startup_wait_ms: Option<u64>,
     pub link: in_sync::LinkWatch,
     pub reports: in_sync::OffsetReports,
     pub orphans: orphans::Orphans,
@@ -107,7 +106,6 @@ impl Failover {
 
     /// Polls the others if this node wants to lead, and decides whether it may. Polls are repeated if `is_tick`.
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, lease: &Lease, is_tick: bool, now: Now) {
-        view.record_data_age(now);
         let has_members = view.is_voter(view.me()) && view.shard_members().next().is_some();
         if !has_members {
             view.pending.evaluate |= view.state.confirm();
@@ -126,7 +124,6 @@ impl Failover {
         if is_new {
             self.survey.restart(bus, now);
         }
-        self.survey.set_wait(self.startup_wait_ms.filter(|_| !view.dataset.has_been_current()));
         view.own.may_lead = false;
         view.own.is_age_excused = false;
         let asks_voters = match purpose {
@@ -194,15 +191,13 @@ impl Failover {
         view.own.is_age_excused = !is_recent
             && (eligibility::is_recent(view, waited_ms())
                 || view.position().is_some_and(|own| self.survey.is_ahead_of_fresh_member(view, own)));
-        Evidence::own(view).can_lead() && !(view.own.may_lead && is_current && is_recent)
+        view.check_data().is_ok() && !(view.own.may_lead && is_current && is_recent)
     }
 
     pub fn poll_received(&mut self, view: &mut View, bus: &mut Bus, incoming: &Incoming<'_>, poll: Poll) {
         let Incoming { header, now, .. } = *incoming;
         match poll {
-            Poll::Question(round, members) => {
-                survey::answer(view, bus, incoming, round, &members, self.startup_wait_ms)
-            }
+            Poll::Question(round, members) => survey::answer(view, bus, incoming, round, &members),
             Poll::Answer(round, answer) if self.purpose.is_some() => self.survey.record(round, answer, header, now),
             Poll::Answer(..) => {}
         }
@@ -221,24 +216,20 @@ impl Failover {
             election.withdraw(view);
             return false;
         };
-        let is_own = primary == view.me();
+        if !view.own.force_ack && !election.is_requesting() && self.survey.expects_answer(view, SIBLING_WAIT_MS, now) {
+            return false;
+        }
         match election.poll(view, primary, now) {
             Ok(Step::Schedule) => {
                 let jitter = bus.random.next_u64();
                 // On a retry, broadcast a pong. It tells the voters that their votes for the previous attempt are void, and
                 // corrects voters that have the wrong role for this node.
                 view.pending.announce |= election.schedule(view, primary, jitter, now);
-                if !view.own.force_ack && !is_own {
-                    // Exchange offsets with the primary's other replicas, so that the one with the most data goes first.
-                    bus.gossip_with(view, GossipKind::Ping, |node| {
-                        node.replicaof() == Some(primary) && !node.is_myself()
-                    });
-                }
                 return self.elect(view, bus, now);
             }
             Ok(Step::RequestVotes(epoch)) => {
-                self.request_votes(view, bus, primary, epoch, now);
-                if is_own {
+                Self::request_votes(view, bus, primary, epoch, now);
+                if primary == view.me() {
                     self.vote_for_myself(view);
                 }
             }
@@ -282,7 +273,7 @@ impl Failover {
         }
     }
 
-    fn request_votes(&self, view: &mut View, bus: &mut Bus, primary: NodeIx, epoch: u64, now: Now) {
+    fn request_votes(view: &mut View, bus: &mut Bus, primary: NodeIx, epoch: u64, now: Now) {
         view.raise_current_epoch(epoch);
         log::warn!("Starting a failover election for epoch {epoch}.");
         let failed = &view.nodes[primary];
@@ -296,10 +287,9 @@ impl Failover {
         // Send to the voters first. If another primary has failed too, its replica starts an election in a higher epoch on
         // receiving this request. Voters would deny this request if that higher epoch reached them first.
         bus.broadcast_primaries_first(view, view.packet(Body::AuthRequest));
-        // If the replicas of several failed primaries hold elections one after another, save the new epoch without an fsync,
-        // which would delay all the later elections.
-        let takes_turns = view.options().fast_failover && !view.own.force_ack;
-        match takes_turns && self.election.follows_other_shard(view, primary, now) {
+        // An fsync would delay the request, and so the turns of other shards. A manual failover can wait, and is better not begun on
+        // a disk that could not save the promotion.
+        match view.options().fast_failover && !view.own.force_ack {
             true => view.pending.votes_requested(),
             false => view.pending.config_changed(),
         }

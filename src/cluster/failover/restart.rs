@@ -2,9 +2,8 @@
 //! primary therefore neither serves nor feeds a sync until it may lead (`succession.rs`). If a member of its shard is ahead, it
 //! sends that member TAKE_OVER, which starts an election.
 
-use super::survey::{self, GRACE_MS, Survey};
+use super::survey::{GRACE_MS, Survey};
 use crate::gossip::Bus;
-use crate::nodes::NodeIx;
 use crate::now::Now;
 use crate::succession::{Candidate, Decision, Verdict};
 use crate::view::View;
@@ -35,7 +34,7 @@ impl Restart {
 
     /// Returns whether to keep waiting.
     pub fn poll(&mut self, view: &mut View, bus: &mut Bus, survey: &Survey, now: Now) -> bool {
-        if !view.is_voter(view.me()) || survey.limit_ms(view) == 0 {
+        if !view.is_voter(view.me()) || view.patience_ms() == 0 {
             return false;
         }
         let verdict = survey.tally(view, now);
@@ -44,14 +43,9 @@ impl Restart {
         let mut position = view.position().unwrap_or_default();
         if self.has_complete_files && !is_strict {
             // A member that reports only an offset would be ahead by its last PING.
-            (position.term, position.offset) = (None, u64::MAX);
+            position.offset = u64::MAX;
         }
-        let is_answer_due = |member: NodeIx| {
-            let node = &view.nodes[member];
-            node.is_answering(now) && !survey.has_answered(node) && now.since(survey.began()) <= GRACE_MS
-        };
-        let has_listened =
-            view.state.uptime_ms(now) > GRACE_MS && !survey::members(view).into_iter().any(is_answer_due);
+        let has_listened = view.state.uptime_ms(now) > GRACE_MS && !survey.expects_answer(view, GRACE_MS, now);
         let is_current = self.has_complete_files && has_listened;
         match survey.decide(view, Candidate { position, is_incumbent: true, is_current, is_strict }, now) {
             // A member that was given up after its invitation may still win.
@@ -59,7 +53,7 @@ impl Restart {
                 return self.invited.is_some_and(|at| now.since(at) <= view.options().manual_failover_timeout_ms);
             }
             Decision::Await(member) if has_listened => {
-                let (node, limit_ms) = (&view.nodes[member], survey.limit_ms(view));
+                let (node, limit_ms) = (&view.nodes[member], view.patience_ms());
                 let message = format_args!(
                     "Waiting for node {node}, which may have newer data, until a majority of the primaries has seen it down \
                      for {limit_ms} ms. Start it"

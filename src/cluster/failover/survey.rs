@@ -4,8 +4,6 @@
 //! Redis, Valkey and releases before 0.5 answer only pings. Such a member is judged by its offset. Such a voter's reply counts as
 //! [`Verdict::Clear`], and it is taken to agree about a member that is marked FAIL.
 
-use super::eligibility::Evidence;
-use crate::LinkId;
 use crate::gossip::failure::uses_redis_rules;
 use crate::gossip::{Bus, Incoming};
 use crate::nodes::{Node, NodeIx, UNANSWERED_MS};
@@ -33,30 +31,13 @@ pub struct Survey {
     after_ping: u64,
     /// Each answer, with the time, and the sender's primary.
     answers: BTreeMap<NodeId, (Answer, Now, Option<NodeId>)>,
-    /// When and on which link each open question was sent.
-    asked: BTreeMap<NodeId, (Now, LinkId)>,
     voters_asked: Option<Now>,
-    /// `cluster-startup-wait`, if it is set and applies.
-    wait_ms: Option<u64>,
 }
 
 impl Survey {
     /// Forgets all answers, and ignores those that are still under way.
     pub fn restart(&mut self, bus: &Bus, now: Now) {
         *self = Survey { round: self.round + 1, began: now, after_ping: bus.links.last_ping(), ..Survey::default() };
-    }
-
-    pub fn began(&self) -> Now {
-        self.began
-    }
-
-    pub fn set_wait(&mut self, wait_ms: Option<u64>) {
-        self.wait_ms = wait_ms;
-    }
-
-    /// Returns how long a member must be down to be given up.
-    pub fn limit_ms(&self, view: &View) -> u64 {
-        self.wait_ms.unwrap_or(view.options().node_timeout_ms)
     }
 
     /// Polls the members, and optionally the voters.
@@ -75,11 +56,7 @@ impl Survey {
             let node = &view.nodes[peer];
             // A ping starts a member's timeout, and makes a voter that objects send UPDATE.
             let needs_ping = index < member_count || self.verdict_of(node) != Some(Verdict::Clear);
-            let is_open = |link: LinkId| {
-                self.asked.get(&node.id).is_some_and(|(at, on)| *on == link && now.since(*at) <= UNANSWERED_MS)
-            };
-            if let Some(link) = node.link.filter(|link| node.takes_polls() && !is_open(link.id)) {
-                self.asked.insert(node.id, (now, link.id));
+            if let Some(link) = node.link.filter(|_| node.takes_polls() && node.is_answering(now)) {
                 bus.send(view, &[link.id], question.clone());
             }
             if let Some(link) = view.nodes[peer].link.filter(|_| needs_ping && view.is_idle(peer)) {
@@ -91,7 +68,6 @@ impl Survey {
 
     pub fn record(&mut self, round: u64, answer: Answer, header: &Header, now: Now) {
         if round == self.round {
-            self.asked.remove(&header.sender);
             self.answers.insert(header.sender, (answer, now, header.replicaof));
         }
     }
@@ -106,8 +82,19 @@ impl Survey {
         node.is_legacy() && node.reply.ping > self.after_ping
     }
 
-    pub fn has_answered(&self, node: &Node) -> bool {
+    fn has_answered(&self, node: &Node) -> bool {
         self.answer_of(node).is_some() || self.has_legacy_reply(node)
+    }
+
+    /// Returns whether a member that seems to be up has yet to answer, in the first `limit_ms` of the survey. The answer of a
+    /// failed primary does not matter.
+    pub fn expects_answer(&self, view: &View, limit_ms: u64, now: Now) -> bool {
+        let is_due = |ix: NodeIx| {
+            Some(ix) != view.myself().replicaof()
+                && view.nodes[ix].is_answering(now)
+                && !self.has_answered(&view.nodes[ix])
+        };
+        now.since(self.began) <= limit_ms && members(view).into_iter().any(is_due)
     }
 
     fn verdict_of(&self, voter: &Node) -> Option<Verdict> {
@@ -142,7 +129,7 @@ impl Survey {
         };
         let down_ms = succession::down_for_majority(view.slots.owners().filter_map(seen_by).collect(), view.quorum());
         // An explicit wait covers machines that boot apart, so time in which this node was off too does not count.
-        let down_ms = if self.wait_ms.is_some() { down_ms.min(node.sync.down_ms) } else { down_ms };
+        let down_ms = if view.startup_wait_ms().is_some() { down_ms.min(node.sync.down_ms) } else { down_ms };
         // A member that has just returned may not have reached the voters yet.
         node.link.filter(|_| node.is_answering(now)).map_or(down_ms, |link| down_ms.min(now.since(link.created)))
     }
@@ -175,12 +162,13 @@ impl Survey {
             // A sibling that is cut off together with the primary goes on confirming writes until the short lease ends.
             let may_confirm = view.options().ack_replicas > 0 && view.options().has_short_lease();
             let may_confirm = may_confirm && !view.looks_crashed(member) && fell_silent_with_primary(view, member);
-            let limit_ms = self.limit_ms(view).saturating_mul(1 + u64::from(may_confirm));
+            let limit_ms = view.patience_ms().saturating_mul(1 + u64::from(may_confirm));
             let is_down = || self.down_ms(view, member, now) > limit_ms;
             // Only an operator can make Redis or Valkey take over from a restarted primary.
             let is_overdue = || {
                 let answered = view.slots.owners().filter(|voter| self.has_answered(&view.nodes[*voter])).count();
-                now.since(self.began) > self.wait_ms.unwrap_or(view.vote_timeout_ms()) && answered + 1 >= view.quorum()
+                now.since(self.began) > view.startup_wait_ms().unwrap_or(view.vote_timeout_ms())
+                    && answered + 1 >= view.quorum()
             };
             let is_stuck = candidate.is_incumbent && view.nodes[member].is_legacy() && is_overdue();
             let is_given_up = has_listened && (is_stuck || stays_failed || is_down());
@@ -192,15 +180,14 @@ impl Survey {
     /// Returns whether this node has newer data than a member whose data is recent enough for it to lead.
     pub fn is_ahead_of_fresh_member(&self, view: &View, own: Position) -> bool {
         members(view).into_iter().any(|member| {
-            let node = &view.nodes[member];
-            let is_fresh = self.answer_of(node).map_or(node.terms().is_eligible, |(answer, ..)| answer.is_fresh);
+            let is_fresh = view.nodes[member].terms().is_eligible;
             is_fresh && self.position_of(view, member).is_some_and(|theirs| own.is_ahead_of(theirs))
         })
     }
 }
 
 /// Returns the other nodes that may have this shard's data, and may lead it.
-pub fn members(view: &View) -> Vec<NodeIx> {
+fn members(view: &View) -> Vec<NodeIx> {
     match view.myself().replicaof() {
         Some(primary) => view.siblings(view.me(), primary).map(|(ix, _)| ix).chain([primary]).collect(),
         None => view.shard_members().filter(|ix| !view.nodes[*ix].flags().any(NodeFlags::NO_FAILOVER)).collect(),
@@ -213,15 +200,8 @@ pub fn fell_silent_with_primary(view: &View, member: NodeIx) -> bool {
     view.nodes[member].sync.down_ms <= view.nodes[primary].sync.down_ms.saturating_add(UNANSWERED_MS)
 }
 
-/// Answers a question. `wait_ms` is `cluster-startup-wait`, if it is set.
-pub fn answer(
-    view: &mut View,
-    bus: &mut Bus,
-    incoming: &Incoming<'_>,
-    round: u64,
-    ids: &[NodeId],
-    wait_ms: Option<u64>,
-) {
+/// Answers a question.
+pub fn answer(view: &mut View, bus: &mut Bus, incoming: &Incoming<'_>, round: u64, ids: &[NodeId]) {
     let Incoming { link, header, now, .. } = *incoming;
     let Some(sender) = view.nodes.find(header.sender) else { return };
     let mut down_ms = Vec::new();
@@ -244,11 +224,11 @@ pub fn answer(
     // While this voter marks the sender FAIL, it may vote for a replica at any time. The next pong normally clears the flag.
     let may_vote = view.nodes[sender].has_failed() && !uses_redis_rules(view);
     let verdict = if may_vote { Verdict::Refuse } else { view.verdict_on(sender, Some(header), now) };
-    let evidence = Evidence::own(view);
-    let is_primary = view.myself().is_primary();
-    let limit_ms = wait_ms.filter(|_| header.replicaof.is_none()).unwrap_or(0).max(view.options().node_timeout_ms);
-    let position = view.position().filter(|_| is_primary || evidence.can_lead() && !view.cannot_save(limit_ms, now));
+    let wait_ms = view.dataset.startup_wait_ms.filter(|_| header.replicaof.is_none());
+    let limit_ms = wait_ms.unwrap_or(0).max(view.options().node_timeout_ms);
+    let can_lead = view.myself().is_primary() || view.check_data().is_ok() && !view.cannot_save(limit_ms, now);
+    let position = view.position().filter(|_| can_lead);
     let position = (!view.is_position_pending()).then(|| position.unwrap_or_default());
-    let answer = Answer { verdict, is_fresh: is_primary || evidence.check().is_ok(), position, down_ms };
+    let answer = Answer { verdict, position, down_ms };
     bus.send(view, &[link], view.packet(Poll::Answer(round, answer).into_body()));
 }

@@ -334,25 +334,6 @@ fn many_primaries_that_fail_at_once_are_all_replaced() {
 }
 
 #[test]
-fn only_automatic_vote_requests_that_follow_another_shard_skip_fsync() {
-    use crate::nodes::NodeIx;
-    use crate::testing::{at, bus_of, view_of};
-    // Each case has the primary of a candidate that requested votes earlier, whether this failover is manual, and whether this
-    // node's own vote request needs an fsync.
-    for (earlier, is_manual, syncs) in
-        [(None, false, true), (Some(0), false, true), (Some(1), true, true), (Some(1), false, false)]
-    {
-        let (mut view, mut failover) = (view_of(3), super::Failover::default());
-        let mut bus = bus_of(&view);
-        view.own.force_ack = is_manual;
-        view.nodes.set_replicaof(NodeIx(4), earlier.map(NodeIx));
-        failover.election.record_request(&view, NodeIx(4), at(0));
-        failover.request_votes(&mut view, &mut bus, NodeIx(0), 1, at(1));
-        assert_eq!((view.pending.save, view.pending.write), (syncs, !syncs), "{earlier:?}, manual: {is_manual}");
-    }
-}
-
-#[test]
 fn tied_replicas_start_one_election() {
     let mut network = Network::cluster(3, 5, Options::default());
     settle(&mut network);

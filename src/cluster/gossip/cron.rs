@@ -4,7 +4,6 @@ use super::Bus;
 use super::failure::{aggregators, check_silence, mark_failed, must_keep_fail_flag, record_pong, uses_redis_rules};
 use super::links::link_is_stuck;
 use super::send::{choose, random_index};
-use crate::lease::Lease;
 use crate::nodes::{Dialing, NodeIx};
 use crate::now::Now;
 use crate::view::View;
@@ -46,7 +45,7 @@ impl Bus {
         }
     }
 
-    pub fn node_tick(&mut self, view: &mut View, lease: &Lease, node: NodeIx, now: Now) {
+    pub fn node_tick(&mut self, view: &mut View, node: NodeIx, now: Now) {
         self.links.expire_attempt(view, node, now);
         self.links.connect_if_due(view, node, now);
         self.links.probe_hostname(view, node, now);
@@ -54,11 +53,11 @@ impl Bus {
             self.address_missing(view, node, now);
         }
         if !view.nodes[node].is_in_handshake() {
-            self.check_health(view, lease, node, now);
+            self.check_health(view, node, now);
         }
     }
 
-    fn check_health(&mut self, view: &mut View, lease: &Lease, node: NodeIx, now: Now) {
+    fn check_health(&mut self, view: &mut View, node: NodeIx, now: Now) {
         let half_timeout = view.options().node_timeout_ms / 2;
         if link_is_stuck(view, node, half_timeout, now) {
             self.links.disconnect(view, node);
@@ -74,7 +73,7 @@ impl Bus {
         }
         self.inquiry.check_overdue(view, node, now);
         self.detector.count_downtime(view, node, now);
-        if check_silence(view, lease, node, now) {
+        if check_silence(view, node, now) {
             self.detector.suspect(view, node);
         }
         self.fail_if_agreed(view, node, now);

@@ -9,7 +9,7 @@
 //! In a cluster with Redis or Valkey nodes, Redis's rules apply instead of these two. Those nodes keep a primary marked FAIL for
 //! a while after it answers again, so only a failover ends the outage quickly.
 
-use crate::lease::Lease;
+use crate::lease::has_outlasted_lease;
 use crate::nodes::{FailureReport, Link, Node, NodeIx, Reply, UNANSWERED_MS};
 use crate::now::Now;
 use crate::view::View;
@@ -136,7 +136,7 @@ impl FailureDetector {
 
 /// Updates whether `node` has timed out. Returns whether it has been silent for the node timeout, or for so long that its leader
 /// lease has expired and it must have stopped serving (`lease.rs`).
-pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> bool {
+pub fn check_silence(view: &mut View, node: NodeIx, now: Now) -> bool {
     let silence = view.nodes[node].silence_ms(now);
     let is_late = silence > view.options().node_timeout_ms;
     let entry = &mut view.nodes[node];
@@ -146,7 +146,7 @@ pub fn check_silence(view: &mut View, lease: &Lease, node: NodeIx, now: Now) -> 
     entry.sync.has_timed_out |= is_late;
     entry.is_within_timeout = !is_late && (entry.data_received.is_some() || !had_timed_out);
     view.pending.evaluate |= entry.has_timed_out() != had_timed_out;
-    is_late || lease.has_outlasted_lease(view, node, silence, now)
+    is_late || has_outlasted_lease(view, node, silence)
 }
 
 pub fn uses_redis_rules(view: &View) -> bool {

@@ -46,6 +46,8 @@ pub struct Loaded<'a> {
 
 #[derive(Debug, Default)]
 pub struct Dataset {
+    /// `cluster-startup-wait`, unless it is derived from the node timeout.
+    pub startup_wait_ms: Option<u64>,
     /// The label of the current replication ID.
     label: Option<Label>,
     /// `None` if the driver reports no writes.
@@ -103,18 +105,29 @@ impl View {
 
     /// Notes where the data comes from, after a change to the replication state.
     pub fn track_dataset(&mut self) {
-        if !self.has_stream() && !self.replication.data_missing && !self.is_leading() {
-            return;
+        if self.has_stream() || self.replication.data_missing || self.is_leading() {
+            self.dataset.shard = Some(self.shard_hash());
+            self.dataset.loaded = None;
         }
-        self.dataset.shard = Some(self.shard_hash());
-        self.dataset.loaded = None;
+        let Some(now) = self.own.clock else { return };
         let is_serving = self.is_leading() && self.state.down().is_none();
         if let Some(age_ms) =
             if self.has_stream() { self.replication.primary_silent_ms } else { is_serving.then_some(0) }
         {
-            self.dataset.age = self.own.clock.map(|now| (now, age_ms));
+            self.dataset.age = Some((now, age_ms));
             self.dataset.has_been_current = true;
         }
+        self.record_data_age(now);
+    }
+
+    /// Returns `cluster-startup-wait` if it is set, and this node has neither served nor replicated yet.
+    pub fn startup_wait_ms(&self) -> Option<u64> {
+        self.dataset.startup_wait_ms.filter(|_| !self.dataset.has_been_current)
+    }
+
+    /// Returns how long a member must be down to be given up.
+    pub fn patience_ms(&self) -> u64 {
+        self.startup_wait_ms().unwrap_or(self.options().node_timeout_ms)
     }
 
     /// Returns the time since this node last served or heard from a primary, which may have been replaced since.
@@ -124,7 +137,7 @@ impl View {
     }
 
     /// Keeps nodes.conf recent enough to tell the age of the data after a crash.
-    pub fn record_data_age(&mut self, now: Now) {
+    fn record_data_age(&mut self, now: Now) {
         let is_shared = self.myself().is_replica() || self.shard_members().next().is_some();
         let Some((age_ms, max_ms)) = self.data_age_ms().zip(self.options().max_data_age_ms()).filter(|_| is_shared)
         else {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! ? ROUND MEMBER...
-//! ! ROUND VERDICT FRESH POSITION MEMBER:MS...
+//! ! ROUND VERDICT POSITION MEMBER:MS...
 //! ```
 //!
 //! On the bus, a poll is a module packet with this text. [`Body`] is public and exhaustive, so in memory it travels as an offer
@@ -29,8 +29,6 @@ pub enum Poll {
 pub struct Answer {
     /// The verdict on the claim in the question's header.
     pub verdict: Verdict,
-    /// Whether the sender's data is recent enough for it to lead.
-    pub is_fresh: bool,
     /// `None` while the sender's data can still change without its primary.
     pub position: Option<Position>,
     /// For how long the sender has seen each member down.
@@ -43,10 +41,10 @@ impl Poll {
             Poll::Question(round, members) => {
                 format!("? {round}{}", String::from_iter(members.iter().map(|id| format!(" {id}"))))
             }
-            Poll::Answer(round, Answer { verdict, is_fresh, position, down_ms }) => {
+            Poll::Answer(round, Answer { verdict, position, down_ms }) => {
                 let position = position.map_or("?".into(), |position| position.to_string());
                 let down = String::from_iter(down_ms.iter().map(|(id, ms)| format!(" {id}:{ms}")));
-                format!("! {round} {} {is_fresh} {position}{down}", verdict as u8)
+                format!("! {round} {} {position}{down}", verdict as u8)
             }
         };
         Body::from_poll_text(text.as_bytes()).expect("MAX_MEMBERS bounds the text")
@@ -59,10 +57,9 @@ impl Poll {
             ["?", round, members @ ..] if members.len() <= MAX_MEMBERS => {
                 Some(Poll::Question(round.parse().ok()?, members.iter().map(|text| id(text)).collect::<Option<_>>()?))
             }
-            ["!", round, verdict, is_fresh, position, members @ ..] => {
+            ["!", round, verdict, position, members @ ..] => {
                 let answer = Answer {
                     verdict: *VERDICTS.get(verdict.parse::<usize>().ok()?)?,
-                    is_fresh: is_fresh.parse().ok()?,
                     position: if *position == "?" { None } else { Some(Position::parse(position)?) },
                     down_ms: members.iter().map(down).collect::<Option<_>>()?,
                 };
@@ -101,7 +98,7 @@ mod tests {
         let term = "4294967295.65535";
         let position = Position::parse(&format!("{term}/{max}/{term}/{max}/{max}{}", "/ffffffff".repeat(10)));
         let down_ms = vec![(id, max); MAX_MEMBERS];
-        let answer = Answer { verdict: Verdict::Elect, is_fresh: false, position, down_ms };
+        let answer = Answer { verdict: Verdict::Elect, position, down_ms };
         for poll in [Poll::Question(max, vec![id; MAX_MEMBERS]), Poll::Answer(max, answer)] {
             let mut bytes = Vec::new();
             let mut packet = view_of(0).packet(poll.clone().into_body());

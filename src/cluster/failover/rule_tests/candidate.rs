@@ -49,18 +49,18 @@ fn a_replica_that_has_not_reached_its_new_primary_can_replace_it() {
 #[test]
 fn the_delay_orders_the_candidates() {
     let rows = [
-        (500, "slow_failover @retries=1, slow_failover @request=0, slow_failover 0:crashed, -3:heard 3:suspected"),
-        (500, "3:offset=6 3:no_failover, me=3 4:heard 4:offset=5, 4:follows=1 0:failed"),
+        (500, "slow_failover @retries=1, slow_failover @request=0, slow_failover 0:crashed"),
+        (500, "3:offset=6 3:no_failover, me=3 4:offset=5, 4:follows=1 0:failed"),
         (500, "4:follows=1 0:failed=500 @request=0"),
         (15, "@retries=1, 0:lapses, 0:crashed 0:promised=900"),
         (550, "4:follows=1 0:failed=500, 4:follows=1 0:failed=500 @request=0 @age=30000"),
-        (600, "3:offset=5"),
+        (600, "3:offset=5, 3:offset=6"),
         (900, "0:promised=900"),
-        (1000, "-3:heard, @request=0"),
+        (250, "0:crashed @request=0"),
         (115, "3:offset=5 @retries=1"),
-        (1500, "3:offset=6, 3:offset=6 slow_failover @retries=1"),
+        (1500, "3:offset=6 slow_failover @retries=1"),
     ];
-    check("me=4 offset=5 3:heard", &rows, |view, _, facts| {
+    check("me=4 offset=5", &rows, |view, _, facts| {
         let request = Request { primary: view.nodes[facts.node("@request")].id, at: ago(facts.get("@age")) };
         let ranking = Ranking { view, last_request: facts.has("@request").then_some(request) };
         ranking.election_time(view.shard_of(view.me()), NOW, 0, facts.get("@retries") as u32, NOW) - NOW.mono_ms
@@ -72,11 +72,11 @@ fn votes_are_requested_once_nothing_blocks_the_election() {
     let rows = [
         (Ok(Step::RequestVotes(1)), "-may_lead forced"),
         (Ok(Step::Schedule), "@primary=1"),
-        (Err(Blocker::Delay), "@after=999"),
+        (Err(Blocker::Delay), "@after=499"),
         (Err(Blocker::NotInSync), "-may_lead"),
         (Err(Blocker::Ineligible(Ineligible::NoData)), "no_data"),
     ];
-    check("me=3 may_lead @after=1000", &rows, |view, _, facts| {
+    check("me=3 may_lead @after=500", &rows, |view, _, facts| {
         let mut election = Election::default();
         election.schedule(view, NodeIx(0), 0, NOW);
         election.poll(view, facts.node("@primary"), facts.now())
@@ -85,7 +85,7 @@ fn votes_are_requested_once_nothing_blocks_the_election() {
 
 #[test]
 fn only_a_delayed_election_sets_a_timer() {
-    let rows = [(Some(after(1000)), ""), (Some(NOW), "forced"), (None, "@behind")];
+    let rows = [(Some(after(500)), ""), (Some(NOW), "forced"), (None, "@behind")];
     check("me=3", &rows, |view, _, facts| {
         let mut election = Election::default();
         election.schedule(view, NodeIx(0), 0, NOW);
@@ -128,23 +128,34 @@ fn a_retry_keeps_votes_that_cannot_be_requested_again() {
 }
 
 #[test]
-fn an_election_pings_the_siblings_and_repeats_a_recent_failure() {
-    let rows =
-        [(["4", "0124"], ""), (["4", ""], "0:failed=15001, slow_failover, -may_lead"), (["", ""], "-0:failed forced")];
+fn an_election_repeats_a_recent_failure() {
+    let rows = [("0124", ""), ("", "0:failed=15001, slow_failover, -may_lead, -0:failed forced")];
     check("me=3 may_lead 0:failed 0:replied", &rows, |view, bus, _| {
         let mut failover = Failover::default();
         failover.elect(view, bus, NOW);
         failover.elect(view, bus, after(1100));
-        [MessageKind::Ping, MessageKind::Fail].map(|kind| sent(view, kind))
+        sent(view, MessageKind::Fail)
     });
 }
 
 #[test]
-fn an_epoch_is_fsynced_unless_the_election_follows_another_shard() {
-    let rows = [(false, ""), (true, "slow_failover, @delayed, @age=30000")];
-    check("me=3 may_lead current=1 0:failed 0:replied 4:follows=1 @from=4", &rows, |view, bus, facts| {
+fn an_election_briefly_awaits_the_answer_of_a_sibling() {
+    let rows = [(false, "@after=150"), (true, "@after=151, 4:unlinked, 4:silent=1001, 4:foreign 4:answered, forced")];
+    check("me=3 may_lead 0:failed", &rows, |view, bus, facts| {
         let mut failover = Failover::default();
-        failover.auth_requested(view, bus, &Lease::default(), NodeIx(4), &facts.header(view), ago(facts.get("@age")));
+        failover.survey.restart(bus, NOW);
+        failover.elect(view, bus, facts.now());
+        failover.election.wake_at().is_some() || view.own.is_candidate
+    });
+}
+
+#[test]
+fn an_epoch_is_fsynced_unless_the_election_is_urgent() {
+    check("me=3 may_lead 0:failed 0:replied", &[(false, ""), (true, "slow_failover, @forced")], |view, bus, facts| {
+        let mut failover = Failover::default();
+        if facts.has("@forced") {
+            failover.manual.start(view, Mode::Forced, NOW);
+        }
         failover.elect(view, bus, NOW);
         failover.elect(view, bus, after(1100));
         view.pending.save

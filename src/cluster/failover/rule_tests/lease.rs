@@ -107,21 +107,19 @@ fn a_renewal_asks_the_voters_only_if_it_needs_them() {
 }
 
 #[test]
-fn an_eligible_replica_notifies_its_primary_once() {
-    let rows = [([true, false], ""), ([false, false], "no_stream any_age, stopping, no_data")];
-    check("me=3", &rows, |view, _, _| {
-        let mut lease = Lease::default();
-        [(); 2].map(|()| lease.primary_to_notify(view).is_some())
+fn an_eligible_replica_pings_until_its_primary_has_a_short_lease() {
+    let rows = [("0", ""), ("", "-lease, 0:lapses, 0:empty, mixed, no_data, no_failover")];
+    check("me=3 lease=3000", &rows, |view, bus, _| {
+        Failover::default().link.tick(view, bus, NOW);
+        sent(view, MessageKind::Ping)
     });
 }
 
 #[test]
 fn silence_outlasts_a_short_lease_only_while_this_node_runs() {
-    let rows = [(true, ""), (false, "-1:lapses, slow_detection, @silence=3000, @after=6000")];
-    check("1:lapses @silence=3001", &rows, |view, _, facts| {
-        let mut lease = lease_of(view, facts);
-        lease.check_clocks(view, facts.now());
-        lease.has_outlasted_lease(view, NodeIx(1), facts.get("@silence"), facts.now())
+    let rows = [(true, ""), (false, "-1:lapses, slow_detection, @silence=3000, 1:down_for=3000")];
+    check("1:lapses 1:down_for=3001 @silence=3001", &rows, |view, _, facts| {
+        crate::lease::has_outlasted_lease(view, NodeIx(1), facts.get("@silence"))
     });
 }
 

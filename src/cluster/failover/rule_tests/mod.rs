@@ -154,6 +154,7 @@ fn set_own(view: &mut View, name: &str, value: u64) {
         "slow_failover" => view.options_mut().fast_failover = false,
         "current" => _ = view.raise_current_epoch(value),
         "running" => view.track_dataset(),
+        "wait" => view.dataset.startup_wait_ms = Some(value),
         "may_lead" => view.own.may_lead = true,
         "followed" => view.own.followed_at = Some(ago(value)),
         "forced" => view.own.force_ack = true,

@@ -38,6 +38,19 @@ fn a_reported_pause_ends_only_when_the_role_is_confirmed() {
 }
 
 #[test]
+fn a_primary_that_may_have_been_replaced_reports_no_pause() {
+    check(">paused", &[(true, ""), (false, "rejoining, @repeated")], |view, bus, facts| {
+        let mut failover = Failover::default();
+        for _ in 0..=usize::from(facts.has("@repeated")) {
+            failover.manual.accept(view, NodeIx(3), NOW);
+            facts.advance(view);
+            failover.tick(view, bus, NOW);
+        }
+        view.own.reports_pause
+    });
+}
+
+#[test]
 fn a_primary_with_replicas_announces_a_new_term() {
     check("", &[(true, ""), (false, "me=1")], |view, _, _| {
         view.begin_term();

@@ -22,6 +22,10 @@ fn a_member_is_ahead_by_its_last_write() {
         ("5.1/99/5.1/99/99/c/a", "5.1/5/5.1/5/5/b/a", [false, false]),
         ("5.2/99/5.2/99/99/c/a", "5.1/5/5.1/5/5/b/a", [true, false]),
         ("6.0/1/6.0/1/1/c/a", "5.1/5/5.1/5/5/b/a", [true, true]),
+        ("7.0/9/7.0/9/9/c/a", "65541.0/5/5.0/5/5/a", [true, false]),
+        ("5.0/9/5.0/9/9/a", "65541.0/5/5.0/5/5/a", [true, true]),
+        ("65541.0/9/65541.0/9/9/c/a", "65541.0/5/5.0/5/5/a", [true, true]),
+        ("7.0/9/7.0/9/9/c/a", "8.0/5/5.0/5/5/a", [true, true]),
         ("5.0/14/-", "-/0/0.0/0/0", [false, false]),
         ("0.1/9/0.1/9/9/a", "-/99/0.0/99/99/f", [true, true]),
         ("-/0/0.0/0/0", "5.0/14/-", [true, true]),
@@ -45,12 +49,11 @@ fn a_member_is_ahead_by_its_last_write() {
 fn survey_of(view: &View, bus: &Bus, facts: &Facts) -> Survey {
     let mut survey = Survey::default();
     survey.restart(bus, ago(facts.get("@began")));
-    survey.set_wait(facts.has("@wait").then(|| facts.get("@wait")));
     for sender in digits(facts.text("@answers").unwrap_or_default()).map(NodeIx) {
         let node = &view.nodes[sender];
         let down_ms = view.nodes.iter().map(|(_, other)| (other.id, facts.get("@seen"))).collect();
         let verdict = if facts.has("@elect") && sender == NodeIx(1) { Verdict::Elect } else { Verdict::Clear };
-        let answer = Answer { verdict, is_fresh: true, position: view.position_of(sender), down_ms };
+        let answer = Answer { verdict, position: view.position_of(sender), down_ms };
         let mut header = view_of(sender.0).packet(Body::AuthAck).header;
         header.replicaof = node.replicaof().map(|primary| view.nodes[primary].id);
         survey.record(1 - u64::from(facts.has("@delayed")), answer, &header, NOW);
@@ -69,7 +72,7 @@ fn a_primary_gives_up_a_member_only_with_a_majority() {
         (Decision::Await(NodeIx(3)), "3:failed, 3:down_for=99000, @seen=99000 @answers=14, @seen=15000"),
         (
             Decision::Await(NodeIx(3)),
-            "@seen=15001 @wait=20000 3:down_for=15001, @seen=15001 @wait=500, @seen=15001 -3:unlinked, @current strict",
+            "@seen=15001 wait=20000 3:down_for=15001, @seen=15001 wait=500, @seen=15001 -3:unlinked, @current strict",
         ),
         (
             Decision::Await(NodeIx(3)),
@@ -77,7 +80,7 @@ fn a_primary_gives_up_a_member_only_with_a_majority() {
         ),
         (
             Decision::Lead,
-            "@seen=15001, @seen=15001 3:down_for=15001 @answers=14, @seen=501 @wait=500 3:down_for=501, @current",
+            "@seen=15001, @seen=15001 3:down_for=15001 @answers=14, @seen=501 wait=500 3:down_for=501, @current",
         ),
         (
             Decision::Lead,
