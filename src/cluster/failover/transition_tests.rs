@@ -290,6 +290,23 @@ fn a_primary_and_its_silent_successor_do_not_both_find_a_majority() {
 }
 
 #[test]
+fn the_only_voter_resumes_without_outbidding_its_successor() {
+    let network = &mut Network::cluster(1, 1, Options { node_timeout_ms: 4000, ..Options::default() });
+    settle(network);
+    let epoch = cluster(network, 0).own_claim().0;
+    network.reply_to(1, "CLUSTER FAILOVER");
+    network.run(10);
+    cluster(network, 0).replication(Replication { offset: 100, writes_paused: true, ..Replication::default() });
+    network.run_until(1000, |network| network.members[0].cluster.view.epochs().last_vote() > 0);
+    network.set(1, Machine::Isolated);
+    network.run_until(10, |network| is_primary(network, 1));
+    network.run_until(8000, |network| serves(network, 0) && !network.members[0].cluster.is_in_manual_failover());
+    assert_eq!(cluster(network, 0).own_claim().0, epoch);
+    network.set(1, Machine::Up);
+    network.run_until(20_000, |network| serves(network, 1) && !is_primary(network, 0));
+}
+
+#[test]
 fn a_new_voter_does_not_vouch_for_the_time_before_its_election() {
     let network = &mut with_silent_winner(5);
     let won = cluster(network, 5).own_claim().0;

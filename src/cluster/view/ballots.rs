@@ -99,12 +99,17 @@ impl View {
         }
     }
 
-    /// Drops the votes that a later claim, or CLUSTER FORGET, has made void.
+    /// Drops the votes that a later claim, or CLUSTER FORGET, has made void. The only voter of a cluster also drops those for nodes
+    /// that it has given up: it cannot tell who is cut off, so it must not elect itself in a higher epoch than theirs.
     pub fn prune_ballots(&mut self) {
-        let nodes = &self.nodes;
+        let (nodes, patience_ms) = (&self.nodes, self.patience_ms());
+        let is_alone = self.slots.owners().nth(1).is_none();
+        let is_open = |candidate: NodeIx, primary: NodeIx, epoch: u64| {
+            nodes[primary].config_epoch() <= epoch && !(is_alone && nodes[candidate].sync.down_ms > patience_ms)
+        };
         self.ballots.open.retain(|candidate, ballot| {
-            let primary = nodes.find(ballot.primary).filter(|_| nodes.find(*candidate).is_some());
-            primary.is_some_and(|primary| nodes[primary].config_epoch() <= ballot.epoch)
+            let both = nodes.find(*candidate).zip(nodes.find(ballot.primary));
+            both.is_some_and(|(candidate, primary)| is_open(candidate, primary, ballot.epoch))
         });
     }
 

@@ -81,8 +81,11 @@ fn a_vote_is_closed_when_its_candidate_withdraws() {
 }
 
 #[test]
-fn a_vote_is_void_once_its_shard_has_a_later_claim() {
-    let rows = [(1, "0:epoch=1, 2:epoch=2"), (0, "0:epoch=2, @redirect 2:epoch=2")];
+fn a_vote_is_void_after_a_later_claim_or_if_the_only_voter_gives_up() {
+    let rows = [
+        (1, "0:epoch=1, 2:epoch=2, 3:down_for=15001, 2:empty 3:down_for=15001, 12:empty 3:down_for=15000"),
+        (0, "0:epoch=2, @redirect 2:epoch=2, 12:empty 3:down_for=15001"),
+    ];
     check("me=1 current=1 3:voted", &rows, |view, _, facts| {
         if facts.has("@redirect") {
             view.redirect_ballots(NodeIx(0), NodeIx(2));

@@ -19,6 +19,7 @@ pub type Row = &'static str;
 const STAYS_DOWN: Row = "The primary stays down for `cluster-node-timeout`";
 const MACHINE_FAILS: Row = "The primary's machine fails";
 const PARTITION: Row = "A partition isolates the primary until it is replaced";
+const ONLY_PRIMARY: Row = "A partition interrupts the manual failover of a cluster's only primary";
 const SNAPSHOTS_ONLY: Row = "Crash without a replica, snapshots only";
 const CRASH: Row = "Crash without a replica, `appendfsync everysec`";
 const POWER_LOSS: Row = "Power loss without a replica, `appendfsync everysec`";
@@ -52,6 +53,9 @@ pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>,
     }
     if !loss.is_confirmed() && loss.was_isolated() {
         return Ok(vec![PARTITION]);
+    }
+    if !loss.is_confirmed() && loss.was_sole_voter_cut_off() {
+        return Ok(vec![ONLY_PRIMARY]);
     }
     // A replica that moves away gives up its copy, and so does the source of a slot once the target has one.
     let is_of_shard = |(node, copy): &(Node, Custody)| {
@@ -137,6 +141,19 @@ impl Loss<'_> {
         })
     }
 
+    /// Returns whether a cluster's only primary took the write during a partition that hid its successor's promotion from it.
+    fn was_sole_voter_cut_off(&self) -> bool {
+        let hides_promotion = |it: &Incident| {
+            let is_hidden = |takeover: &Takeover| {
+                takeover.mandate == Mandate::Elected && takeover.node != it.node && covers(it, takeover.time)
+            };
+            it.trouble == Trouble::Partitioned
+                && covers(it, self.write.sent)
+                && self.ledger.takeovers.iter().any(is_hidden)
+        };
+        deployment().setup.is_single_shard && self.incidents_of(self.write.node).any(hides_promotion)
+    }
+
     /// Returns whether a copy that no client was told of arrived only when a node without it was already leading.
     fn was_in_transit(&self, copy: Custody) -> bool {
         let may_have_confirmed = self.is_confirmed() && Some(copy.since) <= self.write.acknowledged;
@@ -190,8 +207,10 @@ impl Loss<'_> {
         }
         let is_earlier = |it: &&Write| it.node == primary && it.sent < self.write.sent && it.copies[primary].is_some();
         let Some(previous) = self.ledger.writes.iter().rfind(is_earlier) else { return Some(UNREPLICATED) };
+        // A replica that is shutting down applies no more writes.
+        let began = |it: &Incident| if it.was_replica { it.asked } else { it.start };
         let had_trouble =
-            |node| self.incidents_of(node).any(|it| it.start <= stop.start && previous.sent < it.end + TICK);
+            |node| self.incidents_of(node).any(|it| began(it) <= stop.start && previous.sent < it.end + TICK);
         let should_have_it = |replica: &Node| {
             let transit = IN_FLIGHT + lag::of(*replica);
             let was_keeping_up = previous.copies[*replica].is_some_and(|it| it.since < previous.sent + transit);
@@ -391,7 +410,7 @@ fn each_allowance_quotes_the_manual() {
     let manual = include_str!("../../../../docs/guarantees.md").split_whitespace().collect::<Vec<_>>().join(" ");
     let failovers = [STAYS_DOWN, MACHINE_FAILS, PARTITION, REPORT_IN_FLIGHT, SILENT_STALL, LATE_REPORT, GIVEN_UP];
     let crashes = [SNAPSHOTS_ONLY, CRASH, POWER_LOSS, REBOOT, UNREPLICATED, LATE_POSITION, REPLICA_LOST];
-    for row in failovers.into_iter().chain(crashes).chain([UNREPLICATED_IMPORT, RESTORED, FORCED]) {
+    for row in failovers.into_iter().chain(crashes).chain([UNREPLICATED_IMPORT, RESTORED, FORCED, ONLY_PRIMARY]) {
         assert!(manual.contains(row), "guarantees.md no longer says \"{row}\": update or remove that allowance");
     }
 }

@@ -42,6 +42,8 @@ pub enum Trouble {
 pub struct Incident {
     pub node: Node,
     pub trouble: Trouble,
+    /// When a node was asked to stop. Otherwise, it equals `start`.
+    pub asked: u64,
     pub start: u64,
     pub end: u64,
     pub was_replica: bool,
@@ -219,7 +221,8 @@ impl Ledger {
     pub fn open(&mut self, node: Node, trouble: Trouble) -> usize {
         trace!("=== node{node} is {trouble:?}");
         let was_replica = claims::role(node).is_replica;
-        self.incidents.push(Incident { node, trouble, start: kernel::now(), end: Incident::OPEN, was_replica });
+        let start = kernel::now();
+        self.incidents.push(Incident { node, trouble, asked: start, start, end: Incident::OPEN, was_replica });
         self.incidents.len() - 1
     }
 
@@ -237,6 +240,7 @@ impl Ledger {
     /// Records a node's exit, and returns the incident. `asked` is when its shutdown began.
     pub fn stop(&mut self, node: Node, stop: Stop, asked: Option<u64>) -> usize {
         let incident = self.open(node, Trouble::Down(stop));
+        self.incidents[incident].asked = asked.unwrap_or(kernel::now());
         let saved = saved(node);
         self.returning.insert(node);
         self.keep_only(node, &saved, Fate::Erased(incident));
