@@ -67,6 +67,8 @@ impl Controller {
             // The dataset is still loading or was flushed for a full sync, so there is nothing to save.
             return self.exit_now();
         }
+        // Let nodes.conf record a sync that has ended since the last tick.
+        self.with_cluster(outgoing, |cluster| cluster.wake(now()));
         let step = self.shutdown.request(options, client, now().mono_ms);
         self.run_shutdown(step, outgoing);
     }

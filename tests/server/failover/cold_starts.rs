@@ -68,6 +68,39 @@ fn elections_at_the_first_site_do_not_undo_a_takeover_at_the_second() {
 }
 
 #[test]
+fn a_restart_before_the_first_write_does_not_undo_a_takeover() {
+    let args = args("2000", &[ALWAYS]);
+    let [primary, second, third, replica, remote] = &mut start(&args);
+    write(primary, "old", 2);
+    break_link(replica);
+    write(primary, "kept", 1);
+    kill([primary, second, third, replica]);
+    ok(remote, "CLUSTER FAILOVER TAKEOVER");
+    remote.terminate();
+    for node in [second, third, &mut *replica] {
+        boot(node, &args);
+    }
+    write(await_leader(&[replica]), "abandoned", 0);
+    boot(remote, &args);
+    assert_eq!(converged_value(&[remote, replica]).as_deref(), Some("kept"));
+}
+
+#[test]
+fn a_replica_that_stops_right_after_its_first_sync_can_be_elected() {
+    let args = args("2000", &[ALWAYS]);
+    let mut nodes = [(); 4].map(|()| Node::start(&args));
+    Node::form_cluster(&nodes.each_ref(), 3);
+    let [primary, _, _, replica] = &mut nodes;
+    write(primary, "kept", 0);
+    ok(replica, &format!("CLUSTER REPLICATE {}", primary.id()));
+    write(primary, "kept", 1);
+    replica.terminate();
+    kill([primary]);
+    boot(replica, &args);
+    assert_eq!(converged_value(&[replica]).as_deref(), Some("kept"));
+}
+
+#[test]
 fn a_seed_file_outranks_a_replica_that_has_only_received_pings() {
     let standalone = Node::start(&[]);
     standalone.connect().run_all("SET bar seed; SAVE");
