@@ -78,7 +78,7 @@ impl Cluster {
     /// Handles an established connection, inbound or from [`Action::Connect`].
     pub fn opened(&mut self, link: LinkId, _ip: &str, now: Now) -> Vec<Action> {
         if let Some(node) = self.bus.opened(&mut self.view, link, now) {
-            self.failover.request_pause(&mut self.view, &mut self.bus, node);
+            self.failover.request_pause(&mut self.view, &mut self.bus, node, now);
             self.migration.sync_replicas(&mut self.view, &mut self.bus);
         }
         self.settle(now)
@@ -247,7 +247,7 @@ impl Cluster {
         match mode {
             Mode::Coordinated => {
                 log::warn!("Manual failover user request accepted.");
-                self.failover.request_pause(&mut self.view, &mut self.bus, primary);
+                self.failover.request_pause(&mut self.view, &mut self.bus, primary, now);
             }
             Mode::Forced => {
                 log::warn!("Forced failover user request accepted.");

@@ -46,6 +46,7 @@ impl State {
             Step::Confirm { node } => self.confirm(run, node),
             Step::Compare { node, absent } => self.compare(run, node, absent),
             Step::Resume { node } => self.resume(run, node),
+            Step::Clear { node, voters } => self.clear(run, node, voters),
             Step::Poll { node, absent } => self.stand(run, node, absent),
             Step::Votes { node, voters } => self.vote(run, node, voters),
             Step::Win { node, absent } => self.win(run, node, absent),
@@ -172,7 +173,7 @@ impl State {
         for node in 0..run.copies {
             let is_replica = node != usize::from(new.claim.owner);
             if run.follows(if is_replica { Rule::NewVoterDoubtsReplicas } else { Rule::NewVoterDoubtsPrimaries }) {
-                new.open_votes[node] = epoch;
+                new.open_votes[node] = epoch - 1;
             }
         }
         self.voters[voter] = new;
@@ -198,6 +199,9 @@ impl State {
             } else if sender.claim.epoch > self.voters[voter].claim.epoch {
                 self.voters[voter].claim = sender.claim;
             }
+        }
+        for vote in self.voters[voter].open_votes.iter_mut().filter(|vote| **vote < sender.cleared) {
+            *vote = 0;
         }
         // The sender has the voter's current epoch from a ping. That matters only for a new voter.
         let epoch = sender.epoch.max(vote);
@@ -248,6 +252,7 @@ impl State {
         self.end_lease(node);
         self.nodes[node].unconfirmed = 0;
         self.nodes[node].invited = 0;
+        self.nodes[node].cleared = 0;
         self.nodes[node].enter(Phase::Idle);
     }
 
@@ -399,6 +404,17 @@ impl State {
         let verdict = self.tally(run, node, self.electorate(run, node));
         require(verdict == Verdict::Clear || (verdict == Verdict::Elect && !run.follows(Rule::ResumingNeedsClear)))?;
         self.serve_again(run, node);
+        Some(())
+    }
+
+    fn clear(&mut self, run: &Run, node: usize, voters: u8) -> Option<()> {
+        let epoch = self.voters.iter().flat_map(|voter| voter.open_votes).max().filter(|epoch| *epoch > 0)? + 1;
+        require(self.tally(run, node, voters) == Verdict::Clear || !run.follows(Rule::ClearingNeedsClear))?;
+        // The question brings its epoch, and no voter votes in an earlier one.
+        for voter in elements(voters) {
+            self.voters[voter].last_vote = self.voters[voter].last_vote.max(epoch - 1);
+        }
+        self.nodes[node].cleared = epoch;
         Some(())
     }
 

@@ -69,6 +69,8 @@ rules! {
     NewVoterDoubtsReplicas => VOTER_CHANGE,
     /// It also has one for each primary.
     NewVoterDoubtsPrimaries => VOTER_CHANGE,
+    /// A primary voids earlier votes only if its tally is `Clear`.
+    ClearingNeedsClear => VOTER_CHANGE_RACES,
     /// A takeover skips epochs.
     TakeoverSkipsEpochs => TAKEOVER,
 

@@ -46,6 +46,7 @@ runs! {
         Run::new(3, ThreeShards, Files::OldSnapshot, Broadcasts).strict().limit(2, 1, 3);
     three_elections: THREE_ELECTIONS = Run::new(2, Outside, Files::Aof, Broadcasts);
     voter_change: VOTER_CHANGE = Run::new(2, Outside, Files::Aof, Broadcasts).strict().with_voter_change();
+    voter_change_races: VOTER_CHANGE_RACES = Run::new(2, Outside, Files::Aof, Races).with_voter_change().limit(2, 1, 2);
     takeover: TAKEOVER = Run::new(2, Outside, Files::Aof, Broadcasts).with_takeover();
     cold_start: COLD_START = Run::new(2, Outside, Files::Aof, Broadcasts).starting(Start::Cold);
     cold_start_inside: COLD_START_INSIDE =

@@ -96,6 +96,10 @@ impl Run {
             }
             Phase::Serving => {
                 steps.push(Step::Write { node });
+                if self.budget.voter_changes > 0 && self.detail == Detail::Races {
+                    let majorities = subsets(state.electorate(self, node)).filter(|set| is_quorum(*set));
+                    steps.extend(majorities.map(|voters| Step::Clear { node, voters }));
+                }
                 // A lease matters only when there is a write to confirm.
                 if state.acknowledged(self, node) != 0 {
                     steps.push(Step::Confirm { node });
@@ -158,7 +162,9 @@ impl Run {
         let is_running = |voter: &usize| *voter >= self.inside_voters() || state.nodes[*voter].is_running();
         let has_news = |voter: &usize| {
             let voter = &state.voters[*voter];
-            voter.open_votes[node] != 0 || (state.is_primary(node) && state.nodes[node].claim.epoch > voter.claim.epoch)
+            voter.open_votes[node] != 0
+                || voter.open_votes.iter().any(|vote| (1..state.nodes[node].cleared).contains(vote))
+                || (state.is_primary(node) && state.nodes[node].claim.epoch > voter.claim.epoch)
         };
         (0..self.voter_count()).filter(is_running).filter(has_news).map(bit).sum()
     }
@@ -286,7 +292,7 @@ impl Model for Coverage {
             state.oracle.confirmed & state.writes.of_epoch(state.nodes[1].claim.epoch) != 0 && state.is_primary(1)
         });
         reach(run.budget.voter_changes > 0, "a voter is replaced after an election", |_, state| {
-            let is_new = |voter: &Voter| voter.open_votes[0] > 2 && voter.open_votes[0] == voter.open_votes[1];
+            let is_new = |voter: &Voter| voter.open_votes[0] >= 2 && voter.open_votes[0] == voter.open_votes[1];
             state.nodes[1].claim.epoch == 2 && state.voters.iter().any(is_new)
         });
         reach(run.budget.takeovers > 0, "a takeover outranks an election", |_, state| {

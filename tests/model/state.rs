@@ -231,6 +231,8 @@ pub struct Node {
     pub must_poll: bool,
     /// The replica that this primary has asked to take over, as a set. It is the primary itself once that replica has stopped.
     pub invited: u8,
+    /// The last epoch in which a majority was clear while it served.
+    pub cleared: u8,
     /// The writes whose clients wait for a confirmation.
     pub unconfirmed: u8,
     /// Whether its poll passed over a silent member that was not given up.

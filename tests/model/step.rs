@@ -81,6 +81,11 @@ pub enum Step {
     Resume {
         node: usize,
     },
+    /// A primary that serves asks these voters, and then tells all that earlier votes have elected nobody.
+    Clear {
+        node: usize,
+        voters: u8,
+    },
     /// A node stands for election. Unless it is invited, it polls its members.
     Poll {
         node: usize,

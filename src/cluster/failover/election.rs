@@ -14,18 +14,12 @@ use crate::view::View;
 use coreslot_contract::topology::NodeId;
 use std::collections::BTreeSet;
 
-/// The minimum interval between log messages about the same `Blocker`. Source: Redis 7.0 `CLUSTER_CANT_FAILOVER_RELOG_PERIOD`.
-const RELOG_MS: u64 = 300_000;
-/// Blockers other than `NotInSync` are not logged until the primary has been marked FAIL for the node timeout plus this long.
-/// Source: Redis 7.0 `clusterLogCantFailover`.
-const LOG_DELAY_MS: u64 = 5000;
-
 #[derive(Debug, Default)]
 pub struct Election {
     attempt: Option<Attempt>,
     /// The last vote request received from any candidate.
     last_request: Option<Request>,
-    last_logged: Option<(Blocker, Now)>,
+    last_logged: Option<Blocker>,
 }
 
 #[derive(Debug)]
@@ -75,8 +69,6 @@ pub enum Blocker {
          out. CLUSTER FAILOVER FORCE promotes it now."
     )]
     NotInSync,
-    #[error("Failover attempt expired.")]
-    Expired,
     #[error("Waiting for votes, but majority still not reached.")]
     Votes,
 }
@@ -127,7 +119,6 @@ impl Election {
             Stage::Requesting { at } if now.since(*at) > retry_ms(view, attempt.retries) => {
                 return Ok(Step::Schedule);
             }
-            Stage::Requesting { at } if now.since(*at) > view.vote_timeout_ms() => return Err(Blocker::Expired),
             Stage::Requesting { .. } => return Err(Blocker::Votes),
         }
         let epoch = view.epochs().current().saturating_add(1);
@@ -205,12 +196,9 @@ impl Election {
         self.last_logged = None;
     }
 
-    pub fn log_blocker(&mut self, view: &View, blocker: Blocker, primary: NodeIx, now: Now) {
-        let failed_at = view.nodes[primary].failed_at;
-        let log_after_ms = view.options().node_timeout_ms.saturating_add(LOG_DELAY_MS);
-        let is_new = self.last_logged.is_none_or(|(last, at)| last != blocker || now.since(at) >= RELOG_MS);
-        if is_new && (blocker == Blocker::NotInSync || failed_at.is_none_or(|at| now.since(at) >= log_after_ms)) {
-            self.last_logged = Some((blocker, now));
+    /// Logs a new reason for waiting. Each attempt has its own messages for the delay and the votes.
+    pub fn log_blocker(&mut self, blocker: Blocker) {
+        if self.last_logged.replace(blocker) != Some(blocker) && !matches!(blocker, Blocker::Delay | Blocker::Votes) {
             log::warn!("Currently unable to failover: {blocker}");
         }
     }

@@ -148,8 +148,10 @@ impl ManualFailover {
         if let Some((Side::Primary { requester }, _)) = self.0 { Some(requester) } else { None }
     }
 
-    pub fn awaits_pause(&self) -> bool {
-        matches!(self.0, Some((Side::Coordinated { primary_offset: None }, _)))
+    /// Returns whether to ask the primary to pause. A late request would pause it long after this replica has given up.
+    pub fn awaits_pause(&self, view: &View, now: Now) -> bool {
+        let halfway = now.mono_ms + view.options().manual_failover_timeout_ms / 2;
+        matches!(self.0, Some((Side::Coordinated { primary_offset: None }, deadline)) if halfway <= deadline)
     }
 
     pub fn is_invited(&self) -> bool {

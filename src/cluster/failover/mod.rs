@@ -44,6 +44,7 @@ use coreslot_contract::topology::{DownReason, NodeId};
 use election::Step;
 use rand_xoshiro::rand_core::Rng;
 use restart::Restart;
+use survey::GRACE_MS;
 
 /// The most pings per tick that ask a node whether it is still a candidate.
 const MAX_CANDIDATE_PINGS: usize = 32;
@@ -57,8 +58,15 @@ enum Purpose {
     Restart,
     /// This primary may have been replaced in the absence with this number.
     Confirm(u64),
+    /// This primary has a silent replica, which new voters suspect of having won. It has the current epoch, and the [`version`].
+    Clear(u64, u64),
     /// This replica's primary has failed. The epoch is that of a quorum's votes, once it has them.
     Replace(NodeId, Option<u64>),
+}
+
+/// Returns a number that changes whenever an election begins or ends.
+fn version(view: &View) -> u64 {
+    view.slots.owners().map(|voter| view.nodes[voter].config_epoch()).fold(view.epochs().current(), u64::wrapping_add)
 }
 
 #[derive(Debug, Default)]
@@ -69,6 +77,9 @@ pub(super) struct Failover {
     purpose: Option<Purpose>,
     survey: survey::Survey,
     restart: Option<Restart>,
+    /// The last epoch in which a majority was clear about this primary, and the [`version`] of the voters that were told so.
+    cleared: u64,
+    told: u64,
     pub link: in_sync::LinkWatch,
     pub reports: in_sync::OffsetReports,
     pub orphans: orphans::Orphans,
@@ -118,7 +129,10 @@ impl Failover {
             None if view.state.is_unconfirmed() || lease.is_overdue(view, now) => {
                 Some(Purpose::Confirm(view.state.absences()))
             }
-            None => None,
+            None if matches!(self.purpose, Some(Purpose::Clear(..))) => self.purpose,
+            None if view.nodes.replicas_of(view.me()).all(|(_, node)| node.is_answering(now)) => None,
+            None if self.survey.age_ms(now) < survey::interval_ms(view) || self.told == version(view) => None,
+            None => Some(Purpose::Clear(view.epochs().current(), version(view))),
         };
         let is_new = std::mem::replace(&mut self.purpose, purpose) != purpose;
         if is_new {
@@ -129,19 +143,28 @@ impl Failover {
         let asks_voters = match purpose {
             None => return,
             Some(Purpose::Restart) => {
-                if self.restart.take_if(|restart| !restart.poll(view, bus, &self.survey, now)).is_some() {
+                if self.restart.take_if(|restart| !restart.poll(view, bus, &mut self.survey, now)).is_some() {
                     view.end_startup();
                     return self.advance(view, bus, lease, is_tick, now);
                 }
                 true
             }
             Some(Purpose::Confirm(_)) => self.review_role(view, now),
+            Some(Purpose::Clear(..)) if self.review_role(view, now) => true,
+            Some(Purpose::Clear(epoch, version)) => {
+                // It takes a second survey to tell the voters the result of the first.
+                if std::mem::replace(&mut self.cleared, epoch) == epoch {
+                    self.told = version;
+                }
+                self.purpose = None;
+                return;
+            }
             Some(Purpose::Replace(..)) => self.review_candidacy(view, now),
         };
         // While this node is in the minority, each tick begins another absence.
         let is_due = if is_new { view.state.down() != Some(DownReason::Minority) } else { is_tick };
         if is_due {
-            self.survey.ask(view, bus, asks_voters, now);
+            self.survey.ask(view, bus, asks_voters, self.cleared, now);
         }
     }
 
@@ -168,6 +191,12 @@ impl Failover {
             }
             Verdict::Refuse => {}
         }
+        if view.state.down().is_some() && self.survey.age_ms(now) > GRACE_MS {
+            self.survey.warn(
+                format_args!("Waiting for a majority to confirm this primary. Start the nodes that are down."),
+                now,
+            );
+        }
         true
     }
 
@@ -185,19 +214,21 @@ impl Failover {
             is_in_sync && !(view.is_in_strict_shard() && view.siblings(view.me(), primary).any(may_have_lost));
         let decision = self.survey.decide(view, Self::candidate(view, is_current), now);
         view.own.may_lead = decision == Decision::Lead && !view.is_position_pending();
-        // Data does not age while the primary is down, and the newest copy must not lose to one that seems more recent.
+        // Data does not age while the primary is down. Nor must a member that seems more recent wait for this one in vain.
         let is_recent = eligibility::is_recent(view, 0);
         let waited_ms = || self.survey.down_ms(view, primary, now).saturating_sub(view.options().node_timeout_ms);
-        view.own.is_age_excused = !is_recent
-            && (eligibility::is_recent(view, waited_ms())
-                || view.position().is_some_and(|own| self.survey.is_ahead_of_fresh_member(view, own)));
+        view.own.is_age_excused =
+            !is_recent && (eligibility::is_recent(view, waited_ms()) || self.survey.has_eligible_member(view));
         view.check_data().is_ok() && !(view.own.may_lead && is_current && is_recent)
     }
 
     pub fn poll_received(&mut self, view: &mut View, bus: &mut Bus, incoming: &Incoming<'_>, poll: Poll) {
         let Incoming { header, now, .. } = *incoming;
         match poll {
-            Poll::Question(round, members) => survey::answer(view, bus, incoming, round, &members),
+            Poll::Question(round, cleared, members) => {
+                view.pending.write_later |= view.ballots.clear(header.sender, cleared);
+                survey::answer(view, bus, incoming, round, &members);
+            }
             Poll::Answer(round, answer) if self.purpose.is_some() => self.survey.record(round, answer, header, now),
             Poll::Answer(..) => {}
         }
@@ -242,7 +273,7 @@ impl Failover {
                 }
                 return true;
             }
-            Err(blocker) => election.log_blocker(view, blocker, primary, now),
+            Err(blocker) => election.log_blocker(blocker),
         }
         false
     }
@@ -352,8 +383,8 @@ impl Failover {
 
     /// Sends MFSTART if a manual failover waits for `node` to pause. Also called whenever an outbound link opens, because the
     /// request could not be sent while there was no link.
-    pub fn request_pause(&self, view: &mut View, bus: &mut Bus, node: NodeIx) {
-        if self.manual.awaits_pause() && view.myself().replicaof() == Some(node) {
+    pub fn request_pause(&self, view: &mut View, bus: &mut Bus, node: NodeIx, now: Now) {
+        if self.manual.awaits_pause(view, now) && view.myself().replicaof() == Some(node) {
             if view.nodes[node].is_foreign() {
                 // It ignores the request until it knows that this node is its replica, and a demotion is not announced to it.
                 let id = view.nodes[node].id;

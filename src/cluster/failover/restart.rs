@@ -10,8 +10,7 @@ use crate::view::View;
 use crate::wire::Body;
 
 const INVITATION_INTERVAL_MS: u64 = 1000;
-const LOG_INTERVAL_MS: u64 = 5000;
-const ADVICE: &str = "If it does not take over, check its log and start a majority of the primaries";
+const OVERRIDE: &str = "or run CONFIG SET cluster-startup-wait 0 here to serve the local dataset.";
 
 #[derive(Debug, Default)]
 pub struct Restart {
@@ -20,7 +19,6 @@ pub struct Restart {
     /// Whether a majority has known of no rival at some time. Open votes for the invited member do not change that.
     is_cleared: bool,
     invited: Option<Now>,
-    logged: Option<Now>,
 }
 
 impl Restart {
@@ -33,7 +31,7 @@ impl Restart {
     }
 
     /// Returns whether to keep waiting.
-    pub fn poll(&mut self, view: &mut View, bus: &mut Bus, survey: &Survey, now: Now) -> bool {
+    pub fn poll(&mut self, view: &mut View, bus: &mut Bus, survey: &mut Survey, now: Now) -> bool {
         if !view.is_voter(view.me()) || view.patience_ms() == 0 {
             return false;
         }
@@ -56,21 +54,28 @@ impl Restart {
                 let (node, limit_ms) = (&view.nodes[member], view.patience_ms());
                 let message = format_args!(
                     "Waiting for node {node}, which may have newer data, until a majority of the primaries has seen it down \
-                     for {limit_ms} ms. Start it"
+                     for {limit_ms} ms. Start it, {OVERRIDE}"
                 );
-                self.log(message, now);
+                survey.warn(message, now);
             }
             Decision::Await(_) => {}
             Decision::Yield(member) if view.nodes[member].is_foreign() => {
-                self.log(
-                    format_args!("Replica {} is ahead. Run CLUSTER FAILOVER FORCE on it", view.nodes[member]),
+                survey.warn(
+                    format_args!(
+                        "Replica {} is ahead. Run CLUSTER FAILOVER FORCE on it, {OVERRIDE}",
+                        view.nodes[member]
+                    ),
                     now,
                 );
             }
             Decision::Yield(member) => {
                 let node = &view.nodes[member];
                 let is_due = self.invited.is_none_or(|at| now.since(at) > INVITATION_INTERVAL_MS);
-                self.log(format_args!("Replica {node} is ahead: requesting a failover. {ADVICE}"), now);
+                let message = format_args!(
+                    "Replica {node} is ahead: requesting a failover. If it does not take over, check its log and start a majority \
+                     of the primaries, {OVERRIDE}"
+                );
+                survey.warn(message, now);
                 if is_due && verdict != Verdict::Refuse && node.is_answering(now) {
                     self.invited = Some(now);
                     bus.send_to(view, member, Body::TakeOver);
@@ -78,12 +83,5 @@ impl Restart {
             }
         }
         true
-    }
-
-    fn log(&mut self, message: std::fmt::Arguments<'_>, now: Now) {
-        if self.logged.is_none_or(|at| now.since(at) > LOG_INTERVAL_MS) {
-            self.logged = Some(now);
-            log::warn!("{message}, or run CONFIG SET cluster-startup-wait 0 here to serve the local dataset.");
-        }
     }
 }

@@ -20,8 +20,6 @@ use std::collections::BTreeMap;
 pub const GRACE_MS: u64 = 1800;
 /// How long an answer counts.
 const VALID_MS: u64 = 2000;
-/// Spreads the polls of a large cluster.
-const MS_PER_VOTER: u64 = 2;
 
 #[derive(Debug, Default)]
 pub struct Survey {
@@ -32,6 +30,7 @@ pub struct Survey {
     /// Each answer, with the time, and the sender's primary.
     answers: BTreeMap<NodeId, (Answer, Now, Option<NodeId>)>,
     voters_asked: Option<Now>,
+    warned: Option<Now>,
 }
 
 impl Survey {
@@ -40,18 +39,29 @@ impl Survey {
         *self = Survey { round: self.round + 1, began: now, after_ping: bus.links.last_ping(), ..Survey::default() };
     }
 
+    pub fn age_ms(&self, now: Now) -> u64 {
+        now.since(self.began)
+    }
+
+    /// Logs what this node waits for, at most every 5 s.
+    pub fn warn(&mut self, message: std::fmt::Arguments<'_>, now: Now) {
+        if self.warned.is_none_or(|at| now.since(at) > 5000) {
+            self.warned = Some(now);
+            log::warn!("{message}");
+        }
+    }
+
     /// Polls the members, and optionally the voters.
-    pub fn ask(&mut self, view: &mut View, bus: &mut Bus, asks_voters: bool, now: Now) {
+    pub fn ask(&mut self, view: &mut View, bus: &mut Bus, asks_voters: bool, cleared: u64, now: Now) {
         self.answers.retain(|_, (_, at, _)| now.since(*at) <= VALID_MS);
         let mut peers = members(view);
         let ids = Vec::from_iter(peers.iter().take(MAX_MEMBERS).map(|member| view.nodes[*member].id));
         let member_count = peers.len();
-        let interval = MS_PER_VOTER * view.state.size() as u64;
-        if asks_voters && self.voters_asked.is_none_or(|at| now.since(at) >= interval) {
+        if asks_voters && self.voters_asked.is_none_or(|at| now.since(at) >= interval_ms(view)) {
             self.voters_asked = Some(now);
             peers.extend(view.slots.owners().filter(|voter| *voter != view.me()));
         }
-        let question = view.packet(Poll::Question(self.round, ids).into_body());
+        let question = view.packet(Poll::Question(self.round, cleared, ids).into_body());
         for (index, peer) in peers.into_iter().enumerate() {
             let node = &view.nodes[peer];
             // A ping starts a member's timeout, and makes a voter that objects send UPDATE.
@@ -94,7 +104,7 @@ impl Survey {
                 && view.nodes[ix].is_answering(now)
                 && !self.has_answered(&view.nodes[ix])
         };
-        now.since(self.began) <= limit_ms && members(view).into_iter().any(is_due)
+        self.age_ms(now) <= limit_ms && members(view).into_iter().any(is_due)
     }
 
     fn verdict_of(&self, voter: &Node) -> Option<Verdict> {
@@ -167,7 +177,7 @@ impl Survey {
             // Only an operator can make Redis or Valkey take over from a restarted primary.
             let is_overdue = || {
                 let answered = view.slots.owners().filter(|voter| self.has_answered(&view.nodes[*voter])).count();
-                now.since(self.began) > view.startup_wait_ms().unwrap_or(view.vote_timeout_ms())
+                self.age_ms(now) > view.startup_wait_ms().unwrap_or(view.vote_timeout_ms())
                     && answered + 1 >= view.quorum()
             };
             let is_stuck = candidate.is_incumbent && view.nodes[member].is_legacy() && is_overdue();
@@ -177,13 +187,15 @@ impl Survey {
         succession::decide(candidate, members(view).into_iter().map(describe))
     }
 
-    /// Returns whether this node has newer data than a member whose data is recent enough for it to lead.
-    pub fn is_ahead_of_fresh_member(&self, view: &View, own: Position) -> bool {
-        members(view).into_iter().any(|member| {
-            let is_fresh = view.nodes[member].terms().is_eligible;
-            is_fresh && self.position_of(view, member).is_some_and(|theirs| own.is_ahead_of(theirs))
-        })
+    /// Returns whether a member that has answered is eligible.
+    pub fn has_eligible_member(&self, view: &View) -> bool {
+        members(view).into_iter().any(|ix| view.nodes[ix].terms().is_eligible && self.has_answered(&view.nodes[ix]))
     }
+}
+
+/// Spreads the polls of a large cluster.
+pub fn interval_ms(view: &View) -> u64 {
+    2 * view.state.size() as u64
 }
 
 /// Returns the other nodes that may have this shard's data, and may lead it.

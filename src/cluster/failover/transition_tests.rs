@@ -321,6 +321,30 @@ fn a_new_voter_does_not_vouch_for_the_time_before_its_election() {
 }
 
 #[test]
+fn new_voters_learn_that_a_dead_replica_has_not_won() {
+    // The voters change one after the other, or at once.
+    for pause_ms in [300, 0] {
+        let network = &mut three_shards(Options::default());
+        let epoch = cluster(network, 0).own_claim().0;
+        network.set(3, Machine::Dead);
+        network.run(100);
+        for replica in [4, 5] {
+            network.reply_to(replica, "CLUSTER FAILOVER FORCE");
+            network.run(pause_ms);
+        }
+        network.run_until(2000, |network| is_primary(network, 4) && is_primary(network, 5));
+        network.run(500);
+        for voter in [4, 5] {
+            assert!(!cluster(network, voter).nodes_conf().contains(" vote "), "{pause_ms}");
+        }
+        network.set(5, Machine::Isolated);
+        restart(network, 0, log(100));
+        network.run_until(2400, |network| serves(network, 0));
+        assert_eq!(cluster(network, 0).own_claim().0, epoch);
+    }
+}
+
+#[test]
 fn primaries_resume_from_a_cold_start_without_an_epoch() {
     let network = &mut three_shards(Options::default());
     let epoch = cluster(network, 0).view.epochs().current();

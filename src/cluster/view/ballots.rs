@@ -1,7 +1,8 @@
 //! A voter's open votes: those that may have elected a node whose claim it has not seen.
 //!
 //! **Invariant:** if this voter, or the one that it replaced, has voted for a node, then it has an open vote for that node, has
-//! seen that node win or withdraw, or knows a later claim to the shard. Open votes are saved, and never expire.
+//! seen that node win or withdraw, knows a later claim to the shard, or was shown that the vote elected nobody. Open votes
+//! are saved, and never expire.
 
 use crate::nodes::NodeIx;
 use crate::now::Now;
@@ -43,6 +44,11 @@ impl Ballots {
         self.open.iter().map(|(candidate, ballot)| format!(" {VOTE} {candidate}:{}:{}", ballot.primary, ballot.epoch))
     }
 
+    /// Drops the votes against `primary` from before `epoch`. A majority has been clear in that epoch, so they elected nobody.
+    pub fn clear(&mut self, primary: NodeId, epoch: u64) -> bool {
+        self.open.extract_if(.., |_, ballot| ballot.primary == primary && ballot.epoch < epoch).count() > 0
+    }
+
     pub fn candidates(&self) -> impl Iterator<Item = NodeId> {
         self.open.keys().copied()
     }
@@ -60,7 +66,8 @@ impl View {
         self.ballots.open.insert(self.nodes[candidate].id, ballot);
     }
 
-    /// A new voter does not know the votes that were cast before, so it assumes one for each node of the other shards.
+    /// A new voter does not know the votes that were cast before, so it assumes one for each node of the other shards. Those
+    /// in the current epoch have elected only itself.
     pub fn track_voter(&mut self) {
         let is_voter = self.is_voter(self.me());
         if std::mem::replace(&mut self.ballots.is_voter, is_voter) == is_voter {
@@ -69,7 +76,8 @@ impl View {
         self.ballots.open.clear();
         let primaries = self.slots.owners().filter(|primary| is_voter && *primary != self.me());
         for primary in Vec::from_iter(primaries) {
-            let ballot = Ballot { primary: self.nodes[primary].id, epoch: self.epochs().current(), at: None };
+            let epoch = self.epochs().current().saturating_sub(1);
+            let ballot = Ballot { primary: self.nodes[primary].id, epoch, at: None };
             let shard = Vec::from_iter(self.with_replicas(primary).map(|ix| (self.nodes[ix].id, ballot)));
             self.ballots.open.extend(shard);
         }

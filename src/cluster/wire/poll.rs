@@ -1,7 +1,7 @@
 //! The packets with which a node that wants to lead polls its shard and the voters (`failover/survey.rs`).
 //!
 //! ```text
-//! ? ROUND MEMBER...
+//! ? ROUND CLEARED MEMBER...
 //! ! ROUND VERDICT POSITION MEMBER:MS...
 //! ```
 //!
@@ -20,8 +20,8 @@ const VERDICTS: [Verdict; 3] = [Verdict::Clear, Verdict::Elect, Verdict::Refuse]
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Poll {
-    /// The number of the survey, and the other members of the sender's shard.
-    Question(u64, Vec<NodeId>),
+    /// The number of the survey, an epoch in which a majority was clear about the sender, and the other members of its shard.
+    Question(u64, u64, Vec<NodeId>),
     Answer(u64, Answer),
 }
 
@@ -38,8 +38,8 @@ pub struct Answer {
 impl Poll {
     pub fn into_body(self) -> Body {
         let text = match self {
-            Poll::Question(round, members) => {
-                format!("? {round}{}", String::from_iter(members.iter().map(|id| format!(" {id}"))))
+            Poll::Question(round, cleared, members) => {
+                format!("? {round} {cleared}{}", String::from_iter(members.iter().map(|id| format!(" {id}"))))
             }
             Poll::Answer(round, Answer { verdict, position, down_ms }) => {
                 let position = position.map_or("?".into(), |position| position.to_string());
@@ -54,8 +54,9 @@ impl Poll {
         let id = |text: &str| NodeId::parse(text.as_bytes());
         let down = |text: &&str| text.split_once(':').and_then(|(node, ms)| id(node).zip(ms.parse().ok()));
         match &Vec::from_iter(str::from_utf8(text).ok()?.split(' '))[..] {
-            ["?", round, members @ ..] if members.len() <= MAX_MEMBERS => {
-                Some(Poll::Question(round.parse().ok()?, members.iter().map(|text| id(text)).collect::<Option<_>>()?))
+            ["?", round, cleared, members @ ..] if members.len() <= MAX_MEMBERS => {
+                let members = members.iter().map(|text| id(text)).collect::<Option<_>>()?;
+                Some(Poll::Question(round.parse().ok()?, cleared.parse().ok()?, members))
             }
             ["!", round, verdict, position, members @ ..] => {
                 let answer = Answer {
@@ -99,15 +100,15 @@ mod tests {
         let position = Position::parse(&format!("{term}/{max}/{term}/{max}/{max}{}", "/ffffffff".repeat(10)));
         let down_ms = vec![(id, max); MAX_MEMBERS];
         let answer = Answer { verdict: Verdict::Elect, position, down_ms };
-        for poll in [Poll::Question(max, vec![id; MAX_MEMBERS]), Poll::Answer(max, answer)] {
+        for poll in [Poll::Question(max, max, vec![id; MAX_MEMBERS]), Poll::Answer(max, answer)] {
             let mut bytes = Vec::new();
             let mut packet = view_of(0).packet(poll.clone().into_body());
             packet.header.bus_port = 1;
             encode(&packet, &mut bytes);
             assert_eq!(decode(&bytes).unwrap().body.poll_text().and_then(Poll::parse), Some(poll));
         }
-        let too_many = format!("? 1{}", format!(" {id}").repeat(MAX_MEMBERS + 1));
-        for text in ["", "?", "? x", "? 1 a", "! 1 3 true ?", "! 1 0 true ? a:1", &too_many] {
+        let too_many = format!("? 1 0{}", format!(" {id}").repeat(MAX_MEMBERS + 1));
+        for text in ["", "?", "? x 0", "? 1", "? 1 0 a", "! 1 3 ?", "! 1 0 ? a:1", &too_many] {
             assert_eq!(Poll::parse(text.as_bytes()), None, "{text}");
         }
     }

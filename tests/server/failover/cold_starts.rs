@@ -101,6 +101,33 @@ fn a_replica_that_stops_right_after_its_first_sync_can_be_elected() {
 }
 
 #[test]
+fn a_new_voter_does_not_wait_for_a_replica_that_never_stood() {
+    let args = args("600000", &[]);
+    let mut nodes = [(); 6].map(|()| Node::start(&args));
+    Node::form_cluster(&nodes.each_ref(), 3);
+    for (replica, primary) in [(3, 0), (4, 0), (5, 1)] {
+        attach(&nodes[replica], &nodes[primary], &nodes);
+    }
+    let [primary, voter, _, replica, sibling, standby] = &mut nodes;
+    let await_vote = |node: &Node| {
+        eventually("the new voter has no open vote", || {
+            let conf = fs::read_to_string(node.folder().join("nodes.conf")).unwrap();
+            conf.contains("myself,master") && !conf.contains(" vote ")
+        });
+    };
+    write(primary, "kept", 2);
+    kill([sibling]);
+    ok(standby, "CLUSTER FAILOVER");
+    await_vote(standby);
+    eventually("the roles are swapped", || role(voter) == "slave");
+    voter.catch_up(standby);
+    kill([standby]);
+    await_vote(voter);
+    kill([primary]);
+    assert_eq!(converged_value(&[replica]).as_deref(), Some("kept"));
+}
+
+#[test]
 fn a_seed_file_outranks_a_replica_that_has_only_received_pings() {
     let standalone = Node::start(&[]);
     standalone.connect().run_all("SET bar seed; SAVE");

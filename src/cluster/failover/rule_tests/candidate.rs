@@ -99,8 +99,7 @@ fn only_a_delayed_election_sets_a_timer() {
 #[test]
 fn a_request_expires_and_is_retried() {
     let rows = [
-        (Err(Blocker::Votes), "slow_failover @after=251"),
-        (Err(Blocker::Expired), "slow_failover @after=30001"),
+        (Err(Blocker::Votes), "slow_failover @after=251, slow_failover @after=30001"),
         (Ok(Step::Schedule), "@after=251, slow_failover @after=60001"),
     ];
     check("me=3", &rows, |view, _, facts| requesting(view).poll(view, NodeIx(0), facts.now()));
@@ -197,13 +196,13 @@ fn acknowledgements_count_only_without_a_fence() {
 
 #[test]
 fn the_primary_is_asked_to_pause_until_it_has_paused() {
-    let rows = [("0", ""), ("", "-@coordinated, @from=0")];
+    let rows = [("0", "@after=2500"), ("", "-@coordinated, @from=0, @after=2501")];
     check("me=3 @coordinated @from=1", &rows, |view, bus, facts| {
         let mut failover = failover_of(view, facts);
         let mut header = facts.header(view);
         header.message_flags.paused = true;
         failover.manual.header_received(view, &header);
-        (0..3).for_each(|node| failover.request_pause(view, bus, NodeIx(node)));
+        (0..3).for_each(|node| failover.request_pause(view, bus, NodeIx(node), facts.now()));
         sent(view, MessageKind::ManualFailoverStart)
     });
 }
@@ -211,7 +210,7 @@ fn the_primary_is_asked_to_pause_until_it_has_paused() {
 #[test]
 fn a_foreign_primary_learns_the_role_of_its_replica_before_a_manual_failover() {
     check("me=3 @coordinated", &[("", ""), ("0", "0:foreign")], |view, bus, facts| {
-        failover_of(view, facts).request_pause(view, bus, NodeIx(0));
+        failover_of(view, facts).request_pause(view, bus, NodeIx(0), NOW);
         sent(view, MessageKind::Pong)
     });
 }
