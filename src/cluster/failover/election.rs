@@ -52,6 +52,7 @@ enum Stage {
 /// What the caller must do next, and in which epoch.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
+    Wait,
     Schedule,
     RequestVotes(u64),
     Promote(u64),
@@ -62,15 +63,11 @@ pub enum Step {
 pub enum Blocker {
     #[error(transparent)]
     Ineligible(#[from] Ineligible),
-    #[error("Waiting the delay before I can start a new failover.")]
-    Delay,
     #[error(
         "This replica may lack writes of its primary or of another replica: waiting for that node to answer, take over or time \
          out. CLUSTER FAILOVER FORCE promotes it now."
     )]
     NotInSync,
-    #[error("Waiting for votes, but majority still not reached.")]
-    Votes,
 }
 
 impl Attempt {
@@ -112,14 +109,14 @@ impl Election {
                 let ranking = Ranking { view, last_request: self.last_request };
                 *until = ranking.election_time(primary, attempt.began, attempt.jitter, attempt.retries, now);
                 if now.mono_ms < *until {
-                    return Err(Blocker::Delay);
+                    return Ok(Step::Wait);
                 }
             }
             Stage::Requesting { .. } if !may_lead && won_epoch.is_none() => return Ok(Step::Schedule),
             Stage::Requesting { at } if now.since(*at) > retry_ms(view, attempt.retries) => {
                 return Ok(Step::Schedule);
             }
-            Stage::Requesting { .. } => return Err(Blocker::Votes),
+            Stage::Requesting { .. } => return Ok(Step::Wait),
         }
         let epoch = view.epochs().current().saturating_add(1);
         attempt.stage = Stage::Requesting { at: now };
@@ -196,9 +193,8 @@ impl Election {
         self.last_logged = None;
     }
 
-    /// Logs a new reason for waiting. Each attempt has its own messages for the delay and the votes.
     pub fn log_blocker(&mut self, blocker: Blocker) {
-        if self.last_logged.replace(blocker) != Some(blocker) && !matches!(blocker, Blocker::Delay | Blocker::Votes) {
+        if self.last_logged.replace(blocker) != Some(blocker) {
             log::warn!("Currently unable to failover: {blocker}");
         }
     }
@@ -229,7 +225,7 @@ mod tests {
         for (sender, epoch) in [(1, 1), (1, 1), (2, 2), (4, 1)] {
             election.record_vote(view, NodeIx(sender), epoch);
         }
-        assert_eq!(election.poll(view, NodeIx(0), at(0)), Err(Blocker::Votes));
+        assert_eq!(election.poll(view, NodeIx(0), at(0)), Ok(Step::Wait));
         election.record_vote(view, NodeIx(2), 1);
         assert_eq!(election.poll(view, NodeIx(0), at(0)), Ok(Step::Promote(1)));
         assert!(view.own.is_candidate);

@@ -251,6 +251,7 @@ impl Failover {
             return false;
         }
         match election.poll(view, primary, now) {
+            Ok(Step::Wait) => {}
             Ok(Step::Schedule) => {
                 let jitter = bus.random.next_u64();
                 // On a retry, broadcast a pong. It tells the voters that their votes for the previous attempt are void, and
@@ -294,10 +295,8 @@ impl Failover {
 
     /// Reports to the simulator which kind of election was won.
     fn report_promotion(view: &View, primary: NodeIx, now: Now) {
-        if !cfg!(debug_assertions) || primary == view.me() {
-            return;
-        }
         match view.own.force_ack {
+            _ if primary == view.me() => {}
             true => RarePath::ManualFailover.reached(),
             false if in_sync::is_before_timeout(view, primary, now) => RarePath::EarlyFailover.reached(),
             false => RarePath::FailoverAfterTimeout.reached(),

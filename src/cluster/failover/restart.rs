@@ -2,10 +2,11 @@
 //! primary therefore neither serves nor feeds a sync until it may lead (`succession.rs`). If a member of its shard is ahead, it
 //! sends that member TAKE_OVER, which starts an election.
 
+use super::Failover;
 use super::survey::{GRACE_MS, Survey};
 use crate::gossip::Bus;
 use crate::now::Now;
-use crate::succession::{Candidate, Decision, Verdict};
+use crate::succession::{Decision, Verdict};
 use crate::view::View;
 use crate::wire::Body;
 
@@ -37,15 +38,13 @@ impl Restart {
         }
         let verdict = survey.tally(view, now);
         self.is_cleared |= verdict == Verdict::Clear;
-        let is_strict = view.is_in_strict_shard();
-        let mut position = view.position().unwrap_or_default();
-        if self.has_complete_files && !is_strict {
-            // A member that reports only an offset would be ahead by its last PING.
-            position.offset = u64::MAX;
-        }
         let has_listened = view.state.uptime_ms(now) > GRACE_MS && !survey.expects_answer(view, GRACE_MS, now);
-        let is_current = self.has_complete_files && has_listened;
-        match survey.decide(view, Candidate { position, is_incumbent: true, is_current, is_strict }, now) {
+        let mut candidate = Failover::candidate(view, self.has_complete_files && has_listened);
+        if self.has_complete_files && !candidate.is_strict {
+            // A member that reports only an offset would be ahead by its last PING.
+            candidate.position.offset = u64::MAX;
+        }
+        match survey.decide(view, candidate, now) {
             // A member that was given up after its invitation may still win.
             Decision::Lead => {
                 return self.invited.is_some_and(|at| now.since(at) <= view.options().manual_failover_timeout_ms);

@@ -72,7 +72,7 @@ fn votes_are_requested_once_nothing_blocks_the_election() {
     let rows = [
         (Ok(Step::RequestVotes(1)), "-may_lead forced"),
         (Ok(Step::Schedule), "@primary=1"),
-        (Err(Blocker::Delay), "@after=499"),
+        (Ok(Step::Wait), "@after=499"),
         (Err(Blocker::NotInSync), "-may_lead"),
         (Err(Blocker::Ineligible(Ineligible::NoData)), "no_data"),
     ];
@@ -99,7 +99,7 @@ fn only_a_delayed_election_sets_a_timer() {
 #[test]
 fn a_request_expires_and_is_retried() {
     let rows = [
-        (Err(Blocker::Votes), "slow_failover @after=251, slow_failover @after=30001"),
+        (Ok(Step::Wait), "slow_failover @after=251, slow_failover @after=30001"),
         (Ok(Step::Schedule), "@after=251, slow_failover @after=60001"),
     ];
     check("me=3", &rows, |view, _, facts| requesting(view).poll(view, NodeIx(0), facts.now()));
