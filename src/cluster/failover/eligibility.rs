@@ -1,9 +1,9 @@
 //! Election eligibility.
 //!
 //! A replica is *eligible* if it has failover enabled, and data of its shard that is recent enough. Manual failovers bypass that.
-//! Other nodes know less, and treat it as *electable* if it has failover enabled and is not marked FAIL ([`Node::is_electable`]).
+//! Other nodes know less, and treat it as *electable* if it has failover enabled and is not marked FAIL (`Node::is_electable`).
 
-use crate::nodes::{Node, NodeIx};
+use crate::nodes::NodeIx;
 use crate::now::Now;
 use crate::position::Writes;
 use crate::view::View;
@@ -87,14 +87,6 @@ impl View {
     pub fn is_fenced(&self) -> bool {
         self.myself().replicaof().is_some_and(|primary| self.nodes[primary].has_failed())
     }
-
-    /// Returns the other replicas of `primary` that have failover enabled. Includes replicas of those replicas, because this node's
-    /// record of their primary may be stale.
-    pub fn siblings(&self, replica: NodeIx, primary: NodeIx) -> impl Iterator<Item = (NodeIx, &Node)> {
-        let replicas = self.nodes.replicas_of(primary).flat_map(|(ix, _)| self.with_replicas(ix));
-        let others = replicas.filter(move |ix| *ix != replica && *ix != primary).map(|ix| (ix, &self.nodes[ix]));
-        others.filter(|(_, node)| !node.flags().any(NodeFlags::NO_FAILOVER))
-    }
 }
 
 #[cfg(test)]
@@ -120,6 +112,6 @@ mod tests {
     fn a_demoted_primary_counts_its_former_replicas_as_siblings() {
         let mut view = view_of(3);
         view.nodes.set_replicaof(NodeIx(4), Some(view.me()));
-        assert!(view.siblings(view.me(), NodeIx(0)).map(|(_, node)| node.id).eq([view.nodes[NodeIx(4)].id]));
+        assert!(view.shard_members().eq([NodeIx(4)]));
     }
 }

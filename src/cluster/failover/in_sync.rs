@@ -12,7 +12,7 @@
 
 use crate::LinkId;
 use crate::gossip::Bus;
-use crate::nodes::{Node, NodeIx, SyncEvidence};
+use crate::nodes::{Node, NodeIx};
 use crate::now::Now;
 use crate::position::Position;
 use crate::view::View;
@@ -22,12 +22,6 @@ use coreslot_contract::topology::NodeFlags;
 /// The number of voters (primaries with slots) that receive each report. In a cluster of up to 34 primaries, the remaining voters
 /// are too few to elect a replica that is behind. In a larger cluster, it takes several ticks to reach enough voters.
 const FANOUT: usize = 16;
-
-impl SyncEvidence {
-    fn last_offset(&self) -> Option<u64> {
-        self.announced.max(self.replied)
-    }
-}
 
 /// Records the offset that a primary reports in `header`. A decrease means that the primary has restarted, so its replicas'
 /// offsets are marked as untrusted.
@@ -62,11 +56,6 @@ fn has_live_primary(view: &View, replica: NodeIx) -> bool {
 }
 
 impl View {
-    fn lags_report(&self, replica: NodeIx, primary: NodeIx) -> bool {
-        let reported = self.nodes[primary].sync.last_offset().map(|offset| self.position_at(primary, offset));
-        reported.is_some_and(|reported| reported.offset > 0 && !has_caught_up(self.position_of(replica), reported))
-    }
-
     /// Returns whether to ping the replica `node`, because it may have missed its primary's restart. A reply makes its offset
     /// trusted again.
     pub fn must_confirm_restart(&self, node: NodeIx) -> bool {
@@ -89,7 +78,7 @@ impl View {
 fn required_offset(view: &View, primary: NodeIx) -> Option<u64> {
     let node = &view.nodes[primary];
     let is_partitioned = node.terms().lapses && view.contact(primary) != Contact::Closed;
-    node.sync.replied.filter(|_| is_partitioned).or(node.sync.last_offset())
+    node.sync.replied.filter(|_| is_partitioned).or(node.sync.announced.max(node.sync.replied))
 }
 
 /// Returns whether `primary` has been down for at most the node timeout.
@@ -132,7 +121,8 @@ impl LinkWatch {
     pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
         let Some(primary) = view.myself().replicaof() else { return };
         let lacks_lease = view.may_use_short_lease() && view.is_voter(primary) && !view.nodes[primary].terms().lapses;
-        if self.lost_after.is_some() || view.lags_report(view.me(), primary) || lacks_lease && view.is_eligible() {
+        let may_lag = view.has_stream() && !self.is_in_sync(view, primary) || view.must_confirm_report(primary);
+        if self.lost_after.is_some() || may_lag || lacks_lease && view.is_eligible() {
             bus.ping_if_idle(view, primary, now);
         }
     }

@@ -32,7 +32,7 @@ mod vote;
 
 use super::gossip::{Bus, Incoming};
 use super::lease::Lease;
-use super::nodes::{Node, NodeIx};
+use super::nodes::NodeIx;
 use super::now::Now;
 use super::view::View;
 use super::view::dataset::Loaded;
@@ -206,12 +206,13 @@ impl Failover {
         // After the node timeout, the voters may have given up a node that has won an election and written since.
         let is_in_sync = self.link.is_in_sync(view, primary) && in_sync::is_before_timeout(view, primary, now);
         // Only the primary may be left with a write that a sibling has confirmed and then lost.
-        let may_have_lost = |(ix, node): (NodeIx, &Node)| match node.is_answering(now) {
-            true => !node.terms().has_stream && !node.is_foreign(),
+        let may_have_lost = |ix: NodeIx| match view.nodes[ix].is_answering(now) {
+            _ if ix == primary => false,
+            true => !view.nodes[ix].terms().has_stream && !view.nodes[ix].is_foreign(),
             false => !view.looks_crashed(ix) || survey::fell_silent_with_primary(view, ix),
         };
         let is_current =
-            is_in_sync && !(view.is_in_strict_shard() && view.siblings(view.me(), primary).any(may_have_lost));
+            is_in_sync && !(view.is_in_strict_shard() && survey::members(view).into_iter().any(may_have_lost));
         let decision = self.survey.decide(view, Self::candidate(view, is_current), now);
         view.own.may_lead = decision == Decision::Lead && !view.is_position_pending();
         // Data does not age while the primary is down. Nor must a member that seems more recent wait for this one in vain.

@@ -199,11 +199,9 @@ pub fn interval_ms(view: &View) -> u64 {
 }
 
 /// Returns the other nodes that may have this shard's data, and may lead it.
-fn members(view: &View) -> Vec<NodeIx> {
-    match view.myself().replicaof() {
-        Some(primary) => view.siblings(view.me(), primary).map(|(ix, _)| ix).chain([primary]).collect(),
-        None => view.shard_members().filter(|ix| !view.nodes[*ix].flags().any(NodeFlags::NO_FAILOVER)).collect(),
-    }
+pub fn members(view: &View) -> Vec<NodeIx> {
+    let electable = view.shard_members().filter(|ix| !view.nodes[*ix].flags().any(NodeFlags::NO_FAILOVER));
+    electable.chain(view.myself().replicaof()).collect()
 }
 
 /// Returns whether `member` is a sibling of this replica that has not been down for much longer than their primary.

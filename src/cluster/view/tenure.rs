@@ -80,11 +80,14 @@ impl View {
         (self.myself().is_primary() && is_shared).then(|| format!(" {TENURE} {term},{}{rest}", files.name()))
     }
 
-    /// Returns this primary's replicas, its predecessors, and the replicas of both. Any of them may have followed it, or have won an
-    /// election, without its knowledge.
+    /// Returns the shard's other replicas, this primary's predecessors, and the replicas of both. Any of them may have followed the
+    /// primary, or have won an election, without this node's knowledge.
     pub fn shard_members(&self) -> impl Iterator<Item = NodeIx> {
-        let predecessors = self.tenure.predecessors.iter().filter_map(|id| self.find_peer(*id));
-        self.nodes.replicas_of(self.me()).map(|(ix, _)| ix).chain(predecessors).flat_map(|ix| self.with_replicas(ix))
+        let primary = self.myself().replicaof().unwrap_or(self.me());
+        let predecessors = self.tenure.predecessors.iter().filter(move |_| primary == self.me());
+        let known =
+            self.nodes.replicas_of(primary).map(|(ix, _)| ix).chain(predecessors.filter_map(|id| self.find_peer(*id)));
+        known.flat_map(|ix| self.with_replicas(ix)).filter(move |ix| *ix != self.me() && *ix != primary)
     }
 
     pub fn with_replicas(&self, node: NodeIx) -> impl Iterator<Item = NodeIx> {

@@ -108,8 +108,8 @@ fn a_renewal_asks_the_voters_only_if_it_needs_them() {
 
 #[test]
 fn an_eligible_replica_pings_until_its_primary_has_a_short_lease() {
-    let rows = [("0", ""), ("", "-lease, 0:lapses, 0:empty, mixed, no_data, no_failover")];
-    check("me=3 lease=3000", &rows, |view, bus, _| {
+    let rows = [("0", ""), ("", "-lease, 0:lapses, 0:empty, mixed, no_failover")];
+    check("me=3 lease=3000 0:replied", &rows, |view, bus, _| {
         Failover::default().link.tick(view, bus, NOW);
         sent(view, MessageKind::Ping)
     });

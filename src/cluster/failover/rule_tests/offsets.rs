@@ -44,8 +44,8 @@ fn a_replica_that_may_lack_writes_waits_for_its_primary() {
 
 #[test]
 fn a_disconnected_or_lagging_replica_pings_its_primary() {
-    let rows = [("", ""), ("0", "-link_up, 0:replied=1")];
-    check("me=3 link_up", &rows, |view, bus, _| {
+    let rows = [("", "0:announced"), ("0", "-link_up, 0:replied=1, -0:replied, 0:lapses 0:announced=1")];
+    check("me=3 link_up 0:replied", &rows, |view, bus, _| {
         let mut watch = LinkWatch::default();
         watch.update(view, 0);
         watch.tick(view, bus, NOW);
