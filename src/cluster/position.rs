@@ -73,25 +73,32 @@ pub struct LastWrite {
     pub(crate) term: Option<Term>,
     /// The shard that its history names. Peers are not told.
     pub(crate) shard: Option<ShardHash>,
-    /// Hashes of the replication IDs under which the data was written, newest first, and then zeros.
-    pub(crate) histories: [u32; HISTORIES],
+    /// Hashes of the replication IDs under which the data was written, newest first, and then zeros. Each comes with an offset up
+    /// to which the data has all writes of that history.
+    pub(crate) histories: [(u32, u64); HISTORIES],
     /// An offset within the command or at its end.
     pub(crate) written: u64,
-    /// An offset up to which the data has all writes of that history.
-    pub(crate) end: u64,
 }
 
 impl LastWrite {
-    /// Creates a write of the first of these histories. `written` is 0 if it is unknown.
-    pub fn new<'a>(replication_ids: impl Iterator<Item = &'a str>, written: u64, end: u64) -> LastWrite {
-        let mut replication_ids = replication_ids.peekable();
-        let (shard, term) =
-            replication_ids.peek().and_then(|id| Label::parse(id)).map(|it| (it.shard, it.term)).unzip();
-        let mut histories = [0; HISTORIES];
-        for (hash, id) in histories.iter_mut().zip(replication_ids) {
-            *hash = xxh3_64(id.as_bytes()) as u32 | 1;
+    /// Creates a write of the first of these histories, each a replication ID with its end. `written` is 0 if it is unknown.
+    pub fn new<'a>(segments: impl Iterator<Item = (&'a str, u64)>, written: u64) -> LastWrite {
+        let mut segments = segments.peekable();
+        let (shard, term) = segments.peek().and_then(|(id, _)| Label::parse(id)).map(|it| (it.shard, it.term)).unzip();
+        let mut histories = [(0, 0); HISTORIES];
+        for (history, (id, end)) in histories.iter_mut().zip(segments) {
+            *history = (xxh3_64(id.as_bytes()) as u32 | 1, end);
         }
-        LastWrite { term, shard, histories, written: if written == 0 { end } else { written }, end }
+        LastWrite { term, shard, histories, written: if written == 0 { histories[0].1 } else { written } }
+    }
+
+    pub(crate) fn end(self) -> u64 {
+        self.histories[0].1
+    }
+
+    /// Returns how far this data has got in the history of `other`, if it has any part of that.
+    pub(crate) fn end_in(self, other: LastWrite) -> Option<u64> {
+        self.histories.iter().find(|(hash, _)| *hash != 0 && *hash == other.histories[0].0).map(|(_, end)| *end)
     }
 }
 
@@ -113,13 +120,18 @@ impl Position {
         let writes = match fields.get(2..)? {
             [] => Writes::Unreported,
             ["-"] => Writes::None,
-            [write_term, written, end, hashes @ ..] => {
-                let mut histories = [0; HISTORIES];
-                for (hash, text) in histories.iter_mut().zip(hashes) {
-                    *hash = u32::from_str_radix(text, 16).ok()?;
+            [write_term, written, texts @ ..] => {
+                let mut histories = [(0, 0); HISTORIES];
+                for (history, text) in histories.iter_mut().zip(texts) {
+                    let (hash, end) = text.split_once(':')?;
+                    *history = (u32::from_str_radix(hash, 16).ok()?, end.parse().ok()?);
                 }
-                let (written, end) = (written.parse().ok()?, end.parse().ok()?);
-                Writes::Last(LastWrite { term: term(write_term)?, shard: None, histories, written, end })
+                Writes::Last(LastWrite {
+                    term: term(write_term)?,
+                    shard: None,
+                    histories,
+                    written: written.parse().ok()?,
+                })
             }
             _ => return None,
         };
@@ -127,7 +139,7 @@ impl Position {
     }
 }
 
-/// Formats `TERM/OFFSET`, followed by `/-` if there was no write, or by `/TERM/WRITTEN/END/HISTORY...`.
+/// Formats `TERM/OFFSET`, followed by `/-` if there was no write, or by `/TERM/WRITTEN/HISTORY:END...`.
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let term = |term: Option<Term>| term.map_or("-".into(), |term| term.to_string());
@@ -136,8 +148,11 @@ impl fmt::Display for Position {
             Writes::Unreported => Ok(()),
             Writes::None => f.write_str("/-"),
             Writes::Last(last) => {
-                write!(f, "/{}/{}/{}", term(last.term), last.written, last.end)?;
-                last.histories.iter().take_while(|hash| **hash != 0).try_for_each(|hash| write!(f, "/{hash:x}"))
+                write!(f, "/{}/{}", term(last.term), last.written)?;
+                last.histories
+                    .iter()
+                    .take_while(|it| it.0 != 0)
+                    .try_for_each(|(hash, end)| write!(f, "/{hash:x}:{end}"))
             }
         }
     }
@@ -223,9 +238,9 @@ mod tests {
         let report = Report { term: Some(term), is_loading: false, takes_polls: true };
         assert_eq!(report.encode(), 0xc800_0000_0007_0001);
         assert_eq!([Report::decode(report.encode()), Report::decode(12_345)], [Some(report), None]);
-        for text in ["-/0/-", "7.1/28", "7.1/28/7.0/9/14/ab/1", "-/9/-/9/9"] {
+        for text in ["-/0/-", "7.1/28", "7.1/28/7.0/9/ab:14/1:3", "-/9/-/9"] {
             assert_eq!(Position::parse(text).unwrap().to_string(), text);
         }
-        assert_eq!(["", "7.1", "7.1/x", "7.1/2/3", "7.1/2/7.1/1/1/g"].map(Position::parse), [None; 5]);
+        assert_eq!(["", "7.1", "7.1/x", "7.1/2/3", "7.1/2/7.1/1/g:1"].map(Position::parse), [None; 5]);
     }
 }

@@ -20,7 +20,7 @@ impl Position {
     }
 
     /// Like `is_ahead_of`. If `other` is the primary's position, it keeps the role against unrelated histories of its epoch,
-    /// and against all other histories from before a takeover.
+    /// and against data from before a takeover that lacks any of its writes.
     fn beats(self, other: Position, is_incumbent: bool) -> bool {
         match (self.writes, other.writes) {
             (Writes::None, _) => false,
@@ -29,7 +29,7 @@ impl Position {
                 let is_overruled =
                     self.term.zip(other.term).is_some_and(|(own, other)| takeovers(own) < takeovers(other));
                 is_later(own, last, is_incumbent)
-                    && !(is_incumbent && is_overruled && own.histories[0] != last.histories[0])
+                    && !(is_incumbent && is_overruled && own.end_in(last) < Some(last.written))
             }
             (Writes::Last(_), Writes::None) => true,
             (Writes::Unreported, _) | (_, Writes::Unreported) => {
@@ -41,18 +41,15 @@ impl Position {
 }
 
 fn is_later(one: LastWrite, other: LastWrite, is_incumbent: bool) -> bool {
-    let continues = |later: LastWrite, earlier: LastWrite| {
-        earlier.histories[0] != 0 && later.histories.contains(&earlier.histories[0])
-    };
     // Redis and Valkey name no terms, but their offsets continue through a failover.
-    match (continues(one, other), continues(other, one), one.term, other.term) {
-        (true, true, ..) | (.., None, None) => one.written > other.end,
+    match (one.end_in(other).is_some(), other.end_in(one).is_some(), one.term, other.term) {
+        (true, true, ..) | (.., None, None) => one.written > other.end(),
         (true, false, ..) => true,
         (false, true, ..) => false,
         (.., Some(own), Some(other)) => {
             own > other && (!is_incumbent || own.epoch() > other.epoch() || other == Term::FOREIGN)
         }
-        _ => one.written > other.end,
+        _ => one.written > other.end(),
     }
 }
 

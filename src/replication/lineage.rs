@@ -83,9 +83,9 @@ impl Lineage {
         segments.filter(|segments| segments.len() <= MAX_SEGMENTS).map(Lineage)
     }
 
-    /// Returns the IDs of the histories, newest first, an offset within the last write, and one up to which all are present.
-    pub fn last_write(&self) -> Option<(impl Iterator<Item = &str>, u64, u64)> {
-        self.0.last().map(|last| (self.0.iter().rev().map(|segment| segment.id.as_str()), last.written, last.end))
+    /// Returns the ID and the end of each history, newest first, and an offset within the last write.
+    pub fn last_write(&self) -> Option<(impl Iterator<Item = (&str, u64)>, u64)> {
+        self.0.last().map(|last| (self.0.iter().rev().map(|segment| (segment.id.as_str(), segment.end)), last.written))
     }
 
     /// Appends the lineage to the header of an RDB file, as an auxiliary field.

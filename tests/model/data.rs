@@ -78,9 +78,9 @@ impl Writes {
         lineage.dedup();
         let Some(last) = lineage.last() else { return "1.0/14/-".into() };
         let term = format!("{}.{}", last.epoch, last.restarts);
-        let mut text = format!("{term}/{end}/{term}/{written}/{end}");
+        let mut text = format!("{term}/{end}/{term}/{written}");
         for history in lineage.iter().rev().filter(|history| history.epoch > 0) {
-            text += &format!("/{:x}", u32::from_be_bytes([history.epoch, history.restarts, history.owner, 1]));
+            text += &format!("/{:x}:{end}", u32::from_be_bytes([history.epoch, history.restarts, history.owner, 1]));
         }
         text
     }

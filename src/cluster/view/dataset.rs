@@ -180,7 +180,7 @@ impl View {
         };
         let is_of_shard = origin.is_none_or(|origin| origin == shard);
         let term = label.map(|label| label.term).or(is_complete.then_some(self.tenure.term())).or(last.term);
-        let offset = loaded.stream.map_or(last.end, |(_, offset)| offset);
+        let offset = loaded.stream.map_or(last.end(), |(_, offset)| offset);
         let position =
             if is_of_shard { Position { term, offset, writes } } else { Position { term: None, offset: 0, writes } };
         let is_copy = is_of_shard && !loaded.is_leftover;

@@ -14,7 +14,7 @@ use crate::succession::Verdict;
 use coreslot_contract::topology::NodeId;
 
 /// With more members, an answer might not fit.
-pub const MAX_MEMBERS: usize = 28;
+pub const MAX_MEMBERS: usize = 26;
 const CARRIER: &[u8; NodeId::LENGTH] = b"poll000000000000000000000000000000000000";
 const VERDICTS: [Verdict; 3] = [Verdict::Clear, Verdict::Elect, Verdict::Refuse];
 
@@ -97,7 +97,7 @@ mod tests {
     fn the_largest_polls_survive_the_bus() {
         let (id, max) = (NodeId::parse(&[b'a'; 40]).unwrap(), u64::MAX);
         let term = "4294967295.65535";
-        let position = Position::parse(&format!("{term}/{max}/{term}/{max}/{max}{}", "/ffffffff".repeat(10)));
+        let position = Position::parse(&format!("{term}/{max}/{term}/{max}{}", format!("/ffffffff:{max}").repeat(10)));
         let down_ms = vec![(id, max); MAX_MEMBERS];
         let answer = Answer { verdict: Verdict::Elect, position, down_ms };
         for poll in [Poll::Question(max, max, vec![id; MAX_MEMBERS]), Poll::Answer(max, answer)] {

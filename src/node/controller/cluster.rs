@@ -75,8 +75,8 @@ impl Controller {
         };
         let last_write = match self.role.has_begun() {
             true => self.replication.with_lineage(|lineage, complete| {
-                let (ids, written, end) = lineage.last_write()?;
-                Some(LastWrite::new(ids, written.min(complete), end.min(complete)))
+                let (segments, written) = lineage.last_write()?;
+                Some(LastWrite::new(segments.map(|(id, end)| (id, end.min(complete))), written.min(complete)))
             }),
             false => self.loading.last_write(),
         };

@@ -224,7 +224,7 @@ impl LoadState {
 
     /// Returns the last write in the loaded files. Keys of unknown origin count as a write without a history.
     pub fn last_write(&self) -> Option<LastWrite> {
-        let known = self.lineage.last_write().map(|(ids, written, end)| LastWrite::new(ids, written, end));
+        let known = self.lineage.last_write().map(|(segments, written)| LastWrite::new(segments, written));
         known.or(self.has_keys.then(LastWrite::default))
     }
 
