@@ -215,11 +215,11 @@ impl Failover {
             is_in_sync && !(view.is_in_strict_shard() && survey::members(view).into_iter().any(may_have_lost));
         let decision = self.survey.decide(view, Self::candidate(view, is_current), now);
         view.own.may_lead = decision == Decision::Lead && !view.is_position_pending();
-        // Data does not age while the primary is down. Nor must a member that seems more recent wait for this one in vain.
+        // Data does not age while the primary is down, and the newest copy must not lose to one that seems more recent.
         let is_recent = eligibility::is_recent(view, 0);
         let waited_ms = || self.survey.down_ms(view, primary, now).saturating_sub(view.options().node_timeout_ms);
         view.own.is_age_excused =
-            !is_recent && (eligibility::is_recent(view, waited_ms()) || self.survey.has_eligible_member(view));
+            !is_recent && (eligibility::is_recent(view, waited_ms()) || self.survey.is_ahead_of_eligible_member(view));
         view.check_data().is_ok() && !(view.own.may_lead && is_current && is_recent)
     }
 

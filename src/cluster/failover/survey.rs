@@ -187,9 +187,11 @@ impl Survey {
         succession::decide(candidate, members(view).into_iter().map(describe))
     }
 
-    /// Returns whether a member that has answered is eligible.
-    pub fn has_eligible_member(&self, view: &View) -> bool {
-        members(view).into_iter().any(|ix| view.nodes[ix].terms().is_eligible && self.has_answered(&view.nodes[ix]))
+    /// Returns whether this node has newer data than a member that is recent enough to lead, and able to.
+    pub fn is_ahead_of_eligible_member(&self, view: &View) -> bool {
+        let eligible = members(view).into_iter().filter(|ix| view.nodes[*ix].terms().is_eligible);
+        let mut positions = eligible.filter_map(|ix| self.position_of(view, ix));
+        positions.any(|theirs| theirs != Position::default() && succession::outranks(view.position(), Some(theirs)))
     }
 }
 

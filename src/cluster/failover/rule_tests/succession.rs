@@ -54,7 +54,8 @@ fn survey_of(view: &View, bus: &Bus, facts: &Facts) -> Survey {
         let node = &view.nodes[sender];
         let down_ms = view.nodes.iter().map(|(_, other)| (other.id, facts.get("@seen"))).collect();
         let verdict = if facts.has("@elect") && sender == NodeIx(1) { Verdict::Elect } else { Verdict::Clear };
-        let answer = Answer { verdict, position: view.position_of(sender), down_ms };
+        let position = if facts.has("@unable") { Some(Position::default()) } else { view.position_of(sender) };
+        let answer = Answer { verdict, position, down_ms };
         let mut header = view_of(sender.0).packet(Body::AuthAck).header;
         header.replicaof = node.replicaof().map(|primary| view.nodes[primary].id);
         survey.record(1 - u64::from(facts.has("@delayed")), answer, &header, NOW);
@@ -130,4 +131,12 @@ fn a_primary_counts_itself_for_resuming_but_not_for_its_election() {
         (Verdict::Refuse, "@answers=, @delayed, @elect, 3:voted, 3:voted 3:down_for=15001, @answers=3"),
     ];
     check("@answers=1", &rows, |view, bus, facts| survey_of(view, bus, facts).tally(view, NOW));
+}
+
+#[test]
+fn only_a_copy_that_is_behind_excuses_the_age_of_another() {
+    let rows = [(true, ""), (false, "4:offset=5, 4:offset=6, -4:eligible, @answers=12, @unable")];
+    check("me=3 offset=5 4:offset=4 4:eligible @answers=124", &rows, |view, bus, facts| {
+        survey_of(view, bus, facts).is_ahead_of_eligible_member(view)
+    });
 }
