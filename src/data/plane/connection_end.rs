@@ -75,7 +75,7 @@ impl Plane {
         self.scripts.leave_debugger(self.clients[at].reference);
         self.close_on_new_core(at);
         self.proxy.remove_client(at);
-        self.cancel_blocked(at);
+        self.completion().cancel_blocked(at);
         self.end_transaction(at);
         self.forget_watches(at);
         self.push.pubsub.remove_client(&mut self.clients[at]);

@@ -4,8 +4,10 @@ use super::Plane;
 use super::client::session::ReplyMode;
 use super::push::pubsub::admit_subscriber;
 use crate::client::Client;
+use crate::completion::{Issuer, Measures};
 use crate::cross_core::split::Plan;
 use crate::holds::Reason;
+use crate::message::hop::Work;
 use crate::request::{Command, Done, Flow, Outcome, Request, Run, SessionHandler, StallReason};
 use crate::wakeups;
 use bumpalo::Bump;
@@ -278,17 +280,12 @@ impl Plane {
             Run::Keyed(_) => self.keyed::<false>(at, request, command),
             Run::Script => {
                 self.note_store();
-                let flow = self.script(at, request, command);
-                if flow == Flow::Wait {
-                    // The script is counted in the statistics when it completes.
-                    request.outcome.set(Outcome::Later);
-                }
-                flow
+                self.script(at, request, command)
             }
             Run::Session(handler) => self.session(at, request, *handler),
             Run::Node(_)
                 if self.options.cores > 1
-                    && command.is_watch()
+                    && command.spec.full_name() == "watch"
                     && let Some(flow) = self.forward_watch(at, request) =>
             {
                 flow
@@ -357,7 +354,8 @@ impl Plane {
             self.clients[at].session.start_timer(request, self.now.mono_ns);
         } else if flow == Flow::Done {
             let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
-            self.stats.log_if_large(self.clients.at(at), (request.admitted(), request.args), bytes, self.now);
+            let line = (request.admitted(), request.args);
+            self.stats.complete(Issuer::Client(self.clients.at(at)), line, Measures::new(None, bytes), self.now);
             self.mark_if_neutral(at, bytes);
             if bytes > limits::FLUSH_OUTPUT {
                 self.bound_output(at);
@@ -440,7 +438,8 @@ impl Plane {
                 return self.execute_within_limits::<PLAIN>(at, request, command);
             }
             if self.clients[at].fast_path {
-                return self.hop(at, request, self.clients[at].session.plain_slot_access(command.spec), core);
+                let slot_access = self.clients[at].session.plain_slot_access(command.spec);
+                return self.hop(at, request, slot_access, core, Work::default());
             }
         }
         if self.options.cores > 1
@@ -457,7 +456,7 @@ impl Plane {
             false => self.clients[at].session.slot_access_for(command),
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
-            Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, slot_access, here),
+            Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, slot_access, here, Work::default()),
             Route::Local(SlotService::Full) => self.execute_within_limits::<PLAIN>(at, request, command),
             Route::Local(service) => {
                 match self.check_command(service, self.clients[at].session.db, command, request.args) {
@@ -465,7 +464,7 @@ impl Plane {
                     Err(error) => self.refuse(at, request, error),
                 }
             }
-            Route::Hop(core) => self.hop(at, request, slot_access, core),
+            Route::Hop(core) => self.hop(at, request, slot_access, core, Work::default()),
             Route::MultiCore(cores) => self.span(at, request, cores),
             Route::Rejected(error) => self.refuse(at, request, error),
         }

@@ -6,10 +6,13 @@ use crate::executor::track_local_ttl;
 use crate::holds::Reason;
 use crate::message::script::LateLock;
 use crate::message::{Message, Notice, ThreadId};
+use crate::request::borrowed;
 use crate::shard::has_slot;
 use crate::shard_lock::Purpose;
 use bumpalo::Bump;
 use coreslot_base::ids::CoreId;
+use coreslot_command::route::SlotAccess;
+use coreslot_command::spec::flag;
 use coreslot_contract::settings::Settings;
 use coreslot_contract::topology::Topology;
 use coreslot_slot::Slot;
@@ -95,7 +98,7 @@ impl Plane {
     pub(crate) fn handle_notice(&mut self, notice: Notice) {
         match notice {
             // Route the keys again, because their slots may have moved to another core.
-            Notice::Unwatch(keys) => self.unwatch(keys.into_iter()),
+            Notice::Unwatch(keys) => self.completion().unwatch(keys.into_iter()),
             Notice::Publish(_) | Notice::Published(_) => {
                 let mut messages = notice.messages(self.core());
                 while self.receive_run(&mut messages) {}
@@ -118,9 +121,18 @@ impl Plane {
             Notice::ResetChangeCount(_) => self.stats.counters.changed = 0,
             Notice::Script(body) => self.scripts.runtime.known.learn(body),
             Notice::ScriptReach(name, is_confined) => _ = self.scripts.confinement.learn(&name, is_confined),
-            Notice::Answered { client, number, reply, slow } => self.answer_waiting(client, number, &reply, slow),
-            Notice::Revoked(waiter, denied) => self.reject_revoked(&waiter, denied),
-            Notice::Cancel(id, reply) => self.cancelled(&id, reply),
+            Notice::Answered { client, number, reply, slow } => {
+                self.completion().answer_waiting(client, number, &reply, slow)
+            }
+            Notice::Revoked(waiter, denied) => {
+                let (id, spec) = (waiter.id, self.registry.by_id(waiter.command).spec);
+                if let Some(client) = self.clients.get(id.client) {
+                    self.access.log_denial(client, denied, spec, &borrowed(&waiter.args), self.now);
+                }
+                let reply = self.stats.rejection(waiter.command, &denied.error(spec));
+                self.completion().answer_waiting(id.client, id.number, &reply, None);
+            }
+            Notice::Cancel(id, reply) => self.completion().cancel(&id, reply),
             Notice::ReleaseLocks(query) => self.release_locks(query),
             Notice::ChangesRole(query) => self.change_role_within(query),
             Notice::EvictClients => self.evict_clients(),
@@ -181,7 +193,16 @@ impl Plane {
             }
         }
         self.stats.retain_slots(|slot| has_slot(&self.settings, &self.topology, slot));
-        self.redirect_waiting();
+        // Redirect the clients that are blocked on slots which this node no longer serves.
+        for (client, slot) in self.cross_core.blocked.slots(&self.clients) {
+            let session = &self.clients[client].session;
+            let write = session.activity.last.is_none_or(|command| command.is(flag::WRITE));
+            if let Err(error) =
+                self.routes.may_wait(slot, SlotAccess { write, ..session.slot_access() }, &self.topology)
+            {
+                self.completion().unblock_with(client, &error);
+            }
+        }
         let is_served = |channel: &[u8]| self.routes.has_channels(Slot::of_key(channel), &self.topology);
         self.push.pubsub.retain_shard_channels(&mut self.clients, &mut self.output.replies, is_served);
     }

@@ -2,6 +2,8 @@
 
 use super::Plane;
 use crate::client::table::Clients;
+use crate::completion::{Issuer, Measures};
+use crate::cross_core::completion::Completion;
 use crate::executor::{Call, Cost, Executed, Executor, Modes, Path};
 use crate::output::Output;
 use crate::replication::Replication;
@@ -42,6 +44,26 @@ impl Plane {
     #[inline(always)]
     pub(crate) fn executor(&mut self) -> Executor<'_> {
         self.executor_and_clients().0
+    }
+
+    #[inline(always)]
+    pub(crate) fn completion(&mut self) -> Completion<'_> {
+        let Plane { clients, output, stats, splits, cross_core, stores, holds, outbox, .. } = self;
+        Completion {
+            clients,
+            out: &mut output.replies,
+            stats,
+            registry: self.registry,
+            now: self.now,
+            gathers: &mut splits.gathers,
+            blocked: &mut cross_core.blocked,
+            stores,
+            hasher: self.options.hasher,
+            lock: &mut cross_core.lock,
+            stamp: cross_core.stamp,
+            holds,
+            outbox,
+        }
     }
 
     /// Executes a command whose reply does not go directly to a client.
@@ -134,11 +156,8 @@ impl Plane {
         if !self.overflow.is_empty() {
             self.output.replies.append_reply(client, self.overflow.take());
         }
-        let line = (request.admitted(), request.args);
-        if self.stats.is_slow(cost.microseconds) {
-            self.stats.log_if_slow(Some(client), line, cost.microseconds, self.now);
-        }
-        self.stats.log_if_large(Some(client), line, cost.reply_bytes, self.now);
+        let measures = Measures::new(Some(cost.microseconds), cost.reply_bytes);
+        self.stats.complete(Issuer::Client(Some(client)), (request.admitted(), request.args), measures, self.now);
     }
 
     /// Delivers a command's invalidations and keyspace events. This must follow its reply.
@@ -165,7 +184,8 @@ impl Plane {
             && let [request] = requests
             && let Some(command) = request.command
         {
-            self.stats.log_if_slow(self.clients.at(at), (command, request.args), microseconds, self.now);
+            let measures = Measures::new(Some(microseconds), 0);
+            self.stats.complete(Issuer::Client(self.clients.at(at)), (command, request.args), measures, self.now);
         }
     }
 

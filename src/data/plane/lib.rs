@@ -22,6 +22,7 @@ mod busy_cores;
 pub mod client;
 
 pub mod commands;
+mod completion;
 pub mod connection_end;
 pub mod cron;
 pub mod cross_core;

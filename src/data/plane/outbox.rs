@@ -36,9 +36,9 @@ pub struct Outbox {
 #[cold]
 fn new_batch() -> Box<HopBatch> {
     let mut batch = Box::<HopBatch>::default();
-    batch.bytes.reserve(256);
+    batch.arguments.bytes.reserve(256);
     batch.replies.reserve(256);
-    batch.spans.reserve(8);
+    batch.arguments.spans.reserve(8);
     batch
 }
 
@@ -123,7 +123,7 @@ impl Outbox {
             Some(batch) => batch,
             place @ None => {
                 let mut batch = self.spare.pop().unwrap_or_else(new_batch);
-                (batch.acl_version, batch.pass) = (acl_version, Some(gate.enter()));
+                (batch.envelope.acl_version, batch.pass) = (acl_version, Some(gate.enter()));
                 self.opened.push(core);
                 place.insert(batch)
             }

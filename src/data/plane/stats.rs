@@ -10,14 +10,12 @@ use crate::client::table::Clients;
 use crate::holds::Reason;
 use crate::holds::board::Source;
 use crate::message::stats::{Census, CoreShare, Counters, StoreReport};
-use crate::recorder::{Cause, Probe};
-use crate::request::{Command, CommandLine, Outcome, QUICK_BYTES, Request, StallReason, borrowed};
+use crate::recorder::Probe;
+use crate::request::{Command, Outcome, QUICK_BYTES, StallReason};
 use crate::sampler::Sampler;
 use coreslot_base::limits::SLOTS;
 use coreslot_command::hotkeys::{self, Order, Tracker};
-use coreslot_command::redact::redacted;
 use coreslot_command::slowlog::{Kind, SlowLog};
-use coreslot_command::spec::flag;
 use coreslot_command::stats::{CommandStats, ErrorStats};
 use coreslot_command::{latency, spec};
 use coreslot_contract::settings::Settings;
@@ -46,8 +44,8 @@ pub struct Stats {
     pub(crate) store: StoreReport,
     /// A sample of the slots that commands access, used to balance the slots between cores.
     pub(crate) sampler: Sampler,
-    settings: Arc<Settings>,
-    clock: fn() -> u64,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) clock: fn() -> u64,
     cpu_clock: fn() -> u64,
     wall_clock: fn() -> u64,
     times_each_command: bool,
@@ -74,7 +72,7 @@ struct Streak {
 }
 
 /// Returns the RESP-encoded size of a command.
-fn request_bytes(args: &[&[u8]]) -> u64 {
+pub(crate) fn request_bytes(args: &[&[u8]]) -> u64 {
     let header = |number: usize| 4 + u64::from(number.checked_ilog10().unwrap_or(0));
     header(args.len()) + args.iter().map(|arg| header(arg.len()) + arg.len() as u64 + 2).sum::<u64>()
 }
@@ -309,39 +307,9 @@ impl Stats {
         self.error_reply(error)
     }
 
-    /// Records the completion of the client's asynchronous command, if any.
-    pub fn stop_timer(&mut self, client: Option<&mut Client>, reply_bytes: usize, now: Now) {
-        let Some(client) = client else { return };
-        let is_blocking = client.waits_for_replicas();
-        let Some(timer) = client.session.activity.timer.take() else { return };
-        let (elapsed, args) = ((self.clock)().saturating_sub(timer.began_ns), borrowed(&timer.args));
-        self.count(timer.command.id(), 1, elapsed, false);
-        if !is_blocking {
-            self.probe.note(Cause::SpreadCommand, Some(timer.command.id()), timer.began_ns + elapsed, elapsed);
-        }
-        self.log_duration(Some(client), (timer.command, &args), elapsed / 1000, now);
-        self.log_if_large(Some(client), (timer.command, &args), reply_bytes, now);
-    }
-
     /// Returns whether a duration reaches the threshold of the slow log, or of the latency monitor and the flight recorder.
     pub(crate) fn is_slow(&self, microseconds: u64) -> bool {
         SlowLog::is_slow(microseconds, &self.settings) || self.probe.is_stall(microseconds * 1000)
-    }
-
-    /// Records a command in the latency monitor and the slow log, if it reaches their thresholds. Skips the slow log if the
-    /// client has disconnected.
-    #[inline(never)]
-    pub fn log_if_slow(&mut self, client: Option<&Client>, call: CommandLine<'_>, microseconds: u64, now: Now) {
-        self.probe.note(Cause::Command, Some(call.0.id()), (self.clock)(), microseconds * 1000);
-        self.log_duration(client, call, microseconds, now);
-    }
-
-    fn log_duration(&mut self, client: Option<&Client>, call: CommandLine<'_>, microseconds: u64, now: Now) {
-        let event = if call.0.spec.is(flag::FAST) { "fast-command" } else { "command" };
-        self.latency.record(event, microseconds / 1000, self.settings.latency_monitor_threshold, now.unix_ms);
-        if client.is_some() && SlowLog::is_slow(microseconds, &self.settings) {
-            self.log(Kind::Slow, client, call, microseconds, now);
-        }
     }
 
     /// Records the latency of the replies that are being sent to a client.
@@ -380,89 +348,6 @@ impl Stats {
         {
             self.latency.record(name, nanoseconds / 1_000_000, self.settings.latency_monitor_threshold, now.unix_ms);
         }
-    }
-
-    /// Logs a command with a large reply, unless its client has disconnected.
-    #[inline]
-    pub fn log_if_large(&mut self, client: Option<&Client>, call: CommandLine<'_>, bytes: usize, now: Now) {
-        if bytes >= self.settings.large_replies.from && client.is_some() {
-            self.log(Kind::LargeReply, client, call, bytes as u64, now);
-        }
-    }
-
-    /// Logs a command that a script has called, if it was slow or has a large reply.
-    pub(crate) fn log_call(
-        &mut self,
-        client: Option<&Client>,
-        call: CommandLine<'_>,
-        microseconds: u64,
-        bytes: usize,
-        now: Now,
-    ) {
-        if SlowLog::is_slow(microseconds, &self.settings) {
-            self.log(Kind::Slow, client, call, microseconds, now);
-        }
-        self.log_if_large(client, call, bytes, now);
-    }
-
-    /// Logs the requests that are large, unless their client has disconnected.
-    #[cold]
-    pub fn log_large_requests(&mut self, client: Option<&Client>, requests: &[Request<'_>], now: Now) {
-        for request in requests.iter().filter(|_| client.is_some()) {
-            let bytes = request_bytes(request.args);
-            if let Some(command) = request.command.filter(|_| bytes >= self.settings.large_requests.from as u64) {
-                self.log(Kind::LargeRequest, client, (command, request.args), bytes, now);
-            }
-        }
-    }
-
-    /// Adds a command to one of the logs, with sensitive arguments redacted.
-    #[cold]
-    pub fn log(&mut self, kind: Kind, client: Option<&Client>, call: CommandLine<'_>, amount: u64, now: Now) {
-        let peer = client.map(|it| (it.session.ends.addr.as_str(), it.session.name.as_slice()));
-        self.log_from(kind, peer.unwrap_or_default(), call, amount, now);
-    }
-
-    /// Like `log_if_slow`, for a command from the primary at `address`.
-    #[cold]
-    pub(crate) fn log_replicated(&mut self, address: &str, call: CommandLine<'_>, microseconds: u64, now: Now) {
-        self.log_if_slow(None, call, microseconds, now);
-        if SlowLog::is_slow(microseconds, &self.settings) {
-            self.log_from(Kind::Slow, (address, b""), call, microseconds, now);
-        }
-    }
-
-    /// Logs a command from the primary at `address`, if it is large.
-    #[cold]
-    pub(crate) fn log_replicated_request(&mut self, address: &str, call: CommandLine<'_>, now: Now) {
-        let bytes = request_bytes(call.1);
-        if bytes >= self.settings.large_requests.from as u64 {
-            self.log_from(Kind::LargeRequest, (address, b""), call, bytes, now);
-        }
-    }
-
-    fn log_from(&mut self, kind: Kind, peer: (&str, &[u8]), (command, args): CommandLine<'_>, amount: u64, now: Now) {
-        let spec = command.spec;
-        if !spec.is(flag::SKIP_SLOWLOG) {
-            let (shown, max_len, limits) =
-                (redacted(spec, args), kind.max_len(&self.settings), self.settings.server.log_entry);
-            self.logs[kind as usize].record(
-                shown.as_deref().unwrap_or(args),
-                amount,
-                peer,
-                now.unix_ms,
-                max_len,
-                limits,
-            );
-        }
-    }
-
-    /// Profiles and logs a command whose reply [is notable](Self::is_notable).
-    #[cold]
-    pub fn note_reply(&mut self, client: Option<&Client>, request: &Request<'_>, bytes: usize, began: Now) {
-        let Some(command) = request.command else { return };
-        self.note_cost(command, request.args, began.mono_ns, bytes);
-        self.log_if_large(client, (command, request.args), bytes, began);
     }
 
     /// Records a keyed command's cost since `began_ns`, if profiling is on.

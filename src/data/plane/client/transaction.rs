@@ -204,3 +204,12 @@ impl Queue {
         self.commands.iter().map(move |(command, args)| (*command, read(args.clone())))
     }
 }
+
+/// Wraps `error` in EXECABORT. As in Redis, an error of routing stays as it is, because the client has to recognize it.
+pub(crate) fn aborted(error: &Error) -> Error {
+    let text = error.to_string();
+    if ["MOVED ", "ASK ", "REDIRECT ", "TRYAGAIN ", "CLUSTERDOWN "].iter().any(|code| text.starts_with(code)) {
+        return error.clone();
+    }
+    Error::new(format!("EXECABORT Transaction discarded because of: {}", text.trim_start_matches("ERR ")))
+}

@@ -25,25 +25,26 @@
 //! Invariants: a client blocks on at most one command and runs no other meanwhile. Every queued command has a live
 //! client or a `Cancel` in flight.
 
-pub mod clients;
+/// The clients of one core that are blocked on keys.
+pub mod clients {
+    pub use crate::cross_core::blocked_clients::BlockedClients;
+}
 
 use crate::Plane;
 use crate::executor::{Call, Modes, Path};
 use crate::holds::Reason;
-use crate::message::hop::{HopCommand, SlowCommand, Waiting};
+use crate::message::Notice;
+use crate::message::hop::Waiting;
 use crate::message::push::Listeners;
-use crate::message::{Message, Notice, ThreadId};
-use crate::request::{CommandLine, Flow, Request, borrowed};
+use crate::request::{CommandLine, Flow, Request};
 use crate::wakeups;
 use bumpalo::Bump;
-use coreslot_base::ids::{ClientId, ClientRef, ClientSlot, CoreId, Db};
+use coreslot_base::ids::{ClientId, ClientSlot, CoreId, Db};
 use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
-use coreslot_command::acl::Denied;
 use coreslot_command::exec::Block;
-use coreslot_command::route::SlotAccess;
 use coreslot_command::spec::flag;
-use coreslot_resp::{Error, Proto, Reply};
+use coreslot_resp::{Error, Proto};
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
 use coreslot_storage::waiter::{Grant, Waiter, WaiterId};
@@ -215,20 +216,6 @@ impl Plane {
         if id.home == self.core() { self.handle_notice(notice) } else { self.outbox.notify(id.home, notice) }
     }
 
-    /// Cancels a blocked command if it is still queued here, and sends `reply` to its client. If `reply` is `None`, only removes
-    /// the command from this shard's queues.
-    pub(crate) fn cancelled(&mut self, id: &WaiterId, reply: Option<Vec<u8>>) {
-        let Some(waiter) = self.stores.at(self.options.core).and_then(|store| store.remove_waiter(id)) else { return };
-        if waiter.is_multi_core() {
-            self.sync_store();
-        }
-        let Some(reply) = reply else { return };
-        for core in &waiter.cores[1..] {
-            self.send_cancel(*core, *id, None);
-        }
-        self.notify_home(id, Notice::Answered { client: id.client, number: id.number, reply, slow: None });
-    }
-
     // Home core: the client and its reply.
 
     /// Blocks the client on the command that just ran locally.
@@ -240,96 +227,6 @@ impl Plane {
         let waiting = self.enqueue_waiter(id, (request.admitted(), request.args), session, block);
         self.cross_core.blocked.insert(&mut self.clients[at], waiting);
         Flow::Blocked
-    }
-
-    /// Records that a forwarded command blocked on core `from`.
-    pub(crate) fn deferred(&mut self, from: ThreadId, entry: &HopCommand, waiting: Waiting) {
-        debug_assert_eq!(waiting.number, entry.number);
-        let core = CoreId(from.0 as u8);
-        match self.clients.get(entry.client) {
-            Some(client) if client.is_pending(entry.number) => {
-                self.cross_core.blocked.insert(&mut self.clients[entry.client.index], waiting);
-            }
-            // The command was already woken and answered.
-            Some(_) => {}
-            None => {
-                let id = WaiterId { home: self.core(), client: entry.client, number: entry.number };
-                self.send_cancel(core, id, None);
-            }
-        }
-    }
-
-    /// Updates a blocked client's record after the slots of its keys were reassigned to other cores.
-    pub(crate) fn follow_waiter(&mut self, waiter: &Waiter) {
-        let client = waiter.id.client;
-        match self.clients.get_mut(client).and_then(|client| self.cross_core.blocked.remove(client)) {
-            Some(waiting) => {
-                let waiting = Waiting { cores: waiter.cores.clone(), slots: waiter.slots.clone(), ..*waiting };
-                self.cross_core.blocked.insert(&mut self.clients[client.index], waiting);
-            }
-            // The client is no longer blocked, but its cancellation went to the previous owners. Resend it.
-            None => waiter.cores.iter().for_each(|core| self.send_cancel(*core, waiter.id, None)),
-        }
-    }
-
-    /// Delivers the reply to a blocked command.
-    pub(crate) fn answer_waiting(&mut self, to: ClientRef, number: u32, reply: &[u8], slow: Option<SlowCommand>) {
-        let Some(client) = self.clients.get_mut(to) else { return };
-        debug_assert!(client.is_pending(number), "a blocked command is answered once");
-        self.output.replies.deliver_unblocked(client, number, reply);
-        if let Some((took, args)) = slow {
-            let args = borrowed(&args);
-            if let Some(command) = self.registry.find(&args) {
-                self.stats.log_if_slow(self.clients.at(to.index), (command, &args), took, self.now);
-                self.stats.log_if_large(self.clients.at(to.index), (command, &args), reply.len(), self.now);
-            }
-        }
-        let client = &self.clients[to.index];
-        if client.waiting.as_ref().is_some_and(|waiting| waiting.number == number) {
-            self.cross_core.blocked.remove(&mut self.clients[to.index]);
-        }
-        self.cross_core.blocked.resume_later(to);
-    }
-
-    /// Unblocks a client with the given reply, unless its real reply is already in flight.
-    fn unblock(&mut self, at: ClientSlot, write: impl FnOnce(&mut Reply<'_>)) {
-        let mut reply = Vec::new();
-        write(&mut Reply::new(&mut reply, self.proto(at)));
-        let client = self.clients[at].reference;
-        let command = self.clients[at].session.activity.last;
-        let Some(waiting) = self.cross_core.blocked.disarm(&mut self.clients[at]) else { return };
-        let id = WaiterId { home: self.options.core, client, number: waiting.number };
-        if let Some(spec) = command {
-            self.stats.count(spec.id() as u16, 1, 0, reply.starts_with(b"-"));
-        }
-        // Send the cancellation to the command's first core, which decides whether the command is still blocked.
-        let first = waiting.cores[0];
-        self.send_cancel(first, id, Some(reply));
-    }
-
-    fn unblock_with(&mut self, at: ClientSlot, error: &Error) {
-        self.stats.count_error(error);
-        self.unblock(at, |reply| reply.error(error));
-    }
-
-    /// Unblocks a client without a reply.
-    pub(crate) fn cancel_blocked(&mut self, at: ClientSlot) {
-        let Some(waiting) = self.cross_core.blocked.remove(&mut self.clients[at]) else { return };
-        let id = WaiterId { home: self.core(), client: self.clients[at].reference, number: waiting.number };
-        for core in waiting.cores {
-            self.send_cancel(core, id, None);
-        }
-    }
-
-    fn send_cancel(&mut self, core: CoreId, id: WaiterId, reply: Option<Vec<u8>>) {
-        let notice = Message::Notice(Notice::Cancel(id, reply));
-        if core != self.core() {
-            self.outbox.send(core, notice);
-        } else if self.cross_core.lock.is_locked() {
-            self.cross_core.stall(core.into(), notice);
-        } else if let Message::Notice(notice) = notice {
-            self.handle_notice(notice);
-        }
     }
 
     /// Returns the next blocking or MIGRATE timeout as Unix time in milliseconds.
@@ -347,7 +244,7 @@ impl Plane {
                 return;
             }
             let timeout_reply = self.clients[client.index].waiting.as_ref().expect("it is blocked").timeout_reply;
-            self.unblock(client.index, |reply| timeout_reply.write(reply));
+            self.completion().unblock(client.index, |reply| timeout_reply.write(reply));
         }
     }
 
@@ -362,8 +259,8 @@ impl Plane {
         };
         let timeout_reply = waiting.timeout_reply;
         match error {
-            Some(error) => self.unblock_with(at, &error),
-            None => self.unblock(at, |reply| timeout_reply.write(reply)),
+            Some(error) => self.completion().unblock_with(at, &error),
+            None => self.completion().unblock(at, |reply| timeout_reply.write(reply)),
         }
         true
     }
@@ -375,7 +272,7 @@ impl Plane {
             Error::new("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)");
         for client in self.cross_core.blocked.to_vec() {
             if !self.role.redirects(&self.clients[client.index].session, || flag::WRITE) {
-                self.unblock_with(client.index, &error);
+                self.completion().unblock_with(client.index, &error);
                 self.close_after_reply(client.index);
             }
         }
@@ -384,38 +281,5 @@ impl Plane {
                 self.close_after_reply(client.index);
             }
         }
-    }
-
-    /// Unblocks with the redirect `error` each client whose command must go to the primary under CLIENT CAPA REDIRECT.
-    pub(crate) fn redirect_to_primary(&mut self, error: &Error) {
-        for client in self.cross_core.blocked.to_vec() {
-            let session = &self.clients[client.index].session;
-            if self.role.redirects(session, || session.activity.last.map_or(flag::WRITE, |command| command.flags())) {
-                self.unblock_with(client.index, error);
-            }
-        }
-    }
-
-    /// Redirects clients blocked on slots that this node no longer serves.
-    pub(crate) fn redirect_waiting(&mut self) {
-        for client in self.cross_core.blocked.to_vec() {
-            let session = &self.clients[client.index].session;
-            let write = session.activity.last.is_none_or(|command| command.is(flag::WRITE));
-            let slot_access = SlotAccess { write, ..session.slot_access() };
-            let slot = self.clients[client.index].waiting.as_ref().and_then(|waiting| waiting.slots.first().copied());
-            if let Some(Err(error)) = slot.map(|slot| self.routes.may_wait(slot, slot_access, &self.topology)) {
-                self.unblock_with(client.index, &error);
-            }
-        }
-    }
-
-    /// Replies NOPERM to a blocked client of this core.
-    pub(crate) fn reject_revoked(&mut self, waiter: &Waiter, denied: Denied) {
-        let (client, command) = (waiter.id.client, self.registry.by_id(waiter.command));
-        if let Some(client) = self.clients.get(client) {
-            self.access.log_denial(client, denied, command.spec, &borrowed(&waiter.args), self.now);
-        }
-        let reply = self.stats.rejection(waiter.command, &denied.error(command.spec));
-        self.answer_waiting(client, waiter.id.number, &reply, None);
     }
 }

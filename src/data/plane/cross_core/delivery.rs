@@ -2,7 +2,7 @@
 
 use crate::client::table::Clients;
 use crate::client::{Client, PendingReply};
-use crate::message::hop::{HopBatch, take_chain};
+use crate::message::hop::{HopBatch, Work};
 use crate::output::Out;
 
 impl Out {
@@ -22,13 +22,9 @@ impl Out {
         }
     }
 
-    /// Delivers a batch's replies, except those of parts. Returns whether it has parts, or one of its clients may be stalled.
+    /// Delivers the replies of a finished batch of plain commands. Returns whether one of its clients is stalled.
     #[inline]
-    pub(super) fn deliver_batch(&mut self, clients: &mut Clients, batch: &mut HopBatch) -> bool {
-        if !batch.deferred.is_empty() || !batch.chains.is_empty() || !batch.is_done() || !batch.parts.is_empty() {
-            self.deliver_one_by_one(clients, batch);
-            return true;
-        }
+    pub(super) fn deliver_batch(&mut self, clients: &mut Clients, batch: &HopBatch) -> bool {
         let (mut ends, mut next, mut is_stalled) = (batch.ends.as_slice(), 0, false);
         // If the first two commands are from different clients, assume no pipelining and do not group the replies by client.
         if matches!(&batch.commands[..], [one, other, ..] if one.client != other.client) {
@@ -62,20 +58,13 @@ impl Out {
         }
         is_stalled
     }
+}
 
-    fn deliver_one_by_one(&mut self, clients: &mut Clients, batch: &mut HopBatch) {
-        let (mut start, mut blocked) = (0, batch.deferred.iter().map(|(index, _)| *index).peekable());
-        for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
-            let reply = &batch.replies[std::mem::replace(&mut start, *end)..*end];
-            if blocked.next_if_eq(&index).is_none()
-                && !entry.is_part()
-                && let Some(client) = clients.get_mut(entry.client)
-            {
-                match take_chain(&mut batch.chains, index) {
-                    Some(chain) => self.deliver_chain(client, entry.number, chain),
-                    None => self.deliver(client, entry.number, reply),
-                }
-            }
-        }
-    }
+/// Returns whether the clients of a returned batch still await its replies. Those of a blocked command and of WATCH may be given earlier.
+pub(super) fn are_replies_pending(clients: &Clients, batch: &HopBatch) -> bool {
+    batch.commands[..batch.ends.len()].iter().enumerate().all(|(index, entry)| match batch.work.get(index) {
+        Some(Work::Command(Some(keyed)) | Work::Wake(keyed)) if keyed.waiting.is_some() => true,
+        Some(Work::Watch(_)) => true,
+        _ => clients.get(entry.client).is_none_or(|client| client.is_pending(entry.number)),
+    })
 }

@@ -3,22 +3,22 @@
 //! Commands forwarded to the same core in one event-loop turn are sent as one batch, which comes back with the replies. Batches
 //! and queues are FIFO, so a client's commands for one core run in order. See [`round`](super::round) for ordering across cores.
 
-use super::recheck;
-use super::split::{self, PartRun};
+use super::delivery::are_replies_pending;
+use super::split::PartRun;
 use crate::Plane;
 use crate::client::PendingReply;
 use crate::executor::{Call, Executed, Modes, Path};
-use crate::message::hop::{ConfinedBy, HopBatch, HopCommand, detach_last};
+use crate::message::hop::{HopBatch, HopCommand, Keyed, Notable, Work};
 use crate::message::push::RoundPosition;
 use crate::message::{Message, ThreadId};
-use crate::request::{Command, Flow, Request, Run, StallReason};
+use crate::request::{Command, Flow, Request, StallReason};
 use crate::scripts::job::LockedShards;
 use crate::scripts::late_lock::slots_of;
 use crate::shard_lock::Holder;
 use crate::shard_lock::Purpose;
 use crate::wakeups;
 use bumpalo::Bump;
-use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_base::ids::{ClientSlot, CoreId};
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::route::SlotAccess;
 use coreslot_command::spec::flag;
@@ -26,26 +26,21 @@ use coreslot_contract::log::Place;
 use coreslot_resp::Error;
 use coreslot_resp::parse::Span;
 use coreslot_storage::origin::Origin;
-use coreslot_storage::waiter::{Grant, WaiterId};
+use coreslot_storage::waiter::WaiterId;
 
 /// `hop_simple` does not read the clock for input of up to this many bytes, because that would cost more than forwarding the
 /// commands. The time spent forwarding is then charged to the next command.
 const UNTIMED_INPUT: usize = 256;
 
 impl Plane {
-    /// Forwards a command to `core` by adding it to this turn's batch for that core.
-    pub(crate) fn hop(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess, core: CoreId) -> Flow {
-        self.hop_confined(at, request, slot_access, core, ConfinedBy::Nothing)
-    }
-
-    /// Like [`hop`](Self::hop), and tells the receiver what confines a script.
-    pub(crate) fn hop_confined(
+    /// Forwards a command to `core` by adding it to this turn's batch for that core. Completes the payload of `work`.
+    pub(crate) fn hop(
         &mut self,
         at: ClientSlot,
         request: &Request<'_>,
         slot_access: SlotAccess,
         core: CoreId,
-        confined_by: ConfinedBy,
+        mut work: Work,
     ) -> Flow {
         let command = request.admitted();
         let client = &mut self.clients[at];
@@ -80,31 +75,29 @@ impl Plane {
             tracks,
             slot_access,
         };
-        // A command gets its own batch if the receiver must handle it specially: a script, or a write that
-        // may wake a command blocked on keys of several cores. That batch is flagged as a possible write, because a script may
-        // write.
-        let is_script = matches!(command.run, Run::Script);
+        let is_script = matches!(work, Work::Script(_));
         if !client.fast_path && client.session.tracking.is_some() {
             let keys = (!is_script).then(|| command.spec.keys_in(request.args));
             self.push.invalidations.forwarded(client, keys.as_deref());
         }
+        if let Work::Command(keyed) = &mut work {
+            let reply_limit = client.own_reply_limit(&self.settings);
+            let grant = command.spec.is(flag::BLOCKING).then(|| self.access.grant(&client.session));
+            if may_wake {
+                work = Work::Wake(Box::new(Keyed { reply_limit, grant, ..Keyed::default() }));
+            } else if reply_limit.is_some() || grant.is_some() {
+                *keyed = Some(Box::new(Keyed { reply_limit, grant, ..Keyed::default() }));
+            }
+        }
+        // Work that may wait for locks gets its own batch. It counts as a write, because a script may be one.
         let is_alone = is_script || may_wake;
-        let (run_as, grant) = (
-            is_script.then(|| self.clients[at].run_as(self.now.unix_ms)).flatten(),
-            self.acl_grant_if_blocking(&entry),
-        );
         if is_alone {
             self.outbox.flush_batch(core);
         }
         let batch = self.outbox.batch_for(core, self.access.version(), &self.cross_core.gate);
-        batch.flags |= command.spec.flags();
-        batch.grants.extend(grant);
-        batch.has_watch |= matches!(command.run, Run::Node(_));
-        batch.reply_limits.extend(self.clients[at].own_reply_limit(&self.settings).map(|limit| (entry.client, limit)));
-        batch.push_from(entry, request.args, &self.stores.arguments);
+        batch.envelope.flags |= if is_alone { flag::MAY_REPLICATE } else { command.spec.flags() };
+        batch.push_work(entry, work, request.args, &self.stores.arguments);
         if is_alone {
-            (batch.run_as, batch.flags, batch.may_wake) = (run_as, flag::MAY_REPLICATE, may_wake);
-            batch.confined_by = confined_by;
             self.outbox.flush_batch(core);
         }
         if command.spec.is(flag::BLOCKING) { Flow::Blocked } else { Flow::Done }
@@ -136,8 +129,8 @@ impl Plane {
             let Some(core) = self.routes.core(key.slot) else { break };
             let Some(order) = cross_core.round.join(&mut client.hops, core) else { break };
             let batch = self.outbox.batch_for(core, self.access.version(), &cross_core.gate);
-            batch.flags |= command.spec.flags();
-            batch.is_special |= !command.quick;
+            batch.envelope.flags |= command.spec.flags();
+            batch.envelope.is_special |= !command.quick;
             let entry = HopCommand {
                 client: client.reference,
                 number: number.wrapping_add(count as u32),
@@ -171,22 +164,21 @@ impl Plane {
     #[inline(always)]
     #[doc(hidden)]
     pub fn hop_received(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        let is_new = batch.stamp.is_none();
-        batch.stamp.get_or_insert(self.cross_core.stamp);
+        let is_new = batch.envelope.stamp.is_none();
+        batch.envelope.stamp.get_or_insert(self.cross_core.stamp);
         let packed = batch.take_packed_commands();
-        let is_plain = !batch.is_special
-            && batch.acl_version >= self.access.version()
+        let is_plain = !batch.envelope.is_special
+            && batch.envelope.acl_version >= self.access.version()
             && self.holds.is_empty()
             && !self.cross_core.lock.is_contended()
             && !self.scripts.is_busy()
-            && !self.role.state().loading
             && !self.stats.times_each_command();
         if !is_plain {
-            if is_new && batch.shares_time {
+            if is_new && batch.envelope.shares_time {
                 self.splits.clock.arrive(self.cross_core.stamp);
             }
             self.stats.count_deferred(&mut self.now);
-            batch.is_special = true;
+            batch.envelope.is_special = true;
             self.execute_batch(from, batch, bump);
             return self.serve_ready(bump);
         }
@@ -194,11 +186,11 @@ impl Plane {
         let mut copy = (packed > 0).then(|| self.cross_core.unpacked.take().unwrap_or_default());
         if let Some(copy) = &mut copy {
             batch.unpack_commands(packed, copy);
-            copy.share = batch.share.take();
+            copy.envelope.share = batch.envelope.share.take();
         }
         self.run_commands::<true>(from, copy.as_mut().unwrap_or(&mut batch), &[], bump);
         if let Some(mut copy) = copy {
-            batch.share = copy.share.take();
+            batch.envelope.share = copy.envelope.share.take();
             batch.pack_replies(&mut copy);
             self.cross_core.unpacked = Some(copy);
         }
@@ -208,11 +200,11 @@ impl Plane {
 
     #[inline(always)]
     fn begin_share(&mut self, batch: &mut HopBatch) {
-        if batch.round.is_some() && batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0 {
+        if batch.envelope.round.is_some() && batch.envelope.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0 {
             self.push.invalidations.fences.begin_write();
         }
-        if let (Some(share), Some(stamp)) = (&batch.share, batch.stamp)
-            && !std::mem::replace(&mut batch.has_begun, true)
+        if let (Some(share), Some(stamp)) = (&batch.envelope.share, batch.envelope.stamp)
+            && !std::mem::replace(&mut batch.envelope.has_begun, true)
         {
             self.replication.log.begin_share(share.clone(), stamp);
         }
@@ -221,35 +213,29 @@ impl Plane {
     /// Executes another core's batch and sends it back.
     #[inline(never)]
     pub(crate) fn execute_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        debug_assert!(!batch.may_wake || batch.commands.len() <= 1, "a command that may wake a waiter is sent alone");
-        debug_assert!(batch.share.is_none() || batch.round.is_some(), "only a round has shares");
+        debug_assert!(batch.envelope.share.is_none() || batch.envelope.round.is_some(), "only a round has shares");
         if batch.is_remainder {
             return self.execute_remainder(from, batch, bump);
         }
         if self.scripts.refuses(from, &batch) {
-            let Some(watches) = self.refuse_all_but_watches(from, batch, bump) else { return };
+            let Some(watches) = self.refuse_as_busy(from, batch, bump) else { return };
             batch = watches;
         }
         if self.must_stall() {
             self.cross_core.stall(from, Message::Hop(batch));
             return;
         }
-        if batch.acl_version < self.access.version() && !batch.is_done() {
-            return self.request_acl_recheck(from, batch);
+        // The sender checks the batch again if the ACL users have changed since it did.
+        if batch.envelope.acl_version < self.access.version() && !batch.is_done() {
+            RarePath::HopRechecked.reached();
+            return self.send_back(from, batch);
         }
         if self.cross_core.script_reply_bytes >= self.cross_core.max_reply_bytes && !batch.is_done() {
             // Each script has a batch of its own, so this is the backpressure of an unfinished batch for a pipeline of them.
             self.cross_core.script_reply_bytes = 0;
             return self.send_back(from, batch);
         }
-        self.execute_admitted(from, batch, bump);
-    }
-
-    /// Sends a batch back for an ACL recheck, because the ACL users have changed since the sender checked it.
-    #[cold]
-    fn request_acl_recheck(&mut self, from: ThreadId, batch: Box<HopBatch>) {
-        RarePath::HopRechecked.reached();
-        self.send_back(from, batch);
+        self.start_batch(from, batch, bump);
     }
 
     /// Executes the rest of a batch that is back from its sender, and then the work that was deferred meanwhile.
@@ -258,40 +244,38 @@ impl Plane {
         let holder = self.cross_core.lock.suspend();
         debug_assert_eq!(holder, Holder::Batch(from));
         // Do not recheck an empty batch: the sender would treat it as finished and never send it back.
-        if batch.acl_version < self.access.version() && !batch.is_done() {
-            return self.request_acl_recheck(from, batch);
+        if batch.envelope.acl_version < self.access.version() && !batch.is_done() {
+            RarePath::HopRechecked.reached();
+            return self.send_back(from, batch);
         }
-        self.execute_admitted(from, batch, bump);
+        self.start_batch(from, batch, bump);
         if !self.cross_core.lock.is_locked() {
             self.unlock();
             self.after_unlock(bump);
         }
     }
 
-    fn execute_admitted(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        if self.role.state().loading {
-            // The sender did not know yet that loading had begun. Reject the batch, because the data may already be flushed.
-            return self.refuse_batch(from, batch, &Error::Loading, bump);
-        }
+    fn start_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         self.begin_share(&mut batch);
-        if let [entry] = batch.commands.as_slice()
-            && matches!(self.registry.by_id(entry.command).run, Run::Script)
-        {
-            self.note_store();
-            self.set_position(batch.place_of(entry), batch.position_of(entry));
-            self.execute_script_batch(from, batch, LockedShards::default(), bump);
-            return self.set_position(None, None);
+        match (&batch.work[..], &batch.commands[..]) {
+            ([Work::Script(_)], [entry]) => {
+                self.note_store();
+                self.set_position(batch.envelope.place_of(entry), batch.envelope.position_of(entry));
+                self.execute_script_batch(from, batch, LockedShards::default(), bump);
+                return self.set_position(None, None);
+            }
+            ([Work::Wake(_)], [entry]) => {
+                let spec = self.registry.by_id(entry.command).spec;
+                let needed =
+                    wakeups::cores_to_wake(&mut self.stores, self.options.hasher, entry.db, spec, batch.args(bump));
+                if needed != 0 {
+                    self.lock_shards(self.cores_among(needed), Purpose::Batch(from, batch), bump);
+                    return;
+                }
+            }
+            _ => {}
         }
-        if let [entry] = batch.commands.as_slice()
-            && batch.may_wake
-            && let spec = self.registry.by_id(entry.command).spec
-            && let needed @ 1.. =
-                wakeups::cores_to_wake(&mut self.stores, self.options.hasher, entry.db, spec, batch.args(bump))
-        {
-            self.lock_shards(self.cores_among(needed), Purpose::Batch(from, batch), bump);
-            return;
-        }
-        if let Some(stamp) = batch.stamp.filter(|_| batch.shares_time) {
+        if let Some(stamp) = batch.envelope.stamp.filter(|_| batch.envelope.shares_time) {
             self.splits.clock.enter(stamp);
         }
         self.run_batch(from, batch, &[], bump);
@@ -301,8 +285,11 @@ impl Plane {
     /// it is done or its replies are large.
     pub(crate) fn run_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, held: &[CoreId], bump: &Bump) {
         debug_assert!(held.is_empty() || held.contains(&self.core()), "a batch that locks shards locks its own");
-        debug_assert!(batch.share.is_none() || batch.has_begun, "a share begins in the log before its writes");
-        self.stores.arguments = batch.long_arguments.clone();
+        debug_assert!(
+            batch.envelope.share.is_none() || batch.envelope.has_begun,
+            "a share begins in the log before its writes"
+        );
+        self.stores.arguments = batch.arguments.long.clone();
         self.run_commands::<false>(from, &mut batch, held, bump);
         self.stores.arguments = Default::default();
         self.stats.count_deferred(&mut self.now);
@@ -314,15 +301,16 @@ impl Plane {
     #[inline(always)]
     fn run_commands<const PLAIN: bool>(&mut self, from: ThreadId, batch: &mut HopBatch, held: &[CoreId], bump: &Bump) {
         debug_assert!(batch.ends.is_empty(), "the sender removes the commands that were answered");
-        if batch.commands.len() > 1 && (PLAIN || batch.parts.len() < batch.commands.len()) {
+        if batch.commands.len() > 1 && (PLAIN || !batch.has_only_parts()) {
             self.stores.home().prefetch(batch.key_hashes());
         }
-        let (mut spans, mut room, mut few) = (batch.spans.as_slice(), self.cross_core.max_reply_bytes, [&[][..]; 3]);
-        let mut parts = 0;
+        let HopBatch { envelope, commands, arguments, replies, ends, work, steps, .. } = batch;
+        let (mut spans, mut room, mut few) =
+            (arguments.spans.as_slice(), self.cross_core.max_reply_bytes, [&[][..]; 3]);
         let read = |span: &Span| {
-            if PLAIN { span.of(&batch.bytes) } else { batch.long_arguments.read(&batch.bytes, span.start, span.len) }
+            if PLAIN { span.of(&arguments.bytes) } else { arguments.long.read(&arguments.bytes, span.start, span.len) }
         };
-        for entry in &batch.commands {
+        for entry in &*commands {
             let own = spans.split_off(..entry.argc as usize).expect("each argument has a span");
             let args: &[&[u8]] = match few.get_mut(..own.len()) {
                 Some(args) => {
@@ -331,62 +319,63 @@ impl Plane {
                 }
                 None => bump.alloc_slice_fill_iter(own.iter().map(read)),
             };
-            let command = self.registry.by_id(entry.command);
             if self.replication.log.is_on() {
-                self.replication.log.set_place(batch.place_of(entry));
+                self.replication.log.set_place(envelope.place_of(entry));
             }
             // A batch that waited for locks no longer runs at its round's position in the global order.
-            if batch.round.is_some() && held.is_empty() {
-                self.push.publisher.set_position(batch.position_of(entry));
+            if envelope.round.is_some() && held.is_empty() {
+                self.push.publisher.set_position(envelope.position_of(entry));
             }
-            let limit = || batch.reply_limits.get(&entry.client).copied();
-            let modes = if PLAIN { Modes::default() } else { Modes::of_hop(entry, limit()) };
-            if !PLAIN && entry.is_part() {
-                let run = PartRun {
-                    plane: self,
-                    entry,
-                    origin: Origin { core: CoreId(from.0 as u8), client: entry.client },
-                    position: batch.position_of(entry),
-                    has_share: batch.share.is_some(),
-                    modes,
-                    start: batch.replies.len(),
-                    replies: &mut batch.replies,
-                    long: None,
-                    bump,
-                };
-                if let Some(reply) = run.run(&mut batch.parts[parts], &mut batch.steps, args) {
-                    room = room.saturating_sub(reply.len());
-                    batch.chains.push((batch.ends.len(), *reply));
+            let (home, index) = (CoreId(from.0 as u8), ends.len());
+            match if PLAIN { None } else { work.get_mut(index) } {
+                Some(Work::Part(part)) => {
+                    let run = PartRun {
+                        plane: self,
+                        entry,
+                        origin: Origin { core: home, client: entry.client },
+                        position: envelope.position_of(entry),
+                        has_share: envelope.share.is_some(),
+                        modes: Modes::of_hop(entry, part.extras.as_ref().and_then(|extras| extras.reply_limit)),
+                        start: replies.len(),
+                        replies,
+                        long: None,
+                        bump,
+                    };
+                    room = room.saturating_sub(run.run(part, steps, args));
                 }
-                parts += 1;
-            } else if !PLAIN && batch.has_watch && command.is_watch() {
-                batch.versions.extend(Some(batch.ends.len()).zip(self.watch_for_hop(entry, args, &mut batch.replies)));
-            } else if let Some(Executed { cost: Some(cost), .. }) =
-                self.execute_hop(from, entry, (command, args), modes, &mut batch.replies, bump)
-            {
-                batch.is_special = true;
-                batch
-                    .slow
-                    .extend(self.stats.is_slow(cost.microseconds).then_some((batch.ends.len(), cost.microseconds)));
-                if !self.overflow.is_empty() {
-                    room = room.saturating_sub(self.overflow.len());
-                    batch.chains.push((batch.ends.len(), self.overflow.take()));
+                Some(Work::Watch(watched)) => *watched = self.watch_for_hop(entry, args, replies),
+                Some(Work::Script(_)) => unreachable!("a script is alone in its batch"),
+                keyed => {
+                    let limit =
+                        if let Some(Work::Command(Some(it)) | Work::Wake(it)) = keyed { it.reply_limit } else { None };
+                    let modes = if PLAIN { Modes::default() } else { Modes::of_hop(entry, limit) };
+                    if let Some(Executed { cost: Some(cost), .. }) =
+                        self.execute_hop(home, entry, args, modes, replies, bump)
+                        && (self.stats.is_slow(cost.microseconds) || !self.overflow.is_empty())
+                    {
+                        envelope.is_special = true;
+                        room = room.saturating_sub(self.overflow.len());
+                        let long_reply = (!self.overflow.is_empty()).then(|| Box::new(self.overflow.take()));
+                        work.keyed(index).result = Notable { microseconds: Some(cost.microseconds), long_reply };
+                    }
+                    if !PLAIN && let Some(block) = self.effects.block.take() {
+                        let id = WaiterId { home, client: entry.client, number: entry.number };
+                        let keyed = work.keyed(index);
+                        let session = (entry.db, entry.proto, keyed.grant.expect("a command that may block has one"));
+                        keyed.waiting =
+                            Some(self.enqueue_waiter(id, (self.registry.by_id(entry.command), args), session, block));
+                    }
                 }
             }
-            batch.ends.push(batch.replies.len());
-            if !PLAIN && let Some(block) = self.effects.block.take() {
-                let id = WaiterId { home: CoreId(from.0 as u8), client: entry.client, number: entry.number };
-                let session = (entry.db, entry.proto, batch.grants[&entry.client]);
-                batch.deferred.push((batch.ends.len() - 1, self.enqueue_waiter(id, (command, args), session, block)));
-            }
+            ends.push(replies.len());
             if !held.is_empty() {
                 self.serve_held(held, bump);
             }
             self.serve_ready(bump);
-            if batch.replies.len() >= room.min(Threshold::FlushOutput.get()) {
-                batch.is_special = true;
-                room = room.saturating_sub(detach_last(entry, &mut batch.replies, &mut batch.ends, &mut batch.chains));
-                if batch.replies.len() >= room {
+            if replies.len() >= room.min(Threshold::FlushOutput.get()) {
+                envelope.is_special = true;
+                room = room.saturating_sub(work.detach_last(replies, ends));
+                if replies.len() >= room {
                     break;
                 }
             }
@@ -409,15 +398,15 @@ impl Plane {
         let is_done = batch.has_packed_replies() || batch.is_done();
         self.set_position(None, None);
         // The sender has cleared the listeners. Writing only if there are any saves a cache line.
-        if let Some(listeners) = batch.round.and_then(|round| self.push.publisher.take_listeners(round)) {
+        if let Some(listeners) = batch.envelope.round.and_then(|round| self.push.publisher.take_listeners(round)) {
             batch.listeners = listeners;
         }
-        if let Some(share) = batch.share.take_if(|_| is_done) {
+        if let Some(share) = batch.envelope.share.take_if(|_| is_done) {
             self.replication.log.end_share(share);
         }
-        if batch.shares_time && is_done {
-            batch.shares_time = false;
-            self.splits.clock.leave(batch.stamp);
+        if batch.envelope.shares_time && is_done {
+            batch.envelope.shares_time = false;
+            self.splits.clock.leave(batch.envelope.stamp);
         }
         self.outbox.send_back(from, batch);
         if !is_done {
@@ -428,6 +417,9 @@ impl Plane {
     /// Checks a forwarded command against the slot's current state and `maxmemory`.
     #[inline(always)]
     pub(crate) fn admit_hop(&mut self, entry: &HopCommand, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
+        if self.role.state().loading && !command.spec.is(flag::LOADING) {
+            return Err(Error::Loading);
+        }
         if self.routes.core(entry.slot) != Some(self.options.core) {
             // The slot is migrating or importing, or it moved while the command was in flight.
             let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
@@ -446,13 +438,14 @@ impl Plane {
     #[inline(always)]
     fn execute_hop(
         &mut self,
-        from: ThreadId,
+        home: CoreId,
         entry: &HopCommand,
-        (command, args): (&'static Command, &[&[u8]]),
+        args: &[&[u8]],
         modes: Modes,
         replies: &mut Vec<u8>,
         bump: &Bump,
     ) -> Option<Executed> {
+        let command = self.registry.by_id(entry.command);
         if let Err(error) = self.admit_hop(entry, command, args) {
             replies.extend(self.stats.rejection(entry.command, &error));
             return None;
@@ -468,7 +461,7 @@ impl Plane {
             db: entry.db,
             now: self.key_time(),
             proto: entry.proto,
-            client: Some((CoreId(from.0 as u8), &entry.client)),
+            client: Some((home, &entry.client)),
             path: Path::Forwarded { may_block: true },
             modes,
             bump,
@@ -482,10 +475,10 @@ impl Plane {
     pub fn hop_returned(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
         batch.unpack_replies();
         debug_assert!(batch.pass.is_some(), "a batch counts as in flight until it is done");
-        debug_assert!(self.are_replies_pending(&batch), "each command is answered once");
+        debug_assert!(are_replies_pending(&self.clients, &batch), "each command is answered once");
         self.cross_core.round.returned(&mut batch, &mut self.outbox);
         if let [entry] = batch.commands.as_slice()
-            && !batch.is_special
+            && !batch.envelope.is_special
             && batch.replies.len() < self.settings.large_replies.from
             && let Some(client) = self.clients.get_mut(entry.client).filter(|client| client.stall.is_none())
         {
@@ -499,72 +492,29 @@ impl Plane {
     /// Delivers the replies of a returned batch, and resends any unexecuted commands.
     #[inline(never)]
     fn deliver_replies(&mut self, from: ThreadId, mut batch: Box<HopBatch>, bump: &Bump) {
-        if batch.has_watch {
-            self.settle_watches(&batch, bump);
-        }
-        let is_large = batch.replies.len() >= self.settings.large_replies.from || !batch.chains.is_empty();
-        if !batch.slow.is_empty() || is_large || !batch.calls.is_empty() {
-            self.log_hops(&batch, bump);
-        }
-        if self.output.replies.deliver_batch(&mut self.clients, &mut batch) {
-            if !batch.parts.is_empty() {
-                split::collect(self, &mut batch, bump);
-            }
+        if self.completion().complete_batch(CoreId(from.0 as u8), &mut batch, bump) {
             self.stats.count_deferred(&mut self.now);
-            for (index, waiting) in batch.deferred.drain(..) {
-                self.deferred(from, &batch.commands[index], waiting);
-            }
             for of_one_client in batch.commands.chunk_by(|one, next| one.client == next.client) {
                 self.resume_if_drained(of_one_client[0].client, bump);
             }
         }
-        if !batch.is_done() {
-            batch.forget_answered();
-            // The writes of a closed client must still run, because its later commands may have run on other cores.
-            batch.drop_commands(|entry| {
-                let flags = self.registry.by_id(entry.command).spec.flags();
-                self.clients.get(entry.client).is_none()
-                    && flags & (flag::READONLY | flag::MAY_REPLICATE | flag::BLOCKING) == flag::READONLY
-            });
-            if batch.acl_version < self.access.version() {
-                batch = recheck::admit_batch(self, batch, bump);
-            }
-            self.outbox.send(from, Message::Hop(batch));
-            return;
+        if batch.is_done() {
+            return self.outbox.recycle(batch);
         }
-        self.outbox.recycle(batch);
-    }
-
-    /// Returns whether the clients of a returned batch still await its replies. Ignores commands that blocked, because their
-    /// replies arrive separately.
-    fn are_replies_pending(&self, batch: &HopBatch) -> bool {
-        batch.commands[..batch.ends.len()].iter().enumerate().all(|(index, entry)| {
-            self.clients.get(entry.client).is_none_or(|client| client.is_pending(entry.number))
-                || batch.deferred.iter().any(|(blocked, _)| *blocked == index)
-        })
-    }
-
-    /// Logs the commands of a batch that were slow or have large replies.
-    #[cold]
-    fn log_hops(&mut self, batch: &HopBatch, bump: &Bump) {
-        batch.calls.iter().for_each(|call| self.log_call_of(Some(batch.commands[0].client), call));
-        let (mut rest, mut start) = (batch.args(bump), 0);
-        let mut slow = batch.slow.iter().peekable();
-        let mut chains = batch.chains.iter().peekable();
-        for (index, (entry, end)) in batch.commands.iter().zip(&batch.ends).enumerate() {
-            let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
-            let (slow, bytes) = (slow.next_if(|(slow, _)| *slow == index), end - std::mem::replace(&mut start, *end));
-            let bytes = bytes + chains.next_if(|(long, _)| *long == index).map_or(0, |(_, chain)| chain.len());
-            let (client, call) = (self.clients.get(entry.client), (self.registry.by_id(entry.command), args));
-            slow.into_iter().for_each(|(_, took)| self.stats.log_if_slow(client, call, *took, self.now));
-            self.stats.log_if_large(client.filter(|_| !entry.is_part()), call, bytes, self.now);
+        // The writes of a closed client must still run, because its later commands may have run on other cores.
+        let is_due = |(index, entry): (usize, &HopCommand)| {
+            let flags = self.registry.by_id(entry.command).spec.flags();
+            let only_reads = flags & (flag::READONLY | flag::MAY_REPLICATE | flag::BLOCKING) == flag::READONLY
+                && !matches!(batch.work.get(index), Some(Work::Part(_)));
+            index >= batch.ends.len() && !(only_reads && self.clients.get(entry.client).is_none())
+        };
+        let keeps = Vec::from_iter(batch.commands.iter().enumerate().map(is_due));
+        batch.retain(&keeps);
+        batch.is_remainder = true;
+        batch.envelope.is_special = true;
+        if batch.envelope.acl_version < self.access.version() {
+            self.recheck_batch(&mut batch, bump);
         }
-    }
-
-    /// If a forwarded command may block, returns its client and the record of its ACL check. The core that wakes the command uses
-    /// the record to recheck permissions.
-    pub(super) fn acl_grant_if_blocking(&self, entry: &HopCommand) -> Option<(ClientRef, Grant)> {
-        let may_block = self.registry.by_id(entry.command).spec.is(flag::BLOCKING);
-        may_block.then(|| (entry.client, self.access.grant(&self.clients[entry.client.index].session)))
+        self.outbox.send(from, Message::Hop(batch));
     }
 }

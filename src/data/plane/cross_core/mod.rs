@@ -3,8 +3,11 @@
 //! finished.
 
 mod answer;
+mod blocked_clients;
 pub mod blocking;
+pub(crate) mod completion;
 mod delivery;
+mod gathers;
 pub mod hop;
 pub mod locking;
 pub mod migrate;
@@ -60,7 +63,7 @@ pub struct CrossCore {
     /// Node state changes that wait for a script or transaction to finish.
     pub(crate) quiesce: quiesce::DeferredChanges,
     /// This core's clients that are blocked on keys.
-    pub(crate) blocked: blocking::clients::BlockedClients,
+    pub(crate) blocked: blocked_clients::BlockedClients,
     /// The order in which blocked commands are woken.
     pub(crate) wakeups: wakeups::Wakeups,
     /// Whether the core ports have changed without a redirect, so that clients may not know them all.
@@ -86,7 +89,7 @@ impl CrossCore {
         self.lock.is_contended() && {
             let slots: Vec<Slot> = spec.keys_in(args).into_iter().map(Slot::of_key).collect();
             self.lock.deferred().iter().any(|deferred| match &deferred.message {
-                Message::Hop(batch) => batch.round.is_some() || slots.iter().any(|slot| batch.has_slot(*slot)),
+                Message::Hop(batch) => batch.envelope.round.is_some() || slots.iter().any(|slot| batch.has_slot(*slot)),
                 Message::Ask(_, query) => query.is_for_store(),
                 // Wait for the primary's deferred writes, because the client may already have seen later ones on other cores.
                 Message::Apply(_) => true,
@@ -97,7 +100,7 @@ impl CrossCore {
 
     /// Creates the idle state.
     pub fn new(awaited: AwaitedSlots) -> CrossCore {
-        let blocked = blocking::clients::BlockedClients::new(awaited);
+        let blocked = blocked_clients::BlockedClients::new(awaited);
         CrossCore { max_reply_bytes: Threshold::HopReplies.get(), blocked, ..CrossCore::default() }
     }
 

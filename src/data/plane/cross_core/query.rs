@@ -239,7 +239,7 @@ impl Plane {
         let Some(pending) = self.cross_core.queries.record(from, number, answer) else { return };
         if self.clients.get(pending.client).is_none() {
             if let Some((db, keys)) = pending.watched {
-                self.unwatch(keys.iter().map(|key| (db, key.clone())));
+                self.completion().unwatch(keys.iter().map(|key| (db, key.clone())));
             }
             return;
         }

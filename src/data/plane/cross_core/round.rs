@@ -114,16 +114,16 @@ impl Round {
         if is_needed {
             // If any batch may write, the log waits for all of them, including the read-only ones. This orders the round's writes
             // after the writes that its reads observed.
-            let is_logged =
-                logs && new_batches(outbox).any(|batch| batch.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0);
+            let is_logged = logs
+                && new_batches(outbox).any(|batch| batch.envelope.flags & (flag::WRITE | flag::MAY_REPLICATE) != 0);
             let batches = new_batches(outbox).count();
             debug_assert!(batches > 1, "a round spans cores and is sent in one flush");
             self.in_flight.push((round, batches, Listeners::default()));
             let mut shares = is_logged.then(|| Share::of_new_round(batches));
             for batch in new_batches(outbox) {
-                debug_assert!(batch.round.is_none(), "a batch belongs to one round");
-                batch.round = Some(RoundId::of_turn(sender, round));
-                batch.share = shares.as_mut().and_then(Iterator::next);
+                debug_assert!(batch.envelope.round.is_none(), "a batch belongs to one round");
+                batch.envelope.round = Some(RoundId::of_turn(sender, round));
+                batch.envelope.share = shares.as_mut().and_then(Iterator::next);
             }
         }
         is_needed
@@ -133,7 +133,7 @@ impl Round {
     /// round ends: its pub/sub messages, and the replies to commands that it unblocked.
     #[inline(always)]
     pub(super) fn returned(&mut self, batch: &mut HopBatch, outbox: &mut Outbox) {
-        let Some(round) = batch.round else { return };
+        let Some(round) = batch.envelope.round else { return };
         let index = match self.in_flight[..] {
             [(oldest, ..), ..] if oldest == round.turn => 0,
             _ => self.in_flight.binary_search_by_key(&round.turn, |it| it.0).expect("the round is in flight"),
@@ -176,11 +176,11 @@ mod tests {
         let mut outbox = Outbox::new(CoreId(0), 2);
         for (core, flags) in (0..).zip(flags) {
             let mut batch = Box::<HopBatch>::default();
-            batch.flags = flags;
+            batch.envelope.flags = flags;
             outbox.queue().push((CoreId(core).into(), Message::Hop(batch)));
         }
         assert!(Round { is_needed: true, ..Round::default() }.end(&mut outbox, CoreId(0), true));
-        new_batches(&mut outbox).map(|batch| batch.share.as_ref().map(|share| share.index as u32)).collect()
+        new_batches(&mut outbox).map(|batch| batch.envelope.share.as_ref().map(|share| share.index as u32)).collect()
     }
 
     #[test]

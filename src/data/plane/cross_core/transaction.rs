@@ -7,8 +7,7 @@
 //! watching clients.
 
 use crate::Plane;
-use crate::client::transaction::Watch;
-use crate::message::Notice;
+use crate::client::transaction::{Watch, aborted};
 use crate::message::ThreadId;
 use crate::message::query::{Answer, Query, StoreQuery};
 use crate::request::{Command, Done, Flow, Request, Run, SessionHandler};
@@ -27,7 +26,6 @@ use coreslot_resp::Error;
 use coreslot_slot::Slot;
 use coreslot_storage::origin::Origin;
 use indexmap::IndexSet;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
@@ -126,14 +124,6 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     transaction.confines_scripts = plane.settings.confines_scripts();
     (transaction.slot, transaction.exec_name) = (slot, plane.push.monitors.is_on().then(|| request.args[0].to_vec()));
     Ok(plane.lock_for_exec(at, cores, request.bump))
-}
-
-/// Wraps `error` in EXECABORT, unless it is a redirect, which the client has to recognize.
-pub(super) fn aborted(error: &Error) -> Error {
-    if matches!(error, Error::Redirect(_)) {
-        return error.clone();
-    }
-    Error::new(format!("EXECABORT Transaction discarded because of: {}", error.to_string().trim_start_matches("ERR ")))
 }
 
 impl Plane {
@@ -438,21 +428,8 @@ impl Plane {
         }
         let watches = std::mem::take(&mut self.clients[at].session.watches);
         if !watches.is_empty() {
-            self.unwatch(watches.into_iter().filter(|watch| !watch.is_pending()).map(|watch| (watch.db, watch.key)));
+            self.completion()
+                .unwatch(watches.into_iter().filter(|watch| !watch.is_pending()).map(|watch| (watch.db, watch.key)));
         }
-    }
-
-    /// Releases one watch on each key.
-    pub(crate) fn unwatch(&mut self, keys: impl Iterator<Item = (Db, Box<[u8]>)>) {
-        let mut remote: BTreeMap<CoreId, Vec<_>> = BTreeMap::new();
-        for (db, bytes) in keys {
-            let key = self.options.hasher.key(&bytes);
-            let core = self.routes.owners().of(key.slot);
-            match self.stores.at(core) {
-                Some(store) => store.unwatch(db, &key),
-                None => remote.entry(core).or_default().push((db, bytes)),
-            }
-        }
-        remote.into_iter().for_each(|(core, keys)| self.outbox.notify(core, Notice::Unwatch(keys)));
     }
 }

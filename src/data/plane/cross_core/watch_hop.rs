@@ -10,32 +10,11 @@
 
 use crate::Plane;
 use crate::client::transaction::Watch;
-use crate::message::ThreadId;
-use crate::message::hop::{HopBatch, HopCommand};
-use crate::request::{Command, Flow, Outcome, Request};
-use bumpalo::Bump;
-use coreslot_base::ids::{ClientSlot, Db};
+use crate::message::hop::{HopCommand, Watched, Work};
+use crate::request::{Flow, Outcome, Request};
+use coreslot_base::ids::ClientSlot;
 use coreslot_base::limits;
 use coreslot_slot::Slot;
-
-/// No version has this bit.
-const PENDING: u64 = 1 << 63;
-
-impl Watch {
-    pub(crate) fn is_pending(&self) -> bool {
-        self.version & PENDING != 0
-    }
-
-    fn pending(db: Db, key: &[u8], number: u32) -> Watch {
-        Watch { db, key: key.into(), version: PENDING | u64::from(number) }
-    }
-}
-
-impl Command {
-    pub(crate) fn is_watch(&self) -> bool {
-        self.spec.full_name() == "watch"
-    }
-}
 
 impl Plane {
     /// Forwards a WATCH. Returns `None` if its handler must run instead.
@@ -71,7 +50,8 @@ impl Plane {
                 None => new.push(*key),
             }
         }
-        let flow = self.hop(at, request, session.slot_access_for(request.admitted()), core);
+        let flow =
+            self.hop(at, request, session.slot_access_for(request.admitted()), core, Work::Watch(Watched::Nothing));
         if flow == Flow::Done {
             let client = &mut self.clients[at];
             let number = client.hops.last;
@@ -80,86 +60,18 @@ impl Plane {
         Some(flow)
     }
 
-    /// Replies BUSY to the commands of a batch, except for WATCH. Returns a batch of those, which takes the place of `batch`.
-    #[cold]
-    pub(crate) fn refuse_all_but_watches(
-        &mut self,
-        from: ThreadId,
-        mut batch: Box<HopBatch>,
-        bump: &Bump,
-    ) -> Option<Box<HopBatch>> {
-        let is_watch = |entry: &HopCommand| self.registry.by_id(entry.command).is_watch();
-        if batch.has_watch && batch.commands.iter().all(is_watch) {
-            return Some(batch);
-        }
-        let mut watches = None;
-        if batch.commands.iter().any(is_watch) {
-            debug_assert!(batch.round.is_none(), "a round with a WATCH waits whole");
-            let kept: &mut Box<HopBatch> = watches.insert(Box::default());
-            kept.stamp = batch.stamp;
-            kept.acl_version = batch.acl_version;
-            kept.pass = batch.pass.clone();
-            kept.has_watch = true;
-            let mut rest = batch.args(bump);
-            for entry in &batch.commands {
-                let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
-                if is_watch(entry) {
-                    kept.push_from(*entry, args, &batch.long_arguments);
-                }
-            }
-            batch.drop_commands(is_watch);
-            batch.has_left_watches = true;
-        }
-        self.refuse_batch(from, batch, &self.scripts.busy_error(), bump);
-        watches
-    }
-
-    /// Runs a forwarded WATCH. Returns the versions of its keys, unless it is rejected.
+    /// Runs a forwarded WATCH.
     #[inline(never)]
-    pub(crate) fn watch_for_hop(&mut self, entry: &HopCommand, args: &[&[u8]], out: &mut Vec<u8>) -> Option<Vec<u64>> {
+    pub(crate) fn watch_for_hop(&mut self, entry: &HopCommand, args: &[&[u8]], out: &mut Vec<u8>) -> Watched {
         if let Err(error) = self.admit_hop(entry, self.registry.by_id(entry.command), args) {
             out.extend(self.stats.rejection(entry.command, &error));
-            return None;
+            return Watched::Nothing;
         }
         let mut shard = self.shard(self.core()).expect("a batch runs with its store");
         let versions = Vec::from_iter(args[1..].iter().map(|key| shard.watch(entry.db, key)));
         debug_assert!(!versions.contains(&0), "no slot changes cores while a hop is in flight");
         out.extend_from_slice(b"+OK\r\n");
         self.stats.defer(entry.command, Outcome::Done);
-        Some(versions)
-    }
-
-    /// Ends the pending watches of the commands that a returned batch has answered.
-    #[inline(never)]
-    pub(super) fn settle_watches(&mut self, batch: &HopBatch, bump: &Bump) {
-        if batch.has_left_watches {
-            self.outbox.expect_batch();
-        }
-        let mut rest = batch.args(bump);
-        let mut versions = batch.versions.iter().peekable();
-        for (index, entry) in batch.commands[..batch.ends.len()].iter().enumerate() {
-            let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
-            if self.registry.by_id(entry.command).is_watch() {
-                let versions = versions.next_if(|(of, _)| *of == index).map_or(&[][..], |(_, versions)| versions);
-                self.settle_watch(entry, &args[1..], versions);
-            }
-        }
-    }
-
-    /// Gives the pending watches of a WATCH their `versions`, or removes them if there are none. Releases the watchers that the
-    /// client does not need: it had the key already, or has dropped its watches since.
-    pub(super) fn settle_watch(&mut self, entry: &HopCommand, keys: &[&[u8]], versions: &[u64]) {
-        let mut unneeded = Vec::new();
-        for (index, key) in keys.iter().enumerate() {
-            let pending = Watch::pending(entry.db, key, entry.number);
-            let watches = self.clients.get_mut(entry.client).map(|client| &mut client.session.watches);
-            let watches = watches.and_then(|watches| watches.remove(&pending).then_some(watches));
-            match (watches, versions.get(index)) {
-                (Some(watches), Some(&version)) => _ = watches.insert(Watch { version, ..pending }),
-                (_, None) => {}
-                (None, Some(_)) => unneeded.push((entry.db, pending.key)),
-            }
-        }
-        self.unwatch(unneeded.into_iter());
+        Watched::Versions(versions)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Moving cache lines between cores is most of a part's cost, so the types are small, and the owner rarely writes them.
 
+use coreslot_base::chain::Chain;
 use coreslot_base::ids::Db;
 use coreslot_mesh::shared_stats::{Counts, Verdict};
 use coreslot_resp::Error;
@@ -49,6 +50,10 @@ pub(crate) struct Part {
 pub(crate) struct Extras {
     /// The watches to check and release.
     pub watches: BTreeSet<Watch>,
+    /// The client's reply limit, unless it is that of ordinary clients.
+    pub reply_limit: Option<usize>,
+    /// Its reply, if that takes no room in the batch's `replies`.
+    pub long_reply: Option<Box<Chain>>,
     /// Why the part must not run, or has not run.
     pub refusal: Option<Error>,
     /// The index and microseconds of each slow step of a transaction.
@@ -110,4 +115,18 @@ pub struct Watch {
     pub key: Box<[u8]>,
     /// The key's version at the time of WATCH. Versions start at 1.
     pub version: u64,
+}
+
+/// No version has this bit.
+const PENDING: u64 = 1 << 63;
+
+impl Watch {
+    /// Returns a watch whose version will arrive with the client's reply `number`.
+    pub(crate) fn pending(db: Db, key: &[u8], number: u32) -> Watch {
+        Watch { db, key: key.into(), version: PENDING | u64::from(number) }
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        self.version & PENDING != 0
+    }
 }

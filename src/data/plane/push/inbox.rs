@@ -197,7 +197,7 @@ impl Plane {
             Item::Answer(answer) => self.handle_notice(*answer),
             Item::Barrier(client, number) => {
                 self.push.inbox.passed.push(client);
-                self.answer_waiting(client, number, b"", None);
+                self.completion().answer_waiting(client, number, b"", None);
             }
         }
     }

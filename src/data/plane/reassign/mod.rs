@@ -137,6 +137,8 @@ impl Plane {
         self.outbox.set_cores(cores);
         self.push.invalidations.set_cores(cores);
         self.replication.log.set_cores(cores);
-        waiters.iter().filter(|waiter| waiter.id.home == me).for_each(|waiter| self.follow_waiter(waiter));
+        for waiter in waiters.iter().filter(|waiter| waiter.id.home == me) {
+            self.completion().follow_waiter(waiter);
+        }
     }
 }

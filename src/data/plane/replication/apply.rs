@@ -4,8 +4,10 @@
 //! it. Relative TTLs, which Redis sent until 6.2, count from the real time. A transaction remains one atomic unit in this
 //! node's log.
 
+use crate::Now;
 use crate::Plane;
 use crate::commands::{function, slots};
+use crate::completion::{Issuer, Measures};
 use crate::executor::{self, Modes, Path};
 use crate::holds::Reason;
 use crate::message::push::{RoundId, RoundPosition, Source};
@@ -13,8 +15,10 @@ use crate::message::query::{BusCommand, Query};
 use crate::message::replication::ApplyBatch;
 use crate::message::{Message, Notice, ThreadId};
 use crate::request::{Command, Outcome, Request, Run, owned};
+use crate::role::Role;
 use crate::scripts::job::{Call, Caller, Ended};
 use crate::scripts::runtime::Attempt;
+use crate::stats::Stats;
 use crate::write_log::Unit;
 use bumpalo::Bump;
 use coreslot_base::ids::{Db, QueryId};
@@ -53,7 +57,23 @@ fn show(plane: &mut Plane, batch: &ApplyBatch, db: Db, request: &Request<'_>, st
     }
     let state = plane.role.state();
     if let (Some(primary), Some(command), false) = (&state.primary, request.command, state.disk.loading) {
-        plane.stats.log_replicated_request(primary, (command, args), plane.now);
+        plane.stats.complete(Issuer::Primary(primary), (command, args), Measures::of_request(args), plane.now);
+    }
+}
+
+/// Logs a command from the primary, if it was slow.
+fn log_applied<'a>(
+    (stats, role, now): (&mut Stats, &Role, Now),
+    command: &Command,
+    args: impl FnOnce() -> Vec<&'a [u8]>,
+    microseconds: u64,
+) {
+    let (state, measures) = (role.state(), Measures::new(Some(microseconds), 0));
+    if stats.is_logged(measures)
+        && !state.disk.loading
+        && let Some(primary) = &state.primary
+    {
+        stats.complete(Issuer::Primary(primary), (command, &args()), measures, now);
     }
 }
 
@@ -213,7 +233,12 @@ impl Plane {
                 }
                 if is_timed_separately {
                     if let Some((elapsed, command)) = self.count(None, &requests[timed..=index]).zip(request.command) {
-                        self.log_applied(command, || request.args.to_vec(), elapsed / 1000);
+                        log_applied(
+                            (&mut self.stats, &self.role, self.now),
+                            command,
+                            || request.args.to_vec(),
+                            elapsed / 1000,
+                        );
                     }
                     timed = index + 1;
                 }
@@ -240,18 +265,12 @@ impl Plane {
     fn count_split(&mut self, batch: &ApplyBatch, split: &SplitCommand) {
         let elapsed = (self.options.clock)().saturating_sub(split.began_ns);
         self.stats.count(split.command.id(), 1, elapsed, false);
-        self.log_applied(split.command, || command_at(batch, split.start), elapsed / 1000);
-    }
-
-    /// Logs a command from the primary, if it was slow.
-    fn log_applied<'a>(&mut self, command: &Command, args: impl FnOnce() -> Vec<&'a [u8]>, microseconds: u64) {
-        let state = self.role.state();
-        if self.stats.is_slow(microseconds)
-            && !state.disk.loading
-            && let Some(primary) = &state.primary
-        {
-            self.stats.log_replicated(primary, (command, &args()), microseconds, self.now);
-        }
+        log_applied(
+            (&mut self.stats, &self.role, self.now),
+            split.command,
+            || command_at(batch, split.start),
+            elapsed / 1000,
+        );
     }
 
     /// Serves the clients that are blocked in a read, such as XREAD, after each command or transaction. If they were served only
@@ -330,7 +349,12 @@ impl Plane {
         let executed = self.execute_into(&call, &mut reply);
         self.output.unwanted = reply;
         if let Some(cost) = executed.cost {
-            self.log_applied(call.command, || request.args.to_vec(), cost.microseconds);
+            log_applied(
+                (&mut self.stats, &self.role, self.now),
+                call.command,
+                || request.args.to_vec(),
+                cost.microseconds,
+            );
         }
         executed.error.map_or(Ok(()), |error| Err(*error))
     }

@@ -5,6 +5,7 @@ use crate::audit::report_data;
 use crate::message::query::Answer;
 use crate::message::{GlobalOp, Message, ThreadId};
 use coreslot_base::ids::{Db, QueryId};
+use coreslot_command::spec::flag;
 use coreslot_contract::audit::{self, Event, Occasion};
 use coreslot_contract::node_state::NodeState;
 use coreslot_resp::Error;
@@ -31,7 +32,13 @@ impl Plane {
             self.unblock_all();
         }
         if !was_redirecting && let Some(error) = self.role.redirection() {
-            self.redirect_to_primary(&error);
+            // Unblock each client whose command must go to the primary under CLIENT CAPA REDIRECT.
+            for client in self.cross_core.blocked.to_vec() {
+                let session = &self.clients[client.index].session;
+                if self.role.redirects(session, || session.activity.last.map_or(flag::WRITE, |it| it.flags())) {
+                    self.completion().unblock_with(client.index, &error);
+                }
+            }
         }
     }
 

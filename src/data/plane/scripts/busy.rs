@@ -12,7 +12,7 @@
 
 use crate::Plane;
 use crate::holds::Reason;
-use crate::message::hop::HopBatch;
+use crate::message::hop::{HopBatch, Watched, Work};
 use crate::message::query::Query;
 use crate::message::script::{BusyStatus, Kill, SlowScript};
 use crate::message::{Message, Notice, Stalled, ThreadId};
@@ -22,7 +22,6 @@ use bumpalo::Bump;
 use coreslot_base::ids::ClientRef;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::Error;
-use coreslot_resp::parse::Span;
 use std::sync::Arc;
 
 /// One core's view of the busy scripts on all cores.
@@ -78,7 +77,8 @@ impl Scripts {
         };
         self.is_busy()
             && !self.is_ending()
-            && (batch.round.is_none() || batch.parts.len() == batch.commands.len() && !batch.has_split_write())
+            && (batch.envelope.round.is_none()
+                || batch.has_only_parts() && batch.work.parts().all(|part| part.verdict.is_none()))
             && !self.job.as_deref().is_some_and(has_same_client)
     }
 
@@ -200,7 +200,7 @@ impl Plane {
         for Stalled { from, stamp, message } in self.cross_core.lock.take_deferred(|_| true) {
             let rest = match message {
                 Message::Hop(batch) if self.scripts.refuses(from, &batch) => {
-                    self.refuse_all_but_watches(from, batch, bump).map(Message::Hop)
+                    self.refuse_as_busy(from, batch, bump).map(Message::Hop)
                 }
                 other => Some(other),
             };
@@ -208,25 +208,41 @@ impl Plane {
         }
     }
 
-    /// Replies with `error` to the commands of a batch. As in Redis, a WATCH runs instead, which needs the store.
-    pub(crate) fn refuse_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, error: &Error, bump: &Bump) {
-        batch.parts.iter_mut().for_each(|part| part.refuse(error.clone()));
-        let mut first = 0;
-        for index in 0..batch.commands.len() {
-            let entry = batch.commands[index];
-            let spans = first..first + entry.argc as usize;
-            first = spans.end;
-            if self.registry.by_id(entry.command).is_watch() {
-                let read = |span: &Span| batch.long_arguments.read(&batch.bytes, span.start, span.len);
-                let args = bump.alloc_slice_fill_iter(batch.spans[spans].iter().map(read));
-                let versions = self.watch_for_hop(&entry, args, &mut batch.replies);
-                batch.versions.extend(Some(index).zip(versions));
-            } else if !entry.is_part() {
-                batch.replies.extend(self.stats.error_reply(error));
+    /// Replies BUSY to the commands of a batch. As in Redis, WATCH is not refused: returns a batch of those, which takes the place of
+    /// `batch` and waits for the store.
+    #[cold]
+    pub(crate) fn refuse_as_busy(
+        &mut self,
+        from: ThreadId,
+        mut batch: Box<HopBatch>,
+        bump: &Bump,
+    ) -> Option<Box<HopBatch>> {
+        let HopBatch { envelope, commands, arguments, replies, ends, work, pass, .. } = &mut *batch;
+        work.fill(commands.len());
+        if work.iter().all(|work| matches!(work, Work::Watch(_))) {
+            return Some(batch);
+        }
+        let (error, mut rest) = (self.scripts.busy_error(), arguments.read(&arguments.spans, bump));
+        let mut watches: Option<Box<HopBatch>> = None;
+        for (entry, work) in commands.iter().zip(work.iter_mut()) {
+            let args = rest.split_off(..entry.argc as usize).unwrap_or_default();
+            match work {
+                Work::Part(part) => part.refuse(error.clone()),
+                Work::Watch(watched) => {
+                    debug_assert!(envelope.round.is_none(), "a round with a WATCH waits whole");
+                    *watched = Watched::Later;
+                    let kept = watches.get_or_insert_default();
+                    kept.envelope.stamp = envelope.stamp;
+                    kept.envelope.acl_version = envelope.acl_version;
+                    kept.pass = pass.clone();
+                    kept.push_work(*entry, Work::Watch(Watched::Nothing), args, &arguments.long);
+                }
+                Work::Command(_) | Work::Wake(_) | Work::Script(_) => replies.extend(self.stats.error_reply(&error)),
             }
-            batch.ends.push(batch.replies.len());
+            ends.push(replies.len());
         }
         self.send_back(from, batch);
+        watches
     }
 
     /// Processes the SCRIPT KILL and FUNCTION KILL requests that were deferred because the script was not yet busy.

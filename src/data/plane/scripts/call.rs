@@ -98,7 +98,10 @@ impl Plane {
             job.progress.awaits = Some(command);
             return None;
         }
-        self.count_script(command.id(), began, request.outcome.get() == Outcome::Failed);
+        self.read_clocks();
+        let elapsed = self.now.mono_ns.saturating_sub(began);
+        self.stats.count(command.id(), 1, elapsed, request.outcome.get() == Outcome::Failed);
+        self.log_call(command.id(), elapsed / 1000, 0);
         Some(self.take_script_reply(command))
     }
 

@@ -3,7 +3,7 @@
 use crate::client::session::Debugging;
 use crate::client::transaction::WriteChecks;
 use crate::message::ThreadId;
-use crate::message::hop::{ConfinedBy, HopBatch, RunAs};
+use crate::message::hop::{ConfinedBy, HopBatch, RunAs, Script, Work};
 use crate::message::script::{Priority, SlowScript};
 use crate::request::{Command, Run};
 use crate::round_lock::NoRounds;
@@ -50,7 +50,15 @@ impl Caller {
     }
 
     pub(crate) fn confined_by(&self) -> ConfinedBy {
-        if let Caller::Batch(_, batch) = self { batch.confined_by } else { ConfinedBy::Nothing }
+        match self {
+            Caller::Batch(_, batch) if let [Work::Script(script)] = &batch.work[..] => script.confined_by,
+            _ => ConfinedBy::Nothing,
+        }
+    }
+
+    /// Returns the payload and result of a forwarded script.
+    pub(crate) fn forwarded(&mut self) -> Option<&mut Script> {
+        if let Caller::Batch(_, batch) = self { batch.work.script() } else { None }
     }
 }
 

@@ -24,7 +24,7 @@ mod late_lock_tests;
 use crate::client::Client;
 use crate::client::table::Clients;
 use crate::message::ThreadId;
-use crate::message::hop::ConfinedBy;
+use crate::message::hop::{ConfinedBy, LoggedCall};
 use crate::message::query::Query;
 use crate::message::script::Change;
 use crate::request::CommandLine;
@@ -32,7 +32,7 @@ use crate::scripts::job::{Job, Reach};
 use crate::scripts::proofs::{Proof, Proofs};
 use crate::scripts::runtime::Attempt;
 use bumpalo::Bump;
-use coreslot_base::ids::QueryId;
+use coreslot_base::ids::{ClientRef, QueryId};
 use coreslot_base::limits;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::Error;
@@ -121,6 +121,24 @@ impl Scripts {
     /// Returns the running script's client, if it is on this core.
     pub(crate) fn caller<'c>(&self, clients: &'c mut Clients) -> Option<&'c mut Client> {
         clients.get_mut(self.job.as_ref()?.caller.client()?)
+    }
+
+    /// Describes the running script's last call for the command logs. Only the client's core knows its name, so the last calls of a
+    /// forwarded script return there. Returns a call that this core must log, with its client.
+    #[cold]
+    fn note_call(
+        &mut self,
+        command: u16,
+        microseconds: u64,
+        reply_bytes: usize,
+    ) -> Option<(Option<ClientRef>, LoggedCall)> {
+        const MAX_RETURNED_CALLS: usize = 128;
+        let caller = &mut self.job.as_mut()?.caller;
+        let args = self.runtime.engine().arguments().iter().map(<[u8]>::to_vec).collect();
+        let call = LoggedCall { command, args, microseconds, reply_bytes };
+        let Some(script) = caller.forwarded() else { return Some((caller.client(), call)) };
+        script.calls.push_back(call);
+        if script.calls.len() > MAX_RETURNED_CALLS { Some((None, script.calls.pop_front()?)) } else { None }
     }
 
     /// Returns whether a script must lock all shards before it runs.

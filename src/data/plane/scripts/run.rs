@@ -15,9 +15,10 @@
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
 use crate::client::transaction::WriteChecks;
-use crate::message::hop::{ConfinedBy, HopBatch, LoggedCall};
+use crate::completion::{Issuer, Measures};
+use crate::message::hop::{ConfinedBy, HopBatch, Script, Work};
 use crate::message::{Notice, ThreadId};
-use crate::request::{Command, Flow, Outcome, Request, StallReason, borrowed, owned};
+use crate::request::{Command, CommandLine, Flow, Outcome, Request, StallReason, borrowed, owned};
 use crate::scripts::confinement::adopt_senders_proof;
 use crate::scripts::debugger;
 use crate::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
@@ -35,7 +36,6 @@ use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
 use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::route::{Route, SlotAccess, SlotService};
-use coreslot_command::slowlog::SlowLog;
 use coreslot_command::spec::flag;
 use coreslot_resp::{Error, Reply};
 use coreslot_script::registration::Flags;
@@ -125,7 +125,8 @@ impl Plane {
         if !is_known && self.clients[at].has_hops() {
             return Flow::Retry(StallReason::Drain);
         }
-        let flow = self.hop_confined(at, request, slot_access, core, confined_by);
+        let script = Script { run_as: self.clients[at].run_as(self.now.unix_ms), confined_by, ..Script::default() };
+        let flow = self.hop(at, request, slot_access, core, Work::Script(script));
         if !is_known {
             self.clients[at].hops.seal();
         }
@@ -139,38 +140,12 @@ impl Plane {
         let (caller, db, proto) = (Caller::Client(client.reference), client.session.db, client.session.proto);
         let slot_access = self.script_slot_access(at, request.args, command);
         let (run_as, debugging) = (self.clients[at].run_as(self.now.unix_ms), self.clients[at].debugging());
-        request.outcome.set(Outcome::Done);
-        let began = self.now;
+        // `complete_script` counts it.
+        request.outcome.set(Outcome::Later);
         let call = Call { caller, args: request.args, command, db, proto, slot_access, run_as, shards, debugging };
-        let (mut reply, failed) = match self.begin_script(call) {
-            Ok(Some(ended)) => (ended.reply, ended.failed),
-            Ok(None) => {
-                // The script has suspended. `finish_script` will add it to the command statistics.
-                request.outcome.set(Outcome::Later);
-                return Flow::Wait;
-            }
-            Err((_, error)) => {
-                let debug_output = debugging.map_or_else(Vec::new, |_| debugger::no_session());
-                ([debug_output, self.stats.error_reply(&error)].concat(), true)
-            }
-        };
-        if failed {
-            request.outcome.set(Outcome::Failed);
-        }
-        // The script's time includes that of its commands.
-        self.now.mono_ns = began.mono_ns;
-        if self.stats.is_notable(reply.len()) {
-            self.stats.note_reply(self.clients.at(at), request, reply.len(), began);
-        }
-        self.write_script_reply(at, &mut reply);
-        if !failed {
-            self.scripts.runtime.engine().recycle(reply);
-        }
-        if debugging.is_some() {
-            self.close_after_reply(at);
-        }
+        let flow = self.run_script(call, request.key.map(|key| key.slot), request.bump);
         self.serve_ready(request.bump);
-        Flow::Done
+        flow
     }
 
     /// Runs a script that arrived in a hop batch. The script is the only command in `batch`.
@@ -185,101 +160,96 @@ impl Plane {
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(batch.args(bump).iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let command = self.registry.by_id(entry.command);
-        // Check again whether the node is loading, because a load may have begun while a restarted script waited for its locks.
-        let admitted =
-            if self.role.state().loading { Err(Error::Loading) } else { self.admit_hop(&entry, command, args) };
-        if let Err(error) = admitted {
+        if let Err(error) = self.admit_hop(&entry, command, args) {
             let reply = self.stats.rejection(entry.command, &error);
-            self.return_script_batch(from, batch, reply);
+            self.answer_script(Caller::Batch(from, batch), reply, false, bump);
             return Flow::Done;
         }
         self.read_clocks();
-        let began = self.now.mono_ns;
-        let run_as = batch.run_as.take();
+        let run_as = batch.work.script().and_then(|script| script.run_as.take());
         let call = Call::new(Caller::Batch(from, batch), (command, args), entry.db, entry.proto);
-        let call = Call { run_as, slot_access: entry.slot_access, shards, ..call };
+        self.run_script(Call { run_as, slot_access: entry.slot_access, shards, ..call }, Some(entry.slot), bump)
+    }
+
+    /// Runs a client's script. Completes it unless it suspends, which `finish_script` does later.
+    #[inline(always)]
+    fn run_script(&mut self, call: Call<'_>, slot: Option<Slot>, bump: &Bump) -> Flow {
+        let (line, is_debugged, began_ns) = ((call.command, call.args), call.debugging.is_some(), self.now.mono_ns);
         let (mut caller, reply, failed) = match self.begin_script(call) {
             Ok(Some(ended)) => (ended.job.caller, ended.reply, ended.failed),
             Ok(None) => return Flow::Wait,
-            Err((caller, error)) => (caller, self.stats.error_reply(&error), true),
+            Err((caller, error)) => {
+                let debug_output = if is_debugged { debugger::no_session() } else { Vec::new() };
+                (caller, [debug_output, self.stats.error_reply(&error)].concat(), true)
+            }
         };
-        self.count_script(entry.command, began, failed);
-        self.log_slow_script(&mut caller, command, args, began);
-        self.stats.note_cost(command, args, began, reply.len());
-        self.stats.sampler.spend(self.now.mono_ns.saturating_sub(began), || Some(entry.slot));
-        self.serve_ready(bump);
-        if let Caller::Batch(from, batch) = caller {
-            self.return_script_batch(from, batch, reply);
-        }
+        self.complete_script(&mut caller, line, slot, began_ns, (reply.len(), failed));
+        self.answer_script(caller, reply, is_debugged, bump);
         Flow::Done
     }
 
-    #[inline]
-    fn write_script_reply(&mut self, at: ClientSlot, reply: &mut Vec<u8>) {
-        if reply.len() > chunk_size() {
-            self.output.replies.append_reply(&mut self.clients[at], std::mem::take(reply).into());
-        } else {
-            self.reply(at).raw(reply);
-        }
-    }
-
-    fn return_script_batch(&mut self, from: ThreadId, mut batch: Box<HopBatch>, reply: Vec<u8>) {
-        self.cross_core.script_reply_bytes += reply.len();
-        if reply.len() > chunk_size() {
-            batch.chains.push((0, reply.into()));
-        } else {
-            batch.replies.extend(reply);
-        }
-        batch.ends.push(batch.replies.len());
-        self.send_back(from, batch);
-    }
-
-    pub(crate) fn count_script(&mut self, command: u16, began_ns: u64, failed: bool) {
+    /// Counts, profiles and logs a script that has ended. Its time includes that of its commands.
+    fn complete_script(
+        &mut self,
+        caller: &mut Caller,
+        line: CommandLine<'_>,
+        slot: Option<Slot>,
+        began_ns: u64,
+        (reply_bytes, failed): (usize, bool),
+    ) {
         self.read_clocks();
-        let now = self.now.mono_ns;
-        self.stats.count(command, 1, now.saturating_sub(began_ns), failed);
-        self.log_call(command, now.saturating_sub(began_ns) / 1000, 0);
+        let elapsed = self.now.mono_ns.saturating_sub(began_ns);
+        self.stats.count(line.0.id(), 1, elapsed, failed);
+        self.stats.note_cost(line.0, line.1, began_ns, reply_bytes);
+        if self.options.cores > 1 {
+            self.stats.sampler.spend(elapsed, || slot);
+        }
+        let microseconds = Some(elapsed / 1000);
+        if let Some(script) = caller.forwarded() {
+            script.result.microseconds = microseconds;
+        } else if let Some(client) = caller.client() {
+            let issuer = Issuer::Client(self.clients.get(client));
+            self.stats.complete(issuer, line, Measures::new(microseconds, reply_bytes), self.now);
+        }
     }
 
-    /// Logs the command that the running script has just called, if there is one.
+    /// Sends a script's reply to its caller.
+    fn answer_script(&mut self, caller: Caller, reply: Vec<u8>, is_debugged: bool, bump: &Bump) {
+        let is_long = reply.len() > chunk_size();
+        match caller {
+            Caller::Client(reference) if let Some(client) = self.clients.get_mut(reference) => {
+                if is_long {
+                    self.output.replies.append_reply(client, reply.into());
+                } else {
+                    self.reply(reference.index).raw(&reply);
+                    self.scripts.runtime.engine().recycle(reply);
+                }
+                if is_debugged {
+                    self.close_after_reply(reference.index);
+                }
+            }
+            Caller::Batch(from, mut batch) => {
+                // The commands that it has unblocked belong to its position in the round.
+                self.serve_ready(bump);
+                self.cross_core.script_reply_bytes += reply.len();
+                match batch.work.script() {
+                    Some(script) if is_long => script.result.long_reply = Some(Box::new(reply.into())),
+                    _ => batch.replies.extend(reply),
+                }
+                batch.ends.push(batch.replies.len());
+                self.send_back(from, batch);
+            }
+            Caller::Client(_) | Caller::Primary => {}
+        }
+    }
+
+    /// Logs the command that the running script has just called, if it was slow or has a large reply.
     #[inline]
     pub(super) fn log_call(&mut self, command: u16, microseconds: u64, reply_bytes: usize) {
-        if SlowLog::is_slow(microseconds, &self.settings) || reply_bytes >= self.settings.large_replies.from {
-            self.log_notable_call(command, microseconds, reply_bytes);
-        }
-    }
-
-    /// Only the client's core knows its name, so the last calls of a forwarded script are logged there.
-    #[cold]
-    fn log_notable_call(&mut self, command: u16, microseconds: u64, reply_bytes: usize) {
-        const MAX_RETURNED_CALLS: usize = 128;
-        let Some(job) = &mut self.scripts.job else { return };
-        let args = self.scripts.runtime.engine().arguments().iter().map(<[u8]>::to_vec).collect();
-        let mut due = Some(LoggedCall { command, args, microseconds, reply_bytes });
-        if let Caller::Batch(_, batch) = &mut job.caller {
-            batch.calls.extend(due.take());
-            due = if batch.calls.len() > MAX_RETURNED_CALLS { batch.calls.pop_front() } else { None };
-        }
-        let client = job.caller.client();
-        due.into_iter().for_each(|call| self.log_call_of(client, &call));
-    }
-
-    pub(crate) fn log_call_of(&mut self, client: Option<ClientRef>, call: &LoggedCall) {
-        let client = client.and_then(|client| self.clients.get(client));
-        let line = (self.registry.by_id(call.command), &borrowed(&call.args)[..]);
-        self.stats.log_call(client, line, call.microseconds, call.reply_bytes, self.now);
-    }
-
-    /// Adds a forwarded or suspended script to the slow log if it was slow. The normal dispatch path does not time these scripts.
-    fn log_slow_script(&mut self, caller: &mut Caller, command: &Command, args: &[&[u8]], began_ns: u64) {
-        let microseconds = self.now.mono_ns.saturating_sub(began_ns) / 1000;
-        match caller {
-            _ if !self.stats.is_slow(microseconds) => {}
-            Caller::Client(client) => {
-                self.stats.log_if_slow(self.clients.at(client.index), (command, args), microseconds, self.now)
-            }
-            Caller::Batch(_, batch) => batch.slow.push((0, microseconds)),
-            Caller::Primary => {}
+        if self.stats.is_logged(Measures::new(Some(microseconds), reply_bytes))
+            && let Some((client, call)) = self.scripts.note_call(command, microseconds, reply_bytes)
+        {
+            self.completion().complete_call(client, &call);
         }
     }
 
@@ -482,22 +452,15 @@ impl Plane {
 
     /// Completes a script that was suspended.
     pub(crate) fn finish_script(&mut self, ended: Ended, bump: &Bump) {
-        let Ended { mut job, mut reply, failed } = ended;
+        let Ended { mut job, reply, failed } = ended;
         if self.stores.restore(&mut job.stores) {
             self.sync_store();
         }
         self.answer_early_kills();
         if !job.progress.restarts {
-            self.count_script(job.command, job.began_ns, failed);
-            let args: Vec<&[u8]> = job.args.iter().map(Vec::as_slice).collect();
-            let command = self.registry.by_id(job.command);
-            self.log_slow_script(&mut job.caller, command, &args, job.began_ns);
-            self.stats.note_cost(command, &args, job.began_ns, reply.len());
-            let slot = || command.spec.keys_in(&args).first().map(|key| Slot::of_key(key));
-            self.stats.sampler.spend(self.now.mono_ns.saturating_sub(job.began_ns), slot);
-            if let Caller::Client(client) = job.caller {
-                self.stats.log_if_large(self.clients.at(client.index), (command, &args), reply.len(), self.now);
-            }
+            let line = (self.registry.by_id(job.command), &borrowed(&job.args)[..]);
+            let slot = line.0.first_key(line.1).map(|index| Slot::of_key(line.1[index]));
+            self.complete_script(&mut job.caller, line, slot, job.began_ns, (reply.len(), failed));
         }
         self.unlock_shards(&job.cores);
         if job.locked {
@@ -508,27 +471,21 @@ impl Plane {
         }
         self.serve_ready(bump);
         if job.progress.restarts {
+            if let Some(script) = job.caller.forwarded() {
+                script.run_as = job.run_as.take();
+            }
             let purpose = match job.caller {
                 Caller::Client(client) => Purpose::Script(client, job.args),
-                Caller::Batch(from, mut batch) => {
-                    batch.run_as = job.run_as.take();
-                    Purpose::ScriptBatch(from, batch)
-                }
+                Caller::Batch(from, batch) => Purpose::ScriptBatch(from, batch),
                 Caller::Primary => return,
             };
             self.relock_all((purpose, job.pass), bump);
             return;
         }
-        match job.caller {
-            Caller::Batch(from, batch) => self.return_script_batch(from, batch, reply),
-            Caller::Client(client) if self.clients.get(client).is_some() => {
-                self.write_script_reply(client.index, &mut reply);
-                if job.session.is_some() {
-                    self.close_after_reply(client.index);
-                }
-                self.resume_client(client.index, bump);
-            }
-            Caller::Client(_) | Caller::Primary => {}
+        let client = job.caller.client().filter(|client| self.clients.get(*client).is_some());
+        self.answer_script(job.caller, reply, job.session.is_some(), bump);
+        if let Some(client) = client {
+            self.resume_client(client.index, bump);
         }
     }
 
@@ -553,7 +510,10 @@ impl Plane {
         if let Job { caller: Caller::Batch(_, batch), cores, .. } = self.scripts.job()
             && cores.is_empty()
         {
-            self.set_position(batch.place_of(&batch.commands[0]), batch.position_of(&batch.commands[0]));
+            self.set_position(
+                batch.envelope.place_of(&batch.commands[0]),
+                batch.envelope.position_of(&batch.commands[0]),
+            );
         }
         if let Some(ended) = self.run_until_suspended(step) {
             self.end_suspended_script(ended, bump);

@@ -1,7 +1,7 @@
 //! Executes separable commands, such as MGET, and transactions on the cores that own their keys, without shard locks.
 //!
 //! ```text
-//! MSET a 1 b 2 c 3  -- plan.rs -->  core 1: MSET a 1, MSET c 3  -- gather.rs -->  +OK
+//! MSET a 1 b 2 c 3  -- plan.rs -->  core 1: MSET a 1, MSET c 3  -- gathers.rs -->  +OK
 //!                                   core 2: MSET b 2  (run.rs)
 //! ```
 //!
@@ -14,21 +14,19 @@
 //! - **One unit in the log**, where the sequencer joins their steps.
 
 mod clock;
-mod gather;
 mod plan;
 mod run;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use clock::{KeyClock, SharedTime};
-pub(crate) use gather::collect;
 pub(crate) use plan::Plan;
 pub(crate) use run::PartRun;
 
+use super::gathers::Gathers;
 use crate::message::{Message, Stalled};
 use coreslot_base::ids::CoreId;
 use coreslot_mesh::shared_stats::Counts;
-use gather::Gathers;
 
 /// The node-wide state of split work.
 #[derive(Clone)]
@@ -49,7 +47,7 @@ pub struct Splits {
     /// The time at which this core's keys expire.
     pub(crate) clock: KeyClock,
     /// The unanswered commands of this core's clients.
-    gathers: Gathers,
+    pub(crate) gathers: Gathers,
     unready: Counts,
     is_ready: bool,
     /// Whether a change of the node's state waits for admitted parts.
@@ -79,7 +77,7 @@ impl Splits {
     /// Prepares for a state in which this core cannot write: cancels the `deferred` writes, or else delays the change.
     pub(crate) fn stop_writing(&mut self, deferred: &[Stalled]) {
         let is_cancelled = |stalled: &&Stalled| match &stalled.message {
-            Message::Hop(batch) => batch.shares_time && batch.parts.iter().all(|part| part.try_cancel()),
+            Message::Hop(batch) => batch.envelope.shares_time && batch.work.parts().all(|part| part.try_cancel()),
             _ => false,
         };
         self.delays_change = deferred.iter().filter(is_cancelled).count() < self.clock.unfinished();

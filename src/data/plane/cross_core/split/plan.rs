@@ -1,7 +1,7 @@
 //! Divides a command or transaction into parts, and sends them.
 
 use crate::Plane;
-use crate::message::hop::HopCommand;
+use crate::message::hop::{HopCommand, Work};
 use crate::message::part::{Extras, Part, Step, Watch};
 use crate::request::{Command, Flow, Outcome, Request, Run, StallReason};
 use bumpalo::Bump;
@@ -166,9 +166,9 @@ impl<'a> Plan<'a> {
                 self.steps.iter().flat_map(|(_, step, args)| plane.registry.by_id(step.command).spec.keys_in(args));
             plane.push.invalidations.forwarded(client, Some(&Vec::from_iter(keys)));
         }
-        let own_limit = client.own_reply_limit(&plane.settings);
+        let reply_limit = client.own_reply_limit(&plane.settings);
         let returns_steps = matches!(self.combine, None | Some(Combine::Values));
-        let is_limited = own_limit.unwrap_or(plane.overflow.limit()) < usize::MAX;
+        let is_limited = reply_limit.unwrap_or(plane.overflow.limit()) < usize::MAX;
         let replied = (is_limited && returns_steps && !self.is_whole()).then(|| Counts::new(1));
         let (session, number) = (&mut client.session, client.hops.last);
         let verdict = self.needs_verdict().then(Verdict::default);
@@ -195,12 +195,12 @@ impl<'a> Plan<'a> {
                 tracks: session.tracks_reads(),
                 slot_access,
             };
-            batch.push(entry, &[]);
-            batch.reply_limits.extend(own_limit.map(|limit| (entry.client, limit)));
-            let extras = (is_transaction && !session.watches.is_empty())
-                .then(|| Box::new(Extras { watches: std::mem::take(&mut session.watches), ..Extras::default() }));
+            let extras = (is_transaction && !session.watches.is_empty() || reply_limit.is_some()).then(|| {
+                let watches = if is_transaction { std::mem::take(&mut session.watches) } else { Default::default() };
+                Box::new(Extras { watches, reply_limit, ..Extras::default() })
+            });
             let (next, flags, verdict) = (batch.steps.list.len() as u32, self.flags, verdict.clone());
-            batch.parts.push(Part {
+            let part = Part {
                 steps: next..next,
                 total,
                 flags,
@@ -211,9 +211,10 @@ impl<'a> Plan<'a> {
                 gather,
                 nanoseconds: 0,
                 extras,
-            });
-            batch.flags |= self.flags;
-            if !self.is_whole() && !std::mem::replace(&mut batch.shares_time, true) {
+            };
+            batch.push_work(entry, Work::Part(part), &[], &plane.stores.arguments);
+            batch.envelope.flags |= self.flags;
+            if !self.is_whole() && !std::mem::replace(&mut batch.envelope.shares_time, true) {
                 plane.splits.clock.announce(*core);
             }
         }
@@ -229,15 +230,16 @@ impl<'a> Plan<'a> {
             let entry = batch.commands.last_mut().expect("`send` has added it");
             let shares_name = entry.argc > 0 && self.combine.is_some();
             entry.argc += step.argc;
-            batch.parts.last_mut().expect("`send` has added it").steps.end += 1;
+            let Some(Work::Part(part)) = batch.work.last_mut() else { unreachable!("`send` has added it") };
+            part.steps.end += 1;
             batch.steps.list.push(*step);
             if let ([_, key, rest @ ..], true) = (args, shares_name) {
-                let name = batch.spans[batch.spans.len() - args.len()];
-                let start = batch.long_arguments.write(&mut batch.bytes, key, &plane.stores.arguments);
-                batch.spans.extend([name, Span { start, len: key.len() }]);
-                batch.push_args(rest, &plane.stores.arguments);
+                let name = batch.arguments.spans[batch.arguments.spans.len() - args.len()];
+                let start = batch.arguments.long.write(&mut batch.arguments.bytes, key, &plane.stores.arguments);
+                batch.arguments.spans.extend([name, Span { start, len: key.len() }]);
+                batch.arguments.extend(rest, &plane.stores.arguments);
             } else {
-                batch.push_args(args, &plane.stores.arguments);
+                batch.arguments.extend(args, &plane.stores.arguments);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Executes a part on the core that owns its keys.
 
-use super::gather::ONE_VALUE;
 use crate::Plane;
+use crate::cross_core::gathers::ONE_VALUE;
 use crate::executor::{Call, Modes, Path};
 use crate::message::hop::HopCommand;
 use crate::message::part::{Part, Step, Steps};
@@ -43,9 +43,10 @@ pub(crate) struct PartRun<'a> {
 }
 
 impl PartRun<'_> {
-    /// Executes the steps unless the part is refused. A whole transaction gets its final reply. Returns a long reply.
+    /// Executes the steps unless the part is refused. A whole transaction gets its final reply. Returns the size of the
+    /// reply if it is long, and otherwise 0.
     #[inline(never)]
-    pub fn run(mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) -> Option<Box<Chain>> {
+    pub fn run(mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) -> usize {
         let is_quick = self.is_quick(part, args);
         if !is_quick {
             self.plane.stats.end_group(&mut self.plane.now);
@@ -59,8 +60,9 @@ impl PartRun<'_> {
             false if part.is_transaction => stats.count_deferred(now),
             false => part.nanoseconds = stats.lap(now),
         }
-        self.long.iter_mut().for_each(|long| long.take_end_of(self.replies, self.start));
-        self.long
+        let Some(mut long) = self.long else { return 0 };
+        long.take_end_of(self.replies, self.start);
+        part.extras.get_or_insert_default().long_reply.insert(long).len()
     }
 
     /// Moves the replies so far to `long`, and cuts them if those of all parts exceed the client's limit.
@@ -170,6 +172,9 @@ impl PartRun<'_> {
     /// Repeats the checks whose result may have changed since the part was sent, and evicts keys for it.
     fn admit(&mut self, part: &Part, steps: &[Step], args: &[&[u8]]) -> Result<(), Error> {
         let (plane, entry) = (&mut *self.plane, self.entry);
+        if plane.role.state().loading {
+            return Err(Error::Loading);
+        }
         if plane.routes.core(entry.slot) != Some(plane.core()) {
             let (service, mut keys) =
                 (plane.routes.service(entry.slot, entry.slot_access, &plane.topology)?, Vec::new());

@@ -55,21 +55,21 @@ impl HopBatch {
     /// Copies the commands to the slip, if they are few, short and quick. Call this when the batch is complete.
     #[inline]
     pub(crate) fn pack_commands(&mut self) {
-        if self.is_special || self.commands.len() > MAX_COMMANDS {
+        if self.envelope.is_special || self.commands.len() > MAX_COMMANDS {
             return;
         }
         let mut rest = &mut self.slip.data[..];
-        if self.spans.iter().all(|span| write(&mut rest, span.of(&self.bytes)).is_some()) {
+        if self.arguments.spans.iter().all(|span| write(&mut rest, span.of(&self.arguments.bytes)).is_some()) {
             self.slip.commands.iter_mut().zip(&self.commands).for_each(|(copy, command)| *copy = Some(*command));
-            self.packed = Packed::commands(self.commands.len());
+            self.envelope.packed = Packed::commands(self.commands.len());
         }
     }
 
     /// Returns the number of commands in the slip, and marks it as empty.
     #[inline(always)]
     pub(crate) fn take_packed_commands(&mut self) -> usize {
-        debug_assert_ne!(self.packed, Packed::REPLIES, "the sender unpacks the replies");
-        std::mem::take(&mut self.packed).0.into()
+        debug_assert_ne!(self.envelope.packed, Packed::REPLIES, "the sender unpacks the replies");
+        std::mem::take(&mut self.envelope.packed).0.into()
     }
 
     /// Fills the empty batch `copy` with the first `count` commands of the slip.
@@ -80,13 +80,13 @@ impl HopBatch {
             for _ in 0..command.argc {
                 let span = Span { start: end + 1, len: self.slip.data[end].into() };
                 end = span.start + span.len;
-                copy.spans.push(span);
+                copy.arguments.spans.push(span);
             }
             copy.commands.push(*command);
         }
-        copy.bytes.extend_from_slice(&self.slip.data[..end]);
-        copy.stamp = self.stamp;
-        copy.round = self.round;
+        copy.arguments.bytes.extend_from_slice(&self.slip.data[..end]);
+        copy.envelope.stamp = self.envelope.stamp;
+        copy.envelope.round = self.envelope.round;
     }
 
     /// Takes the results of `copy`, and empties it. They go into the slip if they are only short replies.
@@ -96,16 +96,15 @@ impl HopBatch {
         let mut start = 0;
         let mut fits =
             |end: &usize| write(&mut rest, &copy.replies[std::mem::replace(&mut start, *end)..*end]).is_some();
-        if !copy.is_special && copy.ends.iter().all(&mut fits) {
+        if !copy.envelope.is_special && copy.ends.iter().all(&mut fits) {
             debug_assert!(copy.is_done(), "only large replies interrupt a batch");
-            self.packed = Packed::REPLIES;
+            self.envelope.packed = Packed::REPLIES;
         } else {
             swap(&mut self.replies, &mut copy.replies);
             swap(&mut self.ends, &mut copy.ends);
-            if copy.is_special {
-                self.is_special = true;
-                swap(&mut self.slow, &mut copy.slow);
-                swap(&mut self.chains, &mut copy.chains);
+            if copy.envelope.is_special {
+                self.envelope.is_special = true;
+                swap(&mut self.work, &mut copy.work);
             }
         }
         copy.reset();
@@ -114,13 +113,13 @@ impl HopBatch {
     /// Returns whether the slip has the replies to all commands.
     #[inline(always)]
     pub(crate) fn has_packed_replies(&self) -> bool {
-        self.packed == Packed::REPLIES
+        self.envelope.packed == Packed::REPLIES
     }
 
     /// Moves any replies in the slip to `replies` and `ends`.
     #[inline]
     pub(crate) fn unpack_replies(&mut self) {
-        if std::mem::take(&mut self.packed) != Packed::REPLIES {
+        if std::mem::take(&mut self.envelope.packed) != Packed::REPLIES {
             return;
         }
         let mut end = 0;

@@ -4,7 +4,8 @@ use crate::client::Client;
 use crate::client::awaited::AwaitedSlots;
 use crate::client::table::Clients;
 use crate::message::hop::Waiting;
-use coreslot_base::ids::ClientRef;
+use coreslot_base::ids::{ClientRef, ClientSlot};
+use coreslot_slot::Slot;
 use std::collections::BTreeSet;
 
 /// The blocked clients of one core.
@@ -75,6 +76,12 @@ impl BlockedClients {
     /// Returns all blocked clients.
     pub fn to_vec(&self) -> Vec<ClientRef> {
         self.clients.iter().copied().collect()
+    }
+
+    /// Returns each blocked client, with the slot of its first key.
+    pub(crate) fn slots(&self, clients: &Clients) -> Vec<(ClientSlot, Slot)> {
+        let slot = |client: &ClientRef| Some((client.index, *clients[client.index].waiting.as_ref()?.slots.first()?));
+        self.clients.iter().filter_map(slot).collect()
     }
 
     /// Returns whether no client is blocked.
