@@ -3,6 +3,7 @@
 use super::Plane;
 use super::client::session::ReplyMode;
 use super::push::pubsub::admit_subscriber;
+use crate::admission::Candidate;
 use crate::client::Client;
 use crate::completion::{Issuer, Measures};
 use crate::cross_core::split::Plan;
@@ -13,7 +14,7 @@ use crate::wakeups;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientRef, ClientSlot, Db};
 use coreslot_base::limits;
-use coreslot_command::route::{Route, SlotService};
+use coreslot_command::route::{Route, SlotAccess, SlotService};
 use coreslot_command::spec::flag;
 use coreslot_resp::{Error, parse};
 use coreslot_slot::Slot;
@@ -76,7 +77,7 @@ impl Plane {
     pub(super) fn dispatch(&mut self, at: ClientSlot, request: &Request<'_>) -> Flow {
         if self.holds.is_empty()
             && !self.cross_core.lock.is_contended()
-            && let Some(command) = self.admit_plain(at, request)
+            && let Some(command) = self.plain_command(at, request)
         {
             return self.keyed::<true>(at, request, command);
         }
@@ -88,7 +89,7 @@ impl Plane {
 
     /// Returns a keyed command that qualifies for the fast path.
     #[inline(always)]
-    fn admit_plain(&mut self, at: ClientSlot, request: &Request<'_>) -> Option<&'static Command> {
+    fn plain_command(&mut self, at: ClientSlot, request: &Request<'_>) -> Option<&'static Command> {
         if self.clients[at].fast_path
             && let Some(command) = request.command
             && matches!(command.run, Run::Keyed(_))
@@ -193,7 +194,7 @@ impl Plane {
 
     /// Dispatches a command that is not proxied.
     pub(super) fn dispatch_here(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
-        if let Err(error) = self.admit(at, request, command) {
+        if let Err(error) = self.check_arrival(at, request, command) {
             return self.refuse(at, request, error);
         }
         if self.scripts.is_busy() && !command.spec.is(flag::ALLOW_BUSY) {
@@ -301,7 +302,7 @@ impl Plane {
     }
 
     /// Checks the command against both client and node state.
-    fn admit(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Result<(), Error> {
+    fn check_arrival(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Result<(), Error> {
         self.access.admit(&mut self.clients[at], command.spec, request.args, self.now)?;
         if self.clients[at].session.monitors
             && self.clients[at].session.flags_in_effect(command) & (flag::WRITE | flag::MAY_REPLICATE | flag::READONLY)
@@ -310,10 +311,16 @@ impl Plane {
             return Err(Error::new("ERR Replica can't interact with the keyspace"));
         }
         if self.clients[at].session.multi.is_some() {
-            self.admit_to_transaction(at, request)?;
+            if command.spec.full_name() != "exec" {
+                self.check_slot(at, request)?;
+            }
+            // Queueing itself takes memory, so reject even a read command when memory is exhausted.
+            if !command.runs_inside_multi() && self.is_oom(flag::DENYOOM, &[self.core()]) {
+                return Err(Error::OutOfMemory);
+            }
         } else if self.role.is_restricted() {
             // As in Redis, redirects come first: another node may accept the command.
-            self.admit_slot(at, request)?;
+            self.check_slot(at, request)?;
         }
         if command.spec.full_name() == "exec"
             && self.settings.cluster_enabled
@@ -322,7 +329,8 @@ impl Plane {
             return Ok(()); // Admit EXEC, so that its handler replies with the routing error.
         }
         if self.role.is_restricted() {
-            if self.is_redirected(at, request, command) {
+            let session = &self.clients[at].session;
+            if self.role.redirects(session, || self.scripts.runtime.flags_of(session, request.args, command)) {
                 // During a role change there is no redirect yet, so admit the command. `paused` then delays it.
                 return self.role.redirection().map_or(Ok(()), Err);
             }
@@ -435,7 +443,7 @@ impl Plane {
             && let Some(core) = self.routes.core(key.slot)
         {
             if core == here && !self.clients[at].has_hops() {
-                return self.execute_within_limits::<PLAIN>(at, request, command);
+                return self.admit_and_execute::<PLAIN>(at, request, command, None);
             }
             if self.clients[at].fast_path {
                 let slot_access = self.clients[at].session.plain_slot_access(command.spec);
@@ -457,12 +465,9 @@ impl Plane {
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
             Route::Local(_) if self.clients[at].has_hops() => self.hop(at, request, slot_access, here, Work::default()),
-            Route::Local(SlotService::Full) => self.execute_within_limits::<PLAIN>(at, request, command),
-            Route::Local(service) => {
-                match self.check_command(service, self.clients[at].session.db, command, request.args) {
-                    Ok(()) => self.execute_within_limits::<false>(at, request, command),
-                    Err(error) => self.refuse(at, request, error),
-                }
+            Route::Local(SlotService::Full) => self.admit_and_execute::<PLAIN>(at, request, command, None),
+            Route::Local(_) => {
+                self.admit_and_execute::<false>(at, request, command, request.key.map(|key| (key.slot, slot_access)))
             }
             Route::Hop(core) => self.hop(at, request, slot_access, core, Work::default()),
             Route::MultiCore(cores) => self.span(at, request, cores),
@@ -470,24 +475,19 @@ impl Plane {
         }
     }
 
-    /// Executes a keyed command once its shards are locked, repeating the admission checks.
-    pub(super) fn execute(&mut self, at: ClientSlot, request: &Request<'_>, now: u64) -> Flow {
-        match self.admit_again(at, request) {
-            Ok(()) => self.execute_for(at, request, now),
-            Err(error) => self.refuse(at, request, error),
-        }
-    }
-
-    /// Executes a keyed command unless `maxmemory` rejects it.
+    /// Executes a keyed command on this core's store. `slot` is set if it is migrating or importing.
     #[inline(always)]
-    fn execute_within_limits<const PLAIN: bool>(
+    fn admit_and_execute<const PLAIN: bool>(
         &mut self,
         at: ClientSlot,
         request: &Request<'_>,
         command: &'static Command,
+        slot: Option<(Slot, SlotAccess)>,
     ) -> Flow {
-        if self.is_oom(command.spec.flags(), &[self.core()]) {
-            return self.refuse(at, request, Error::OutOfMemory);
+        let db = if slot.is_some() { self.clients[at].session.db } else { Db::default() };
+        if let Err(error) = self.evict_and_admit(&[self.core()], Candidate::command((command, request.args), db, slot))
+        {
+            return self.refuse(at, request, error);
         }
         let now = self.key_time();
         if PLAIN { self.execute_plain(at, request, command, now) } else { self.execute_for(at, request, now) }
@@ -495,38 +495,9 @@ impl Plane {
 
     /// Returns whether a pause applies to this command.
     pub(super) fn paused(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
-        self.holds.pauses(only_slot(request, command), || {
-            self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command)
-        }) || self.is_redirected(at, request, command)
-    }
-
-    /// Returns whether this command must be redirected to the primary under CLIENT CAPA REDIRECT.
-    #[inline]
-    fn is_redirected(&self, at: ClientSlot, request: &Request<'_>, command: &Command) -> bool {
         let session = &self.clients[at].session;
-        self.role.redirects(session, || self.scripts.runtime.flags_of(session, request.args, command))
-    }
-
-    /// Rechecks a delayed command, because a role or ACL change may have been acknowledged meanwhile. Commands of a
-    /// running transaction are exempt.
-    pub(crate) fn admit_again(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
-        let command = request.admitted();
-        if self.transacting(at) {
-            return Ok(());
-        }
-        self.clients[at].session.require_login(command.spec)?;
-        if self.role.state().restricts() {
-            // Check the node state again: for example, a full resync may have discarded the data while the command waited.
-            self.role.admit_again(
-                &self.clients[at].session,
-                command,
-                self.scripts.runtime.flags_of(&self.clients[at].session, request.args, command),
-                self.scripts.is_busy(),
-            )?;
-        }
-        let checked = self.access.check(&mut self.clients[at], command.spec, request.args, self.now);
-        checked.map_err(|denied| denied.error(command.spec))?;
-        self.access.admit_sort(&self.clients[at].session, command.spec, request.args)
+        let flags = || self.scripts.runtime.flags_of(session, request.args, command);
+        self.holds.pauses(only_slot(request, command), flags) || self.role.redirects(session, flags)
     }
 }
 

@@ -16,6 +16,7 @@
 #![warn(missing_docs)]
 
 pub mod access;
+mod admission;
 mod admission_limits;
 mod audit;
 mod busy_cores;
@@ -30,7 +31,6 @@ mod deletions;
 mod discovery;
 pub mod dispatch;
 mod events;
-mod execute;
 mod executor;
 mod heartbeat;
 pub mod holds;
@@ -51,6 +51,7 @@ pub mod replication;
 pub mod request;
 pub mod role;
 mod round_lock;
+mod run;
 pub mod sampler;
 pub mod scripts;
 mod shard;

@@ -6,7 +6,9 @@ use coreslot_base::ids::ClientSlot;
 use coreslot_command::exec::Handler;
 use coreslot_command::spec::{Spec, flag, keys};
 use coreslot_resp::Error;
+use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
+use smallvec::SmallVec;
 use std::cell::Cell;
 
 /// A command with more arguments, or with more bytes in an argument or its reply, is timed alone.
@@ -194,6 +196,14 @@ pub type Work = Box<dyn FnOnce(&mut Plane)>;
 
 /// The result of a [`SessionHandler`].
 pub type Done = Result<Flow, Error>;
+
+/// Returns the slot of each key of a call. For a single-key command, reuses the slot that the request has already computed.
+pub(crate) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
+    match request.key {
+        Some(key) if command.is_simple => SmallVec::from_slice(&[key.slot]),
+        _ => command.spec.keys_in(request.args).into_iter().map(Slot::of_key).collect(),
+    }
+}
 
 /// Copies arguments for use in a later turn.
 pub(crate) fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {

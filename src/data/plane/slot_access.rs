@@ -1,7 +1,7 @@
 //! Access checks for slots that are migrating, importing or served by a replica.
 //!
 //! [`Routes`](coreslot_command::route::Routes) decides from the topology alone. Checks that depend on which keys exist run
-//! here, on the core that holds the keys, just before execution.
+//! on the core that holds the keys: when a command is queued in MULTI, and again in `admission.rs`.
 //!
 //! **Invariant:** a writer gets ASK only once the deletions of MIGRATE have reached the AOF and the connected replicas. After a
 //! failover or a restart, the source would otherwise serve its outdated copy again, and hide the writes on the target. The fault
@@ -10,27 +10,18 @@
 use crate::Plane;
 use crate::client::session::ReplyMode;
 use crate::message::ThreadId;
-use crate::request::{Command, Flow, Request, Run, StallReason, borrowed, owned};
-use crate::shard::{Shard, check_other_database};
+use crate::request::{Command, Flow, Request, StallReason, borrowed, owned};
+use crate::shard::Shard;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientSlot, CoreId, Db};
-use coreslot_command::route::{SlotAccess, SlotService};
+use coreslot_command::route::SlotService;
 use coreslot_command::spec::{Keys, flag};
 use coreslot_resp::Error;
-use coreslot_script::registration::Flags;
 use coreslot_slot::Slot;
 
 type KeyCheck = Box<dyn Fn(Shard<'_>) -> Result<(), Error> + Send + Sync>;
 
 impl Plane {
-    /// Returns the properties of a script call that determine whether its slot is served or redirected. The script is treated as
-    /// a write if it declares flags and `no-writes` is not among them.
-    pub(crate) fn script_slot_access(&self, at: ClientSlot, args: &[&[u8]], command: &Command) -> SlotAccess {
-        let flags = self.scripts.runtime.declared_flags(args, command);
-        let writes = |flags: Flags| !flags.any(Flags::NO_WRITES);
-        SlotAccess { write: flags.is_some_and(writes), ..self.clients[at].session.slot_access_for(command) }
-    }
-
     /// Returns whether a command may get ASK from this primary, and then write on the target.
     #[inline(always)]
     pub(crate) fn may_ask_writer(&self, at: ClientSlot, request: &Request<'_>) -> bool {
@@ -49,34 +40,16 @@ impl Plane {
         is_migrating && may_write && gets_reply && self.replication.log.on && !self.role.state().replica
     }
 
-    /// Checks that this node serves the slot of a command's keys to client `at`.
-    pub(crate) fn admit_slot(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
-        let command = request.admitted();
+    /// Checks that this node serves the slot of a command that has arrived from client `at`.
+    pub(crate) fn check_slot(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
         if !self.settings.cluster_enabled {
             return Ok(());
         }
-        let slot_access = match command.run {
-            Run::Script => self.script_slot_access(at, request.args, command),
-            _ => self.clients[at].session.slot_access_for(command),
-        };
-        let service = self.routes.check(command.spec, request.args, slot_access, &self.topology)?;
-        if service == SlotService::Full {
-            return Ok(());
-        }
-        check_other_database(&self.settings, command, request.args)?;
-        self.check_keys(service, self.clients[at].session.db, &command.spec.keys_in(request.args))
-    }
-
-    /// Checks a command on an open (migrating or importing) slot. This core must hold the store.
-    pub(crate) fn check_command(
-        &mut self,
-        service: SlotService,
-        db: Db,
-        command: &Command,
-        args: &[&[u8]],
-    ) -> Result<(), Error> {
-        check_other_database(&self.settings, command, args)?;
-        self.check_keys(service, db, &command.spec.keys_in(args))
+        let (session, line) = (&self.clients[at].session, (request.admitted(), request.args));
+        let service =
+            self.routes.check(line.0.spec, line.1, self.scripts.slot_access(session, line), &self.topology)?;
+        let db = session.db;
+        self.admission().check_calls(service, db, [line])
     }
 
     /// Queues a command in MULTI. If its slot is migrating or importing and belongs to another core, first asks that core to
@@ -99,12 +72,6 @@ impl Plane {
             Ok(plane.queue_command(at, &plane.resolve(&args, &bump), command))
         });
         flow.unwrap_or(Flow::Done)
-    }
-
-    /// Checks the keys of a migrating or importing slot if this core holds the store. Otherwise the check happens later.
-    pub(crate) fn check_keys(&mut self, service: SlotService, db: Db, keys: &[&[u8]]) -> Result<(), Error> {
-        let core = keys.first().map(|key| self.routes.owners().of(Slot::of_key(key)));
-        core.and_then(|core| self.shard(core)).map_or(Ok(()), |mut shard| shard.check_keys(service, db, keys))
     }
 
     /// Deletes the keys that `core` has in `slots`, which another node now owns.

@@ -31,6 +31,7 @@ pub mod clients {
 }
 
 use crate::Plane;
+use crate::admission::{Candidate, Waited};
 use crate::executor::{Call, Modes, Path};
 use crate::holds::Reason;
 use crate::message::Notice;
@@ -162,18 +163,21 @@ impl Plane {
         debug_assert!(self.holds_stores(&waiter.cores), "a waiter is woken with all its shards");
         debug_assert!(self.stores.of(key.slot).has_waiter(&waiter.id), "a waiter is served once");
         let command = self.registry.by_id(waiter.command);
-        // After a demotion, the new primary's writes can arrive before this waiter is cancelled. Do not serve it, because a pop
-        // would make this replica diverge.
-        if self.role.state().replica
-            && command.spec.is(flag::WRITE)
-            && self.cross_core.wakeups.predates_demotion(waiter)
-        {
+        let args: &[&[u8]] = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
+        // After a demotion, the new primary's writes can arrive before this waiter is cancelled. A pop would make this replica diverge.
+        let is_demoted = self.role.state().replica && self.cross_core.wakeups.predates_demotion(waiter);
+        let waited = match is_demoted && command.spec.is(flag::WRITE) {
+            true => Waited::PastDemotion,
+            false => Waited::ForKey { grant: waiter.grant, line: (command, args) },
+        };
+        let work = Candidate { waited, ..Candidate::command((command, args), waiter.db, None) };
+        if let Err(refusal) = self.admission().admit(work, false) {
+            // Its client's core cancels a command that is refused for another reason.
+            if let Some(denied) = refusal.revoked {
+                wakeups::dequeue(&mut self.stores, waiter);
+                self.notify_home(&waiter.id, Notice::Revoked(waiter.clone(), denied));
+            }
             return;
-        }
-        let args = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
-        if let Err(denied) = self.access.recheck(waiter.grant, command.spec, args) {
-            wakeups::dequeue(&mut self.stores, waiter);
-            return self.notify_home(&waiter.id, Notice::Revoked(waiter.clone(), denied));
         }
         let mut out = Vec::new();
         let proto = waiter.proto;

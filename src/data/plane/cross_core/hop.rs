@@ -6,14 +6,15 @@
 use super::delivery::are_replies_pending;
 use super::split::PartRun;
 use crate::Plane;
+use crate::admission::Candidate;
 use crate::client::PendingReply;
 use crate::executor::{Call, Executed, Modes, Path};
 use crate::message::hop::{HopBatch, HopCommand, Keyed, Notable, Work};
 use crate::message::push::RoundPosition;
 use crate::message::{Message, ThreadId};
-use crate::request::{Command, Flow, Request, StallReason};
+use crate::request::slots_of;
+use crate::request::{Flow, Request, StallReason};
 use crate::scripts::job::LockedShards;
-use crate::scripts::late_lock::slots_of;
 use crate::shard_lock::Holder;
 use crate::shard_lock::Purpose;
 use crate::wakeups;
@@ -23,7 +24,6 @@ use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::route::SlotAccess;
 use coreslot_command::spec::flag;
 use coreslot_contract::log::Place;
-use coreslot_resp::Error;
 use coreslot_resp::parse::Span;
 use coreslot_storage::origin::Origin;
 use coreslot_storage::waiter::WaiterId;
@@ -414,27 +414,6 @@ impl Plane {
         }
     }
 
-    /// Checks a forwarded command against the slot's current state and `maxmemory`.
-    #[inline(always)]
-    pub(crate) fn admit_hop(&mut self, entry: &HopCommand, command: &Command, args: &[&[u8]]) -> Result<(), Error> {
-        if self.role.state().loading && !command.spec.is(flag::LOADING) {
-            return Err(Error::Loading);
-        }
-        if self.routes.core(entry.slot) != Some(self.options.core) {
-            // The slot is migrating or importing, or it moved while the command was in flight.
-            let service = self.routes.service(entry.slot, entry.slot_access, &self.topology)?;
-            self.check_command(service, entry.db, command, args)?;
-        }
-        if command.spec.is(flag::WRITE) && self.role.is_read_only() {
-            // The node was demoted while the command was in flight.
-            return Err(Error::ReadOnly);
-        }
-        if self.is_oom(command.spec.flags(), &[self.core()]) {
-            return Err(Error::OutOfMemory);
-        }
-        Ok(())
-    }
-
     #[inline(always)]
     fn execute_hop(
         &mut self,
@@ -446,7 +425,7 @@ impl Plane {
         bump: &Bump,
     ) -> Option<Executed> {
         let command = self.registry.by_id(entry.command);
-        if let Err(error) = self.admit_hop(entry, command, args) {
+        if let Err(error) = self.evict_and_admit(&[self.core()], Candidate::forwarded(entry, (command, args))) {
             replies.extend(self.stats.rejection(entry.command, &error));
             return None;
         }

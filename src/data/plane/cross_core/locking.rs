@@ -18,6 +18,7 @@ mod shared;
 mod tests;
 
 use crate::Plane;
+use crate::admission::Candidate;
 use crate::client::Client;
 use crate::client::transaction::Queue;
 use crate::message::{Message, ThreadId};
@@ -32,7 +33,6 @@ use coreslot_base::ids::{BorrowId, ClientRef, ClientSlot, CoreId, Db};
 use coreslot_command::spec::Spec;
 use coreslot_contract::log::LogEnd;
 use coreslot_mesh::Cut;
-use coreslot_resp::Error;
 use coreslot_slot::Slot;
 use coreslot_storage::store::Store;
 
@@ -73,11 +73,15 @@ impl Plane {
         request: &Request<'_>,
         work: impl FnOnce(&mut Plane, &[&[u8]]) -> Done + 'static,
     ) -> Done {
-        let args = owned(request.args);
+        let (command, args) = (request.admitted(), owned(request.args));
         let work = move |plane: &mut Plane| {
-            let (args, bump) = (borrowed(&args), Bump::new());
-            let request = plane.resolve(&args, &bump);
-            if let Err(error) = plane.admit_again(at, &request).and_then(|()| work(plane, &args)) {
+            let args = borrowed(&args);
+            let line = (command, &args[..]);
+            let candidate =
+                Candidate { waited: plane.waited(at, line), ..Candidate::command(line, Db::default(), None) };
+            // EXEC has been admitted for the commands of a transaction.
+            let admitted = if plane.transacting(at) { Ok(()) } else { plane.evict_and_admit(&[], candidate) };
+            if let Err(error) = admitted.and_then(|()| work(plane, &args)) {
                 plane.reply_error(at, &error);
             }
         };
@@ -276,20 +280,23 @@ impl Plane {
 
     /// Executes a command whose shards are locked. Returns [`Flow::Wait`] if a suspended script keeps the locks.
     fn execute_locked(&mut self, at: ClientSlot, request: Request<'_>, shards: LockedShards) -> Flow {
-        let flow = match &request.admitted().run {
-            _ if self.is_oom(request.admitted().spec.flags(), &shards.cores) => Err(Error::OutOfMemory),
-            // Check the slot: in a cluster, only commands from a CLIENT IMPORT-SOURCE client get here, and they skipped routing.
-            Run::Keyed(_) => self.admit_slot(at, &request).map(|()| {
+        let (line, session) = ((request.admitted(), request.args), &self.clients[at].session);
+        let mut work = Candidate { waited: self.waited(at, line), ..Candidate::command(line, session.db, None) };
+        let mut routed = Ok(());
+        if self.settings.cluster_enabled {
+            // The command of a CLIENT IMPORT-SOURCE client has skipped routing.
+            let slot_access = self.scripts.slot_access(session, line);
+            routed = self.routes.check(line.0.spec, line.1, slot_access, &self.topology).map(drop);
+            work.slot = request.key.map(|key| (key.slot, slot_access));
+        }
+        let flow = match routed.and_then(|()| self.evict_and_admit(&shards.cores, work)) {
+            Err(error) => self.refuse(at, &request, error),
+            Ok(()) if request.is_keyed() => {
                 let now = self.lock_time(&shards.cores);
-                self.execute(at, &request, now)
-            }),
-            // Permissions and slots may have changed while waiting for the locks.
-            _ => {
-                let admitted = self.admit_again(at, &request).and_then(|()| self.admit_slot(at, &request));
-                admitted.map(|()| self.execute_script(at, &request, shards))
+                self.execute_for(at, &request, now)
             }
+            Ok(()) => self.execute_script(at, &request, shards),
         };
-        let flow = flow.unwrap_or_else(|error| self.refuse(at, &request, error));
         if flow != Flow::Wait {
             self.record_time(at, &[request]);
         }

@@ -1,6 +1,7 @@
 //! Checks a hop batch again on its sender's core, because the ACL users changed while it was in flight.
 
 use crate::Plane;
+use crate::admission::Candidate;
 use crate::message::hop::{HopBatch, HopCommand, Watched, Work};
 use bumpalo::Bump;
 use coreslot_resp::Error;
@@ -19,12 +20,12 @@ impl Plane {
             let checked = if let Work::Part(part) = work {
                 let mut calls = part.calls(&steps.list, args);
                 // A part always returns to its owner, which decides with the other parts.
-                if let Err(error) = calls.try_for_each(|(step, args)| self.recheck(entry, step.command, args, bump)) {
+                if let Err(error) = calls.try_for_each(|(step, args)| self.recheck(entry, step.command, args)) {
                     part.refuse(error);
                 }
                 Ok(())
             } else {
-                self.recheck(entry, entry.command, args, bump)
+                self.recheck(entry, entry.command, args)
             };
             keeps.push(checked.is_ok());
             let Some(client) = self.clients.get_mut(entry.client) else { continue };
@@ -49,12 +50,13 @@ impl Plane {
     }
 
     /// Checks against the session state that the command was sent in: the client may have run SELECT or MULTI since.
-    fn recheck(&mut self, entry: &HopCommand, command: u16, args: &[&[u8]], bump: &Bump) -> Result<(), Error> {
-        let request = self.request(Some(self.registry.by_id(command)), args, bump);
+    fn recheck(&mut self, entry: &HopCommand, command: u16, args: &[&[u8]]) -> Result<(), Error> {
+        let line = (self.registry.by_id(command), args);
         let session =
             &mut self.clients.get_mut(entry.client).ok_or(Error::new("NOPERM The client was closed"))?.session;
         let current = (std::mem::replace(&mut session.db, entry.db), session.multi.take());
-        let admitted = self.admit_again(entry.client.index, &request);
+        let waited = self.waited(entry.client.index, line);
+        let admitted = self.evict_and_admit(&[], Candidate { waited, ..Candidate::command(line, entry.db, None) });
         let session = &mut self.clients[entry.client.index].session;
         (session.db, session.multi) = current;
         admitted

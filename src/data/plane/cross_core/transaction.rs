@@ -7,19 +7,18 @@
 //! watching clients.
 
 use crate::Plane;
+use crate::admission::Candidate;
 use crate::client::transaction::{Watch, aborted};
 use crate::message::ThreadId;
 use crate::message::query::{Answer, Query, StoreQuery};
 use crate::request::{Command, Done, Flow, Request, Run, SessionHandler};
 use crate::scripts::job::LockedShards;
-use crate::shard::check_other_database;
 use crate::shard_lock::Purpose;
 use arrayvec::ArrayVec;
 use bumpalo::Bump;
-use coreslot_base::ids::{ClientSlot, CoreId, Db};
+use coreslot_base::ids::{ClientSlot, CoreId};
 use coreslot_base::limits;
 use coreslot_base::long_arguments::LongArguments;
-use coreslot_base::number::parse_i64;
 use coreslot_base::simulation::RarePath;
 use coreslot_command::spec::flag;
 use coreslot_resp::Error;
@@ -69,7 +68,8 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     }
     let (command, named) = (request.admitted(), &request.args[1..]);
     let service = plane.routes.one_slot(named, plane.clients[at].session.slot_access_for(command), &plane.topology)?;
-    plane.check_keys(service, plane.clients[at].session.db, named)?;
+    let db = plane.clients[at].session.db;
+    plane.admission().check_keys(service, db, named)?;
     let keys: Vec<Box<[u8]>> = named.iter().map(|key| Box::from(*key)).collect();
     let Some((owner, check)) = plane.remote_key_check(at, command, named) else {
         return watch_keys(plane, at, keys);
@@ -130,19 +130,6 @@ impl Plane {
     /// Returns whether client `at` is executing a transaction, and so holds the stores it needs.
     pub fn transacting(&self, at: ClientSlot) -> bool {
         self.clients[at].is_in_exec()
-    }
-
-    /// Checks a command that is sent between MULTI and EXEC.
-    pub(crate) fn admit_to_transaction(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
-        let command = request.admitted();
-        if command.spec.full_name() != "exec" {
-            self.admit_slot(at, request)?;
-        }
-        // Queueing itself takes memory, so reject even a read command when memory is exhausted.
-        if !command.runs_inside_multi() && self.is_oom(flag::DENYOOM, &[self.core()]) {
-            return Err(Error::OutOfMemory);
-        }
-        Ok(())
     }
 
     /// Handles a rejected command: marks the client's transaction as failed, or discards it if the command is EXEC. Returns the
@@ -222,31 +209,6 @@ impl Plane {
         Ok((cores, slot))
     }
 
-    /// Checks that the transaction's slot is still served and, if it is migrating or importing, that the keys exist. The shards
-    /// must be locked.
-    fn check_transaction(&mut self, at: ClientSlot) -> Result<(), Error> {
-        let slot = self.clients[at].session.multi.as_ref().and_then(|transaction| transaction.slot);
-        let Some(slot) = slot.filter(|slot| self.routes.core(*slot).is_none()) else { return Ok(()) };
-        let service = self.routes.service(slot, self.clients[at].session.exec_slot_access(), &self.topology)?;
-        let mut db = self.clients[at].session.db;
-        let Some(transaction) = self.clients[at].session.multi.take() else { return Ok(()) };
-        let (mut keys, mut checked): (Vec<&[u8]>, _) = (Vec::new(), Ok(()));
-        for (found, args) in transaction.commands.iter() {
-            let args: Vec<&[u8]> = args.collect();
-            if found.spec.full_name() == "select" {
-                checked = checked.and_then(|()| self.check_keys(service, db, &keys));
-                keys.clear();
-                db = parse_i64(args[1]).and_then(|index| Db::named(index, self.settings.databases)).unwrap_or(db);
-            } else if matches!(found.run, Run::Keyed(_) | Run::Script) {
-                checked = checked.and_then(|()| check_other_database(&self.settings, found, &args));
-                keys.extend(found.spec.keys_in(&args));
-            }
-        }
-        let checked = checked.and_then(|()| self.check_keys(service, db, &keys));
-        self.clients[at].session.multi = Some(transaction);
-        checked
-    }
-
     /// Checks the watched keys and executes the transaction. The shards must be locked, and are released afterwards if
     /// `unlocks` is set.
     pub(crate) fn begin_transaction(&mut self, at: ClientSlot, cores: &[CoreId], unlocks: bool, bump: &Bump) -> Flow {
@@ -266,16 +228,23 @@ impl Plane {
         // for the next.
         let takes_memory = flags & (flag::DENYOOM | flag::MAY_REPLICATE) != 0;
         let is_full = takes_memory && self.is_oom(flag::DENYOOM, cores);
-        let is_oom = is_full && flags & flag::DENYOOM != 0;
-        let served = self.check_transaction(at).and_then(|()| self.admit_exec_again(at));
+        let exec = self.registry.find_original(&[b"exec"]).expect("EXEC is in the command table");
+        let waited = self.waited(at, (exec, &[b"exec"]));
+        let session = &self.clients[at].session;
+        let (db, slot_access) = (session.db, session.exec_slot_access());
+        let transaction = self.clients[at].transaction();
+        let (slot, queue) =
+            (transaction.slot.map(|slot| (slot, slot_access)), std::mem::take(&mut transaction.commands));
+        let calls = queue.iter().map(|(command, args)| (command, &*bump.alloc_slice_fill_iter(args)));
+        let admitted = self.admission().admit(Candidate { calls, flags, db, slot, waited }, is_full);
+        self.clients[at].transaction().commands = queue;
         let user = self.clients[at].session.login.user.clone();
         let write_checks = self.role.write_checks(is_full);
         let transaction = self.clients[at].transaction();
         transaction.user = Some(user);
         let running = if unlocks { cores.to_vec() } else { Vec::new() };
         (transaction.running, transaction.began_ms, transaction.write_checks) = (Some(running), now, write_checks);
-        let (error, count) =
-            (served.err().or_else(|| is_oom.then(|| aborted(&Error::OutOfMemory))), transaction.commands.len());
+        let (error, count) = (admitted.err().map(|refusal| aborted(&refusal.error)), transaction.commands.len());
         if error.is_some() || changed {
             transaction.commands.clear();
         }
@@ -290,16 +259,6 @@ impl Plane {
     /// Returns whether the stores of `cores` are accessible.
     pub(super) fn holds_stores(&mut self, cores: &[CoreId]) -> bool {
         cores.iter().all(|core| self.stores.at(*core).is_some())
-    }
-
-    /// Rechecks the node state after waiting for shard locks.
-    fn admit_exec_again(&self, at: ClientSlot) -> Result<(), Error> {
-        let exec = self.registry.find(&[b"exec"]).filter(|_| self.role.state().restricts());
-        let allowed = exec.map(|exec| {
-            let session = &self.clients[at].session;
-            self.role.admit_again(session, exec, session.flags_in_effect(exec), self.scripts.is_busy())
-        });
-        allowed.unwrap_or(Ok(())).map_err(|error| aborted(&error))
     }
 
     /// Executes the rest of a transaction, first reacquiring its locks if it released them so that the bus core could answer one
@@ -380,7 +339,7 @@ impl Plane {
                 self.push.monitors.keep();
             }
             let flow = match &command.run {
-                Run::Keyed(_) => self.execute(at, &request, began_ms),
+                Run::Keyed(_) => self.execute_for(at, &request, began_ms),
                 Run::Script => self.execute_script(at, &request, LockedShards::default()),
                 Run::Session(handler) | Run::Node(handler) => self.session(at, &request, *handler),
             };

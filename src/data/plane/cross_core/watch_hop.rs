@@ -9,6 +9,7 @@
 //! for a busy script that has the store. `tests/server/several_cores/one_server.rs` checks that.
 
 use crate::Plane;
+use crate::admission::Candidate;
 use crate::client::transaction::Watch;
 use crate::message::hop::{HopCommand, Watched, Work};
 use crate::request::{Flow, Outcome, Request};
@@ -63,7 +64,8 @@ impl Plane {
     /// Runs a forwarded WATCH.
     #[inline(never)]
     pub(crate) fn watch_for_hop(&mut self, entry: &HopCommand, args: &[&[u8]], out: &mut Vec<u8>) -> Watched {
-        if let Err(error) = self.admit_hop(entry, self.registry.by_id(entry.command), args) {
+        let line = (self.registry.by_id(entry.command), args);
+        if let Err(error) = self.evict_and_admit(&[], Candidate::forwarded(entry, line)) {
             out.extend(self.stats.rejection(entry.command, &error));
             return Watched::Nothing;
         }

@@ -8,24 +8,16 @@ use crate::client::session::Session;
 use crate::client::{Client, PendingReply, SCRIPT_CLIENT};
 use crate::executor::{Call, Modes, Path};
 use crate::request::{Command, Flow, Outcome, Request, Run, borrowed};
+use crate::scripts::call_rules::{CallRules, NOT_FROM_SCRIPT};
 use crate::scripts::job::Job;
-use crate::scripts::late_lock::{restart_reply, slots_of};
+use crate::scripts::late_lock::restart_reply;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientId, ClientRef, ClientSlot};
 use coreslot_command::acl::User;
-use coreslot_command::route::SlotAccess;
 use coreslot_command::spec::flag;
 use coreslot_contract::log::Audience;
 use coreslot_resp::{Error, Proto};
 use coreslot_script::reach::concerns_all_keys;
-use coreslot_slot::Slot;
-
-const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
-
-const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
-
-const WHOLE_KEYSPACE: &str = "ERR Script attempted to access all slots, but cluster-confine-scripts is on. Call it without \
-                              keys, or give it the flag allow-cross-slot-keys";
 
 impl Plane {
     /// Executes the script's pending call. Returns `None` if it completes asynchronously.
@@ -61,7 +53,11 @@ impl Plane {
         if self.scripts.job().progress.restarts {
             return Some(restart_reply());
         }
-        let command = match self.admit_call(&request) {
+        let mut job = self.scripts.job.take().expect("a script is running");
+        let (allows_noscript, is_applying) = (self.scripts.allows_noscript, self.replication.applying);
+        let checked = CallRules { job: &mut job, node: self.admission(), allows_noscript, is_applying }.check(&request);
+        self.scripts.job = Some(job);
+        let command = match checked {
             Ok(command) => command,
             Err(error) => {
                 if let Some(command) = request.command {
@@ -154,91 +150,6 @@ impl Plane {
         let result = work(self);
         self.replication.log.set_audience(Audience::All);
         result
-    }
-
-    /// Checks that a script may call this command now. The errors and their order match Redis (`script.c`, `scriptCall`).
-    fn admit_call(&mut self, request: &Request<'_>) -> Result<&'static Command, Error> {
-        let Some(command) = request.command else {
-            return Err(Error::new("ERR Unknown Redis command called from script"));
-        };
-        if !command.spec.arity_fits(request.args.len()) {
-            return Err(Error::new("ERR Wrong number of args calling Redis command from script"));
-        }
-        if command.spec.is(flag::NOSCRIPT) && !self.scripts.allows_noscript {
-            return Err(Error::new(NOT_FROM_SCRIPT));
-        }
-        if self.scripts.job().write_checks.is_stale && !command.spec.is(flag::STALE) {
-            return Err(Error::new("ERR Can not execute the command on a stale replica"));
-        }
-        let job = self.scripts.job();
-        if let Some(run_as) = &job.run_as {
-            self.access.admit_in_script(run_as, job.db, (command, request.args), self.now)?;
-        }
-        let has_written = job.progress.wrote;
-        self.scripts.job_mut().admit(command, self.role.is_read_only())?;
-        self.admit_keys(request, command, has_written)?;
-        Ok(command)
-    }
-
-    /// Checks that the script may access the slots of a command's keys.
-    fn admit_keys(&mut self, request: &Request<'_>, command: &Command, has_written: bool) -> Result<(), Error> {
-        let is_standalone = !self.settings.cluster_enabled;
-        if is_standalone && self.scripts.job().slot.is_none() || self.replication.applying {
-            return Ok(());
-        }
-        if !command.spec.has_keys() {
-            let job = self.scripts.job_mut();
-            let crosses_slots =
-                job.script.declares_keys && matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec);
-            return if crosses_slots && !job.record_cross_slot_access() {
-                Err(Error::new(WHOLE_KEYSPACE))
-            } else {
-                Ok(())
-            };
-        }
-        let slots = slots_of(request, command);
-        if slots.first().is_some_and(|slot| self.routes.core(*slot).is_none()) {
-            self.admit_open_slot(request, command, slots[0], has_written)?;
-        }
-        let job = self.scripts.job_mut();
-        let crosses_slots = slots.into_iter().any(|slot| *job.slot.get_or_insert(slot) != slot)
-            || is_standalone && command.spec.reaches_any_key(request.args);
-        if crosses_slots && !((is_standalone || job.may_cross_slots()) && job.record_cross_slot_access()) {
-            return Err(Error::new("ERR Script attempted to access keys that do not hash to the same slot"));
-        }
-        Ok(())
-    }
-
-    /// Checks a script's command on a slot that needs the full routing checks, for example because it is migrating or belongs to
-    /// another node.
-    fn admit_open_slot(
-        &mut self,
-        request: &Request<'_>,
-        command: &Command,
-        slot: Slot,
-        has_written: bool,
-    ) -> Result<(), Error> {
-        let Job { slot_access, db, .. } = *self.scripts.job();
-        let slot_access = SlotAccess { write: command.spec.is(flag::WRITE), ..slot_access };
-        let keys = command.spec.keys_in(request.args);
-        let down = !self.topology.cluster_ok() && self.topology.owner(slot).is_some();
-        let served = self.routes.service(slot, slot_access, &self.topology);
-        if slot_access.write && !has_written && !down && self.topology.is_mine(slot) && self.topology.is_held(slot) {
-            // Writes to this slot are rejected, because another node may already own it. The script got this far only because it
-            // was routed as a read. It has not written yet, so return the routing error, on which clients retry, instead of one
-            // of the script errors below.
-            served.clone()?;
-        }
-        let here = served.and_then(|service| self.check_keys(service, db, &keys));
-        here.map_err(|_| {
-            Error::new(match (down, self.settings.cluster_allow_reads_when_down) {
-                (true, true) if slot_access.write => {
-                    "ERR Script attempted to execute a write command while the cluster is down and readonly"
-                }
-                (true, false) => "ERR Script attempted to execute a command while the cluster is down",
-                _ => NOT_LOCAL,
-            })
-        })
     }
 
     /// Returns the script's pseudo-client, creating it if needed.

@@ -30,7 +30,7 @@
 use crate::Plane;
 use crate::message::script::LateLock;
 use crate::message::{Message, Notice};
-use crate::request::{Command, Request, Run};
+use crate::request::{Command, Request, Run, slots_of};
 use crate::scripts::job::{Caller, Job, Reach};
 use crate::shard_lock::Holder;
 use crate::shard_lock::Purpose;
@@ -40,8 +40,6 @@ use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_resp::Error;
 use coreslot_script::Step;
 use coreslot_script::reach::concerns_all_keys;
-use coreslot_slot::Slot;
-use smallvec::SmallVec;
 
 impl Plane {
     /// Acquires the shards or the permit for a call that has already waited for `waited` turns. Returns false if the
@@ -186,11 +184,3 @@ pub(crate) fn restart_reply() -> Vec<u8> {
 /// The error for a script that loses a lock conflict with another script.
 const DENIED: &str = "TRYAGAIN Script attempted to access keys that another script is using; \
                       scripts should name the keys they use";
-
-/// Returns the slot of each key of a call. For a single-key command, reuses the slot that the request has already computed.
-pub(crate) fn slots_of(request: &Request<'_>, command: &Command) -> SmallVec<[Slot; 8]> {
-    match request.key {
-        Some(key) if command.is_simple => SmallVec::from_slice(&[key.slot]),
-        _ => command.spec.keys_in(request.args).into_iter().map(Slot::of_key).collect(),
-    }
-}

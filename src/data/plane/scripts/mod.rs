@@ -3,6 +3,7 @@
 
 pub mod busy;
 pub mod call;
+mod call_rules;
 mod confinement;
 pub mod debugger;
 pub mod job;
@@ -22,18 +23,20 @@ mod exploit_tests;
 mod late_lock_tests;
 
 use crate::client::Client;
+use crate::client::session::Session;
 use crate::client::table::Clients;
 use crate::message::ThreadId;
 use crate::message::hop::{ConfinedBy, LoggedCall};
 use crate::message::query::Query;
 use crate::message::script::Change;
-use crate::request::CommandLine;
+use crate::request::{CommandLine, Run};
 use crate::scripts::job::{Job, Reach};
 use crate::scripts::proofs::{Proof, Proofs};
 use crate::scripts::runtime::Attempt;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientRef, QueryId};
 use coreslot_base::limits;
+use coreslot_command::route::SlotAccess;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::Error;
 use coreslot_script::known::Known;
@@ -139,6 +142,15 @@ impl Scripts {
         let Some(script) = caller.forwarded() else { return Some((caller.client(), call)) };
         script.calls.push_back(call);
         if script.calls.len() > MAX_RETURNED_CALLS { Some((None, script.calls.pop_front()?)) } else { None }
+    }
+
+    /// Returns the properties of a call that determine whether its slot is served or redirected. A script is treated as a write if it
+    /// declares flags and `no-writes` is not among them.
+    pub(crate) fn slot_access(&self, session: &Session, (command, args): CommandLine<'_>) -> SlotAccess {
+        let slot_access = session.slot_access_for(command);
+        let Run::Script = command.run else { return slot_access };
+        let write = self.runtime.declared_flags(args, command).is_some_and(|flags| !flags.any(Flags::NO_WRITES));
+        SlotAccess { write, ..slot_access }
     }
 
     /// Returns whether a script must lock all shards before it runs.

@@ -13,16 +13,18 @@
 //! Invariant: `Scripts::job` is set if and only if the engine is running a script.
 
 use crate::Plane;
+use crate::admission::Candidate;
 use crate::client::SCRIPT_CLIENT;
 use crate::client::transaction::WriteChecks;
 use crate::completion::{Issuer, Measures};
 use crate::message::hop::{ConfinedBy, HopBatch, Script, Work};
 use crate::message::{Notice, ThreadId};
+use crate::request::slots_of;
 use crate::request::{Command, CommandLine, Flow, Outcome, Request, StallReason, borrowed, owned};
 use crate::scripts::confinement::adopt_senders_proof;
 use crate::scripts::debugger;
 use crate::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
-use crate::scripts::late_lock::{restart_reply, slots_of};
+use crate::scripts::late_lock::restart_reply;
 use crate::scripts::runtime::Prepared;
 use crate::scripts::{only_slot, verbatim};
 use crate::shard_lock::Holder;
@@ -35,7 +37,7 @@ use coreslot_base::chain::chunk_size;
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
 use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
-use coreslot_command::route::{Route, SlotAccess, SlotService};
+use coreslot_command::route::{Route, SlotAccess};
 use coreslot_command::spec::flag;
 use coreslot_resp::{Error, Reply};
 use coreslot_script::registration::Flags;
@@ -51,7 +53,7 @@ impl Plane {
     /// may wake a command that is blocked on several cores.
     pub(crate) fn script(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let (here, cores) = (self.core(), self.options.cores);
-        let slot_access = self.script_slot_access(at, request.args, command);
+        let slot_access = self.scripts.slot_access(&self.clients[at].session, (command, request.args));
         let debugged = self.clients[at].debugging().is_some();
         if debugged && command.spec.full_name().starts_with("evalsha") {
             return self.refuse(at, request, Error::new("ERR Please use EVAL instead of EVALSHA for debugging"));
@@ -73,17 +75,13 @@ impl Plane {
                 self.script_with_keys(at, request, slot_access, &keys)
             }
             Route::Local(_) if self.clients[at].has_hops() => self.hop_script(at, request, slot_access, here),
-            Route::Local(SlotService::Full) => self.execute_script(at, request, LockedShards::default()),
-            Route::Local(service) => {
-                match self.check_command(service, self.clients[at].session.db, command, request.args) {
-                    Ok(()) => self.execute_script(at, request, LockedShards::default()),
-                    Err(error) => self.refuse(at, request, error),
-                }
-            }
+            Route::Local(_) => self.admit_and_run_script(at, request, slot_access),
             Route::Hop(core) => self.hop_script(at, request, slot_access, core),
             Route::MultiCore(mut cores) => {
                 // The script runs in this core's interpreter, which requires this core's shard.
-                cores.binary_search(&here).err().into_iter().for_each(|index| cores.insert(index, here));
+                if let Err(index) = cores.binary_search(&here) {
+                    cores.insert(index, here);
+                }
                 self.span(at, request, cores)
             }
         }
@@ -105,13 +103,21 @@ impl Plane {
         match self.routes.owners().of_all(&slots)[..] {
             // Deferred commands of other clients must run first, and `blocks` has checked only the declared keys.
             [core] if core == self.core() && !self.clients[at].has_hops() && !self.cross_core.lock.is_contended() => {
-                self.execute_script(at, request, LockedShards::default())
+                self.admit_and_run_script(at, request, slot_access)
             }
             [core] => {
                 let key = request.key.or_else(|| Some(self.options.hasher.key(undeclared[0])));
                 self.hop_script(at, &Request { key, outcome: Outcome::Not.into(), ..*request }, slot_access, core)
             }
             ref cores => self.span(at, request, self.cores_among(bits_of(cores) | 1 << self.core().0)),
+        }
+    }
+
+    fn admit_and_run_script(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess) -> Flow {
+        let (line, slot) = ((request.admitted(), request.args), request.key.map(|key| (key.slot, slot_access)));
+        match self.evict_and_admit(&[self.core()], Candidate::command(line, self.clients[at].session.db, slot)) {
+            Ok(()) => self.execute_script(at, request, LockedShards::default()),
+            Err(error) => self.refuse(at, request, error),
         }
     }
 
@@ -138,7 +144,7 @@ impl Plane {
         let command = request.admitted();
         let client = &self.clients[at];
         let (caller, db, proto) = (Caller::Client(client.reference), client.session.db, client.session.proto);
-        let slot_access = self.script_slot_access(at, request.args, command);
+        let slot_access = self.scripts.slot_access(&self.clients[at].session, (command, request.args));
         let (run_as, debugging) = (self.clients[at].run_as(self.now.unix_ms), self.clients[at].debugging());
         // `complete_script` counts it.
         request.outcome.set(Outcome::Later);
@@ -160,7 +166,7 @@ impl Plane {
         let args: &[&[u8]] =
             bump.alloc_slice_fill_iter(batch.args(bump).iter().map(|arg| &*bump.alloc_slice_copy(arg)));
         let command = self.registry.by_id(entry.command);
-        if let Err(error) = self.admit_hop(&entry, command, args) {
+        if let Err(error) = self.evict_and_admit(&[self.core()], Candidate::forwarded(&entry, (command, args))) {
             let reply = self.stats.rejection(entry.command, &error);
             self.answer_script(Caller::Batch(from, batch), reply, false, bump);
             return Flow::Done;

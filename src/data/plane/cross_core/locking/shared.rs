@@ -8,9 +8,9 @@
 use crate::Plane;
 use crate::client::Client;
 use crate::client::table::Clients;
+use crate::request::slots_of;
 use crate::request::{Flow, Request, Run};
 use crate::scripts::job::LockedShards;
-use crate::scripts::late_lock::slots_of;
 use crate::shard_lock::{GroupMember, Purpose};
 use crate::subscribers::bits_of;
 use crate::wakeups::cores_to_wake;

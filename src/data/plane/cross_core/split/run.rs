@@ -1,20 +1,20 @@
 //! Executes a part on the core that owns its keys.
 
 use crate::Plane;
+use crate::admission::{Candidate, Waited};
 use crate::cross_core::gathers::ONE_VALUE;
 use crate::executor::{Call, Modes, Path};
 use crate::message::hop::HopCommand;
 use crate::message::part::{Part, Step, Steps};
 use crate::message::push::RoundPosition;
 use crate::request::{Outcome, QUICK_BYTES};
-use crate::shard::check_other_database;
 use crate::write_log::Unit;
 use bumpalo::Bump;
 use coreslot_base::chain::{Chain, chunk_size};
 
 use coreslot_command::spec::flag;
 use coreslot_contract::log::{Joint, Place};
-use coreslot_resp::{Error, Reply};
+use coreslot_resp::Reply;
 use coreslot_storage::key::Key;
 use coreslot_storage::origin::Origin;
 
@@ -95,7 +95,20 @@ impl PartRun<'_> {
 
     #[inline]
     fn run_steps(&mut self, part: &mut Part, steps: &mut Steps, args: &[&[u8]]) {
-        if let Err(error) = self.admit(part, &steps.list, args) {
+        let (registry, entry, plane) = (self.plane.registry, self.entry, &mut *self.plane);
+        let is_demoted =
+            part.verdict.is_some() && (plane.role.state().replica || plane.cross_core.quiesce.will_stop_writes());
+        let work = Candidate {
+            calls: part.calls(&steps.list, args).map(|(step, args)| (registry.by_id(step.command), args)),
+            flags: part.flags,
+            db: entry.db,
+            slot: Some((entry.slot, entry.slot_access)),
+            waited: if is_demoted { Waited::PastDemotion } else { Waited::No },
+        };
+        if let Err(error) = plane.evict_and_admit(&[plane.core()], work) {
+            if plane.stores.home().is_nearly_full() {
+                plane.splits.set_ready(false);
+            }
             part.refuse(error);
         }
         let (now, is_whole) = (self.plane.key_time(), part.is_whole());
@@ -167,35 +180,6 @@ impl PartRun<'_> {
                 self.spill(part);
             }
         }
-    }
-
-    /// Repeats the checks whose result may have changed since the part was sent, and evicts keys for it.
-    fn admit(&mut self, part: &Part, steps: &[Step], args: &[&[u8]]) -> Result<(), Error> {
-        let (plane, entry) = (&mut *self.plane, self.entry);
-        if plane.role.state().loading {
-            return Err(Error::Loading);
-        }
-        if plane.routes.core(entry.slot) != Some(plane.core()) {
-            let (service, mut keys) =
-                (plane.routes.service(entry.slot, entry.slot_access, &plane.topology)?, Vec::new());
-            for (step, args) in part.calls(steps, args) {
-                let command = plane.registry.by_id(step.command);
-                check_other_database(&plane.settings, command, args)?;
-                keys.extend(command.spec.keys_in(args));
-            }
-            plane.check_keys(service, entry.db, &keys)?;
-        }
-        let is_demoted = || plane.role.state().replica || plane.cross_core.quiesce.will_stop_writes();
-        if part.flags & flag::WRITE != 0 && plane.role.is_read_only() || part.verdict.is_some() && is_demoted() {
-            return Err(Error::ReadOnly);
-        }
-        if plane.is_oom(part.flags, &[plane.core()]) {
-            if plane.stores.home().is_nearly_full() {
-                plane.splits.set_ready(false);
-            }
-            return Err(Error::OutOfMemory);
-        }
-        Ok(())
     }
 
     /// Returns whether the watched keys are unchanged.

@@ -1,18 +1,45 @@
-//! Connects the [`Executor`] to this core's clients: supplies the reply buffer, and delivers what a command has to tell others.
+//! Connects the three steps of a command to the plane: [`Admission`], the [`Executor`] and [`Completion`].
 
 use super::Plane;
+use crate::admission::{Admission, Candidate, Waited};
 use crate::client::table::Clients;
 use crate::completion::{Issuer, Measures};
 use crate::cross_core::completion::Completion;
 use crate::executor::{Call, Cost, Executed, Executor, Modes, Path};
 use crate::output::Output;
 use crate::replication::Replication;
-use crate::request::{Command, Flow, Outcome, Request};
+use crate::request::{Command, CommandLine, Flow, Outcome, Request};
 use coreslot_base::chain::chunk_size;
-use coreslot_base::ids::ClientSlot;
+use coreslot_base::ids::{ClientSlot, CoreId};
+use coreslot_resp::Error;
 use coreslot_storage::origin::Origin;
 
 impl Plane {
+    #[inline(always)]
+    pub(crate) fn admission(&mut self) -> Admission<'_> {
+        let Plane { routes, topology, settings, role, access, clients, stores, options, now, .. } = self;
+        Admission { routes, topology, settings, role, access, clients, stores, hasher: &options.hasher, now }
+    }
+
+    /// Evicts keys from the stores of `cores` if work needs memory, and then passes it to [`Admission::admit`].
+    #[inline(always)]
+    pub(crate) fn evict_and_admit<'c>(
+        &mut self,
+        cores: &[CoreId],
+        work: Candidate<'c, impl IntoIterator<Item = CommandLine<'c>>>,
+    ) -> Result<(), Error> {
+        let is_full = !cores.is_empty() && self.is_oom(work.flags, cores);
+        self.admission().admit(work, is_full).map_err(|refusal| refusal.error)
+    }
+
+    /// Describes a command that has waited on its client's core, for [`Admission::admit`].
+    pub(crate) fn waited<'c>(&self, client: ClientSlot, (command, args): CommandLine<'c>) -> Waited<'c> {
+        let session = &self.clients[client].session;
+        let flags =
+            if self.role.state().restricts() { self.scripts.runtime.flags_of(session, args, command) } else { 0 };
+        Waited::OnItsCore { client, line: (command, args), flags, is_busy: self.scripts.is_busy() }
+    }
+
     #[inline(always)]
     fn executor_and_clients(&mut self) -> (Executor<'_>, &mut Clients, &mut Output) {
         let Plane {
