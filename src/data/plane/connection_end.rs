@@ -14,7 +14,6 @@
 use crate::Plane;
 use crate::client::session::{ReplyMode, Session};
 use crate::client::{Client, MeasuredMemory, NO_SEGMENT};
-use crate::holds::UNTIL_RELOADED;
 use crate::message::client_filter::ClientFilter;
 use crate::message::{Ends, Notice, ThreadId};
 use crate::output::Action;
@@ -43,7 +42,7 @@ impl Plane {
         if self.clients[at].backlog.bytes() > 0 {
             self.output.truncated.insert(self.clients[at].reference);
         }
-        if self.has_begun(at) {
+        if self.cross_core.has_begun(&self.clients[at]) {
             self.scripts.leave_debugger(self.clients[at].reference);
             self.clients[at].silence();
             let client = &mut self.clients[at];
@@ -59,17 +58,6 @@ impl Plane {
         self.output.actions.push(Action::Close(reference));
     }
 
-    /// Returns whether the client has a command or transaction that has started and not finished. A command that is still waiting
-    /// for shard locks has not started.
-    fn has_begun(&self, at: ClientSlot) -> bool {
-        let client = &self.clients[at];
-        let answered_later =
-            client.stall == Some(StallReason::Answer) && client.handoff.is_none() && !client.waits_for_replicas();
-        self.transacting(at)
-            || answered_later
-                && !self.cross_core.requests.purposes().any(|(purpose, _)| purpose.is_for(client.reference))
-    }
-
     /// Removes a client from all subsystems.
     pub(crate) fn forget_client(&mut self, at: ClientSlot) {
         self.scripts.leave_debugger(self.clients[at].reference);
@@ -80,7 +68,7 @@ impl Plane {
         self.forget_watches(at);
         self.push.pubsub.remove_client(&mut self.clients[at]);
         self.stop_tracking(at);
-        self.stop_monitoring(at);
+        self.push.monitors.stop(&mut self.clients[at], self.options.core, &mut self.holds, &mut self.outbox);
         if self.clients[at].waits_for_replicas() {
             self.outbox.notify(ThreadId::BUS, Notice::CancelWait(self.clients[at].session.id));
         }
@@ -96,7 +84,7 @@ impl Plane {
         self.scripts.leave_debugger(self.clients[at].reference);
         let client = &mut self.clients[at];
         client.ended = true;
-        self.clients[at].hops.flags.has_left_in_pause |= self.has_visible_pause();
+        self.clients[at].hops.flags.has_left_in_pause |= self.holds.has_visible_pause();
         self.drop_if_paused(at);
         self.finish_before_new_writes(at);
         // The driver knows whether the socket has taken the last replies.
@@ -108,14 +96,11 @@ impl Plane {
         }
     }
 
-    /// Returns whether there is a pause that Redis has too: CLIENT PAUSE, a failover, a shutdown or a slot handover.
-    fn has_visible_pause(&self) -> bool {
-        self.holds.node_pauses().any(|hold| hold.until != UNTIL_RELOADED)
-    }
-
-    /// Returns whether a client waits for such a pause.
+    /// Returns whether a client waits for a pause that Redis has too.
     pub(crate) fn is_paused(&self, at: ClientSlot) -> bool {
-        self.clients[at].stall == Some(StallReason::Pause) && self.has_visible_pause() && !self.holds.pauses_input()
+        self.clients[at].stall == Some(StallReason::Pause)
+            && self.holds.has_visible_pause()
+            && !self.holds.pauses_input()
     }
 
     /// Drops the remaining commands of a paused client that has disconnected.

@@ -107,7 +107,10 @@ impl Plane {
         let is_plain = |command: &&Command| {
             command.spec.arity_fits(request.args.len()) && !command.spec.is(flag::PROTECTED | flag::NO_MULTI)
         };
-        let Some(command) = request.command.filter(|_| self.may_skip_checks()).filter(is_plain) else {
+        // A confirmation delays only the reply.
+        let Some(command) =
+            request.command.filter(|_| self.holds.is_empty_except(Reason::Confirmation)).filter(is_plain)
+        else {
             return self.dispatch_checked(at, request);
         };
         if self.clients[at].fast_path && !matches!(command.run, Run::Node(_)) {
@@ -270,13 +273,17 @@ impl Plane {
             Run::Keyed(_) | Run::Script if self.cross_core.blocks(command.spec, request.args) => {
                 Flow::Retry(StallReason::Store)
             }
-            Run::Keyed(_) if self.is_import_source(at) => self.span(at, request, self.all_cores()),
+            Run::Keyed(_) if self.is_import_source(at) => self.span(at, request, self.options.all_cores()),
             Run::Keyed(_)
                 if self.holds.has(Reason::MultiCoreWaiter)
                     && let needed @ 1.. =
                         wakeups::cores_to_wake(&mut self.stores, hasher, db, command.spec, request.args) =>
             {
-                self.span(at, request, self.cores_among(needed | self.cores_for(command.spec, request.args)))
+                self.span(
+                    at,
+                    request,
+                    self.options.cores_among(needed | self.options.cores_for(command.spec, request.args)),
+                )
             }
             Run::Keyed(_) => self.keyed::<false>(at, request, command),
             Run::Script => {
@@ -342,29 +349,29 @@ impl Plane {
         admit_subscriber(&self.clients[at].session, command)
     }
 
-    /// Returns the number of reply bytes written for the client in this turn, or 0 if the client has been removed.
-    fn reply_bytes(&self, at: ClientSlot) -> usize {
-        self.clients.at(at).map_or(0, |client| self.output.replies.bytes_of(client))
-    }
-
     pub(super) fn session(&mut self, at: ClientSlot, request: &Request<'_>, handler: SessionHandler) -> Flow {
-        let (before, bytes_before) = (self.reply_mark(at), self.reply_bytes(at));
+        let (before, bytes_before) =
+            (self.output.mark(&mut self.clients[at]), self.output.replies.bytes_at(&self.clients, at));
         request.outcome.set(Outcome::Done);
         self.clients[at].session.activity.executing = request.command;
         let flow = match handler(self, at, request) {
             Ok(flow) => flow,
             Err(error) => {
                 request.outcome.set(Outcome::Failed);
-                self.fail(at, before, &error)
+                self.output.roll_back(&mut self.clients[at], before);
+                self.reply_error(at, &error);
+                Flow::Done
             }
         };
         if flow == Flow::Wait {
             self.clients[at].session.start_timer(request, self.now.mono_ns);
         } else if flow == Flow::Done {
-            let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
+            let bytes = self.output.replies.bytes_at(&self.clients, at).saturating_sub(bytes_before);
             let line = (request.admitted(), request.args);
             self.stats.complete(Issuer::Client(self.clients.at(at)), line, Measures::new(None, bytes), self.now);
-            self.mark_if_neutral(at, bytes);
+            if self.replication.log.on {
+                self.output.replies.mark_if_neutral(self.clients.at(at), bytes);
+            }
             if bytes > limits::FLUSH_OUTPUT {
                 self.bound_output(at);
             }
@@ -373,46 +380,27 @@ impl Plane {
         flow
     }
 
-    fn reply_mark(&mut self, at: ClientSlot) -> usize {
-        self.output.replies.mark(&mut self.clients[at], &mut self.output.unwanted)
-    }
-
-    /// Replaces what a command has written since `mark` with an error.
-    fn fail(&mut self, at: ClientSlot, mark: usize, error: &Error) -> Flow {
-        self.output.replies.roll_back(&mut self.clients[at], &mut self.output.unwanted, mark);
-        self.reply_error(at, error);
-        Flow::Done
-    }
-
     /// Resumes a command whose `SessionHandler` returned `Flow::Wait`. `next` writes the command's reply.
     pub(super) fn resume(&mut self, at: ClientSlot, next: impl FnOnce(&mut Plane) -> Done) -> Flow {
-        let (before, bytes_before) = (self.reply_mark(at), self.reply_bytes(at));
+        let (before, bytes_before) =
+            (self.output.mark(&mut self.clients[at]), self.output.replies.bytes_at(&self.clients, at));
         let flow = next(self).unwrap_or_else(|error| {
             self.clients[at].session.activity.executing.inspect(|command| self.stats.commands.failed(command.id()));
-            self.fail(at, before, &error)
+            self.output.roll_back(&mut self.clients[at], before);
+            self.reply_error(at, &error);
+            Flow::Done
         });
         if flow != Flow::Wait {
-            let bytes = self.reply_bytes(at).saturating_sub(bytes_before);
-            self.mark_if_neutral(at, bytes);
+            let bytes = self.output.replies.bytes_at(&self.clients, at).saturating_sub(bytes_before);
+            if self.replication.log.on {
+                self.output.replies.mark_if_neutral(self.clients.at(at), bytes);
+            }
             if bytes > limits::FLUSH_OUTPUT {
                 self.bound_output(at);
             }
             self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
         }
         flow
-    }
-
-    /// Lets the reply to a command that does not concern the data pass a log that a busy script has blocked.
-    #[inline]
-    fn mark_if_neutral(&mut self, at: ClientSlot, bytes: usize) {
-        if self.replication.log.on
-            && let Some(client) = self.clients.at(at)
-            && let Some(command) = client.session.activity.executing
-            && !command.spec.is(flag::WRITE | flag::READONLY | flag::MAY_REPLICATE)
-            && !matches!(command.spec.full_name(), "exec" | "wait" | "waitaof" | "client|reply" | "debug")
-        {
-            self.output.replies.mark_neutral(client.reference, bytes);
-        }
     }
 
     /// Writes an error reply, and records it in the error statistics.
@@ -428,9 +416,11 @@ impl Plane {
         }
         self.push.monitors.retract();
         let error = self.break_transaction(at, request, error);
-        let before = self.reply_bytes(at);
+        let before = self.output.replies.bytes_at(&self.clients, at);
         self.reply_error(at, &error);
-        self.output.replies.mark_neutral(self.clients[at].reference, self.reply_bytes(at) - before);
+        self.output
+            .replies
+            .mark_neutral(self.clients[at].reference, self.output.replies.bytes_at(&self.clients, at) - before);
         Flow::Done
     }
 

@@ -6,6 +6,7 @@ use crate::executor::track_local_ttl;
 use crate::holds::Reason;
 use crate::message::script::LateLock;
 use crate::message::{Message, Notice, ThreadId};
+use crate::push::fenced_replies::send_fence;
 use crate::request::borrowed;
 use crate::shard::has_slot;
 use crate::shard_lock::Purpose;
@@ -51,7 +52,7 @@ impl Plane {
             Message::Granted(number, store, mark, cut) => self.lock_granted(from, (number, store, mark), cut, bump),
             Message::Unlock(store, mark) => self.store_returned(store, mark, bump),
             Message::GlobalOp(number, order) => {
-                _ = self.lock_shards(self.all_cores(), Purpose::GlobalOp(number, order), bump)
+                _ = self.lock_shards(self.options.all_cores(), Purpose::GlobalOp(number, order), bump)
             }
             Message::Notice(
                 notice @ (Notice::Unwatch(_)
@@ -104,10 +105,14 @@ impl Plane {
                 while self.receive_run(&mut messages) {}
             }
             Notice::WokenInRound(answer) => self.woken_in_round(answer.0, answer.1),
-            Notice::RoundEnded(round) => self.round_ended(round),
+            Notice::RoundEnded(round) => {
+                if self.push.inbox.end_round(round) {
+                    self.deliver_released();
+                }
+            }
 
             Notice::Lines(lines) => self.push.monitors.receive(&lines),
-            Notice::MonitorsGone(core) => self.monitored_by(core, false),
+            Notice::MonitorsGone(core) => self.push.monitors.set_monitored(core, false, &mut self.holds),
 
             Notice::Confirmed(ticket, verdict) => {
                 let failed = self.replication.confirmations.settle(&mut self.clients, ticket, verdict);
@@ -219,7 +224,7 @@ impl Plane {
     pub fn run_end_of_turn_work(&mut self, bump: &Bump) {
         self.serve_ready(bump);
         for key in self.cross_core.wakeups.take_parked() {
-            self.lock_shards(self.all_cores(), Purpose::Wake(key), bump);
+            self.lock_shards(self.options.all_cores(), Purpose::Wake(key), bump);
         }
         for client in self.cross_core.blocked.take_answered() {
             self.resume_if_drained(client, bump);
@@ -236,7 +241,11 @@ impl Plane {
         self.update_throttle();
         self.flush_invalidations();
         if self.push.invalidations.client_count() > 0 || self.replication.confirmations.has_fenced() {
-            self.fence_replies();
+            let (clients, out) = (&mut self.clients, &self.output.replies);
+            let (confirmations, is_busy) = (&mut self.replication.confirmations, self.scripts.is_busy());
+            if self.push.invalidations.fence_replies(clients, out, confirmations, is_busy) {
+                send_fence(&mut self.outbox, self.options.core, self.options.cores);
+            }
         }
         let position = (self.options.core, self.options.cores);
         self.push.monitors.flush(position, &mut self.outbox, &mut self.clients, &mut self.output.replies);

@@ -189,6 +189,11 @@ impl Holds {
         self.0.iter().any(|hold| test(&hold.scope))
     }
 
+    /// Returns whether there is a pause that Redis has too: CLIENT PAUSE, a failover, a shutdown or a slot handover.
+    pub(crate) fn has_visible_pause(&self) -> bool {
+        self.node_pauses().any(|hold| hold.until != UNTIL_RELOADED)
+    }
+
     /// Returns the pauses that apply to the whole node, in order of precedence. INFO reports the first one.
     pub fn node_pauses(&self) -> impl Iterator<Item = Hold> {
         let reasons = [Reason::ClientPause, Reason::Failover, Reason::SlotMigration];

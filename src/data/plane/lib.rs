@@ -96,11 +96,13 @@ use client::table::Clients;
 use coreslot_base::ids::{ClientSlot, CoreId};
 use coreslot_command::exec::Effects;
 use coreslot_command::route::Routes;
+use coreslot_command::spec::Spec;
 use coreslot_contract::node_state::{NodeState, PausedClients};
 use coreslot_contract::settings::Settings;
 use coreslot_contract::topology::Topology;
 use coreslot_resp::overflow::Overflow;
 use coreslot_resp::{Proto, Reply};
+use coreslot_slot::Slot;
 use coreslot_slot::owner::OwnerMap;
 use coreslot_storage::key::KeyHasher;
 use coreslot_storage::store::{Store, Stores};
@@ -144,6 +146,25 @@ pub struct PlaneOptions {
     pub facts: Arc<NodeFacts>,
     /// State shared by all cores.
     pub common: SharedState,
+}
+
+impl PlaneOptions {
+    pub(crate) fn all_cores(&self) -> Vec<CoreId> {
+        (0..self.cores as u8).map(CoreId).collect()
+    }
+
+    /// Returns the cores of this node that are in a bit set, in ascending order.
+    pub(crate) fn cores_among(&self, bits: u128) -> Vec<CoreId> {
+        subscribers::cores_in(bits).take_while(|core| core.index() < self.cores).collect()
+    }
+
+    /// Returns a bit set of the cores whose stores a keyed command needs on a standalone node.
+    pub(crate) fn cores_for(&self, spec: &Spec, args: &[&[u8]]) -> u128 {
+        if spec.reaches_any_key(args) {
+            return u128::MAX >> (u128::BITS as usize - self.cores);
+        }
+        spec.keys_in(args).into_iter().fold(0, |bits, key| bits | 1 << self.owners.of(Slot::of_key(key)).0)
+    }
 }
 
 /// The state machine of one data core.
@@ -319,13 +340,6 @@ impl Plane {
     /// Returns the protocol version of client `at`.
     pub fn proto(&self, at: ClientSlot) -> Proto {
         self.clients[at].session.proto
-    }
-
-    /// Returns whether commands may skip the checks for holds: no hold is active, except possibly [`Reason::Confirmation`], which
-    /// delays only replies.
-    #[inline(always)]
-    fn may_skip_checks(&self) -> bool {
-        self.holds.is_empty_except(Reason::Confirmation)
     }
 
     /// Delays the commands in `scope` until the hold is lifted.

@@ -3,9 +3,10 @@
 //! the turn.
 
 use crate::message::hop::{HopBatch, MAX_RETAINED_BYTES};
+use crate::message::query::Answer;
 use crate::message::{Message, Notice, ThreadId};
 use coreslot_base::gate::Gate;
-use coreslot_base::ids::CoreId;
+use coreslot_base::ids::{CoreId, QueryId};
 use coreslot_base::limits::MAX_CORES;
 
 /// The capacity that all spare batches of a core share, for each kind of buffer.
@@ -75,6 +76,11 @@ impl Outbox {
     pub(crate) fn send_back(&mut self, to: ThreadId, batch: Box<HopBatch>) {
         self.flush_batches();
         self.messages.extend(std::iter::once(batch).map(|batch| (to, Message::HopDone(batch))));
+    }
+
+    /// Answers another thread's query. Earlier writes reach the commit log first.
+    pub(crate) fn answer(&mut self, to: ThreadId, number: QueryId, answer: Answer) {
+        self.send(to, Message::Answer(number, answer));
     }
 
     /// Sends a one-way message.

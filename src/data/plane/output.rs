@@ -7,12 +7,14 @@ mod long;
 
 pub use long::Attachments;
 
+use super::client::table::Clients;
 use super::client::withheld::Guard;
 use super::client::{Client, NO_SEGMENT};
 use crate::client::PendingReply;
 use coreslot_base::hash::HashSet;
-use coreslot_base::ids::ClientRef;
+use coreslot_base::ids::{ClientRef, ClientSlot};
 use coreslot_base::limits;
+use coreslot_command::spec::flag;
 
 use coreslot_resp::Reply;
 
@@ -34,6 +36,18 @@ pub struct Output {
     pub actions: Vec<Action>,
     /// Sink for replies suppressed by CLIENT REPLY OFF and SKIP.
     pub unwanted: Vec<u8>,
+}
+
+impl Output {
+    /// Returns a mark for `roll_back`.
+    pub(crate) fn mark(&mut self, client: &mut Client) -> usize {
+        self.replies.mark(client, &mut self.unwanted)
+    }
+
+    /// Discards the output written for the client since `mark`.
+    pub(crate) fn roll_back(&mut self, client: &mut Client, mark: usize) {
+        self.replies.roll_back(client, &mut self.unwanted, mark);
+    }
 }
 
 /// A socket operation for the driver.
@@ -106,12 +120,12 @@ impl Out {
 
     /// Returns the length of the client's part of [`buffer_for`](Self::buffer_for). The length serves as a mark for `roll_back`.
     /// A position in that buffer would not work, because the client's segment can move after other clients get output.
-    pub(super) fn mark(&mut self, client: &mut Client, unwanted: &mut Vec<u8>) -> usize {
+    fn mark(&mut self, client: &mut Client, unwanted: &mut Vec<u8>) -> usize {
         self.buffer_for(client, unwanted).len() - self.start_of(client)
     }
 
     /// Discards the output written for the client since `mark`.
-    pub(super) fn roll_back(&mut self, client: &mut Client, unwanted: &mut Vec<u8>, mark: usize) {
+    fn roll_back(&mut self, client: &mut Client, unwanted: &mut Vec<u8>, mark: usize) {
         let written = self.mark(client, unwanted).saturating_sub(mark);
         let buffer = self.buffer_for(client, unwanted);
         buffer.truncate(buffer.len() - written);
@@ -214,6 +228,11 @@ impl Out {
         self.length_of(client) + self.attachments.bytes_of(client.reference)
     }
 
+    /// Like `bytes_of`, but returns 0 if the client has been removed.
+    pub(crate) fn bytes_at(&self, clients: &Clients, at: ClientSlot) -> usize {
+        clients.at(at).map_or(0, |client| self.bytes_of(client))
+    }
+
     /// Returns the size of a client's replies, excluding attachments.
     fn length_of(&self, client: &Client) -> usize {
         let index = client.segment as usize;
@@ -274,6 +293,17 @@ impl Out {
         match self.neutral.last_mut() {
             Some((last, sum)) if *last == client => *sum += bytes,
             _ => self.neutral.push((client, bytes)),
+        }
+    }
+
+    /// Lets the reply to a command that does not concern the data pass a log that a busy script has blocked.
+    pub(crate) fn mark_if_neutral(&mut self, client: Option<&Client>, bytes: usize) {
+        if let Some(client) = client
+            && let Some(command) = client.session.activity.executing
+            && !command.spec.is(flag::WRITE | flag::READONLY | flag::MAY_REPLICATE)
+            && !matches!(command.spec.full_name(), "exec" | "wait" | "waitaof" | "client|reply" | "debug")
+        {
+            self.mark_neutral(client.reference, bytes);
         }
     }
 

@@ -7,6 +7,7 @@ use crate::completion::{Issuer, Measures};
 use crate::cross_core::completion::Completion;
 use crate::executor::{Call, Cost, Executed, Executor, Modes, Path};
 use crate::output::Output;
+use crate::push::messenger::Messenger;
 use crate::replication::Replication;
 use crate::request::{Command, CommandLine, Flow, Outcome, Request};
 use coreslot_base::chain::chunk_size;
@@ -90,6 +91,23 @@ impl Plane {
             stamp: cross_core.stamp,
             holds,
             outbox,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn messenger(&mut self) -> Messenger<'_> {
+        let Plane { push, clients, output, outbox, replication, role, options, .. } = self;
+        Messenger {
+            pubsub: &push.pubsub,
+            publisher: &mut push.publisher,
+            inbox: &mut push.inbox,
+            clients,
+            out: &mut output.replies,
+            outbox,
+            log: &mut replication.log,
+            is_applying: replication.applying,
+            role,
+            options,
         }
     }
 
@@ -192,7 +210,8 @@ impl Plane {
     pub(crate) fn deliver_notices(&mut self, origin: Option<Origin>) {
         self.collect_invalidations(origin);
         let events = std::mem::take(&mut self.effects.events);
-        self.announce(events, origin);
+        let notify = self.settings.notify;
+        self.messenger().announce(events, notify, origin);
     }
 
     /// Ends a group of client `at`'s requests that share one clock reading. A command that is alone in its group can enter the slow log.

@@ -4,7 +4,6 @@ use crate::Plane;
 use crate::holds::{Reason, Scope};
 use crate::message::Message;
 use crate::message::query::{Answer, Query};
-use crate::request::StallReason;
 use coreslot_base::ids::{ClientRef, ClientSlot, QueryId};
 use coreslot_command::spec::flag;
 use std::sync::Arc;
@@ -32,8 +31,14 @@ impl Throttle {
         self.is_mesh_full
     }
 
-    pub fn schedule_update(&mut self) {
-        self.is_due = true;
+    /// Returns the commands that have to wait, if any.
+    fn scope(&self, is_logging: bool) -> Option<Scope> {
+        let flags = if is_logging || self.cores != 0 { WRITES } else { 0 };
+        match self {
+            Throttle { is_mesh_full: true, .. } => Some(Scope::Backpressure(flags)),
+            Throttle { cores: 1.., .. } => Some(Scope::Admission(flags)),
+            _ => None,
+        }
     }
 }
 
@@ -47,11 +52,9 @@ impl Plane {
     }
 
     fn apply_throttle(&mut self) {
-        let flags = if self.replication.log.on || self.throttle.cores != 0 { WRITES } else { 0 };
-        match self.throttle {
-            Throttle { is_mesh_full: true, .. } => self.hold(Reason::MeshFull, Scope::Backpressure(flags)),
-            Throttle { cores: 1.., .. } => self.hold(Reason::MeshFull, Scope::Admission(flags)),
-            _ => self.lift(Reason::MeshFull),
+        match self.throttle.scope(self.replication.log.on) {
+            Some(scope) => self.hold(Reason::MeshFull, scope),
+            None => self.lift(Reason::MeshFull),
         }
     }
 
@@ -68,26 +71,17 @@ impl Plane {
         let client = &self.clients[at];
         let has_waited = self.now.unix_ms.saturating_sub(client.session.activity.active) >= GAVE_UP_MS;
         let is_isolated = client.session.ends.is_core_port || client.session.ends.is_proxied;
-        if has_waited && !is_isolated && self.options.cores > 1 && self.has_unstarted_commands(client.reference) {
+        if has_waited && !is_isolated && self.options.cores > 1 && self.cross_core.has_unstarted_commands(Some(client))
+        {
             self.throttle.departed.push(client.reference);
-            self.throttle.schedule_update();
+            self.throttle.is_due = true;
         }
-    }
-
-    fn has_unstarted_commands(&self, reference: ClientRef) -> bool {
-        self.clients.get(reference).filter(|client| !client.session.closing).is_some_and(|client| match client.stall {
-            None | Some(StallReason::Relocation) => false,
-            Some(StallReason::Answer) if self.cross_core.requests.purposes().any(|(it, _)| it.is_for(reference)) => {
-                true
-            }
-            Some(_) => !client.input.is_empty(),
-        })
     }
 
     /// Tells all cores if this one has begun or ceased to delay their writes. Called at the end of each turn.
     #[inline(always)]
     pub(crate) fn update_throttle(&mut self) {
-        if self.throttle.is_due {
+        if self.throttle.is_due || !self.push.inbox.is_empty() {
             self.announce_throttle();
         }
     }
@@ -95,8 +89,8 @@ impl Plane {
     #[cold]
     fn announce_throttle(&mut self) {
         let mut departed = std::mem::take(&mut self.throttle.departed);
-        departed.retain(|client| self.has_unstarted_commands(*client));
-        let is_on = !departed.is_empty() || self.holds_too_many_messages();
+        departed.retain(|client| self.cross_core.has_unstarted_commands(self.clients.get(*client)));
+        let is_on = !departed.is_empty() || self.push.inbox.is_full(&self.settings);
         self.throttle.departed = departed;
         self.throttle.is_due = is_on;
         let bit = 1 << self.core().0;
@@ -110,7 +104,7 @@ impl Plane {
         };
         set(self);
         let query = Query::Run(Arc::new(move |plane, _| set(plane)));
-        for core in self.all_cores().into_iter().filter(|core| 1 << core.0 != bit) {
+        for core in self.options.all_cores().into_iter().filter(|core| 1 << core.0 != bit) {
             self.outbox.send(core, Message::Ask(QueryId::UNANSWERED, query.clone()));
         }
     }

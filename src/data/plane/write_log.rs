@@ -155,6 +155,13 @@ impl Log {
         }
     }
 
+    /// Logs a command verbatim, regardless of its effects, unless logging is off.
+    pub(crate) fn command_if_on(&mut self, db: Db, args: &[impl AsRef<[u8]>]) {
+        if self.on {
+            self.command(db, args);
+        }
+    }
+
     /// Sets the number of data cores.
     pub fn set_cores(&mut self, cores: usize) {
         self.is_ordered = cores > 1;

@@ -168,14 +168,14 @@ fn quit(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    if plane.clients[at].session.subscriptions.is_some() && plane.awaits_earlier_messages(at) {
+    if plane.clients[at].session.subscriptions.is_some() && plane.messenger().awaits_earlier_messages(at) {
         return Ok(Flow::Retry(StallReason::Drain));
     }
     plane.end_transaction(at);
     plane.forget_watches(at);
     plane.push.pubsub.remove_client(&mut plane.clients[at]);
     plane.stop_tracking(at);
-    plane.stop_monitoring(at);
+    plane.push.monitors.stop(&mut plane.clients[at], plane.options.core, &mut plane.holds, &mut plane.outbox);
     let user = plane.access.users().default_user().clone();
     let session = &mut plane.clients[at].session;
     session.db = Db(0);

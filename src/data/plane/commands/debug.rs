@@ -239,7 +239,7 @@ fn digest_values(plane: &mut Plane, at: ClientSlot, keys: &[&[u8]]) -> Done {
 /// Sends a command to the replicas and the AOF without executing it.
 fn replicate(plane: &mut Plane, at: ClientSlot, command: &[&[u8]]) -> Done {
     let db = plane.clients[at].session.db;
-    plane.log_as_sent(db, command);
+    plane.replication.log.command_if_on(db, command);
     plane.ok(at)
 }
 

@@ -38,18 +38,6 @@ impl Plane {
         self.stats.counters.changed += 1;
         Ok(answer)
     }
-
-    /// Restores libraries on all cores according to `policy`.
-    pub(crate) fn restore_functions(&mut self, codes: Vec<Vec<u8>>, policy: Policy) -> Result<(), Error> {
-        if codes.is_empty() && (policy != Policy::Flush || self.scripts.runtime.libraries().libraries.is_empty()) {
-            return Ok(());
-        }
-        let change = Change::Restore(codes.into(), policy);
-        self.scripts.change_functions(&change, Attempt::Replay, &self.settings)?;
-        self.scripts.runtime.forget_variables(&change);
-        self.outbox.broadcast(|| Notice::Functions(change.clone()));
-        Ok(())
-    }
 }
 
 /// Parses a FUNCTION command into a change.
@@ -112,7 +100,9 @@ fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.on_locked_node(at, request, move |plane, args| {
         let answer = match plane.is_shard_port(at).then(|| plane.scripts.repeat(&change)).flatten() {
             Some(answer) => answer,
-            None => plane.change_all_functions(&change, Attempt::First).inspect(|_| plane.log_as_sent(Db(0), args))?,
+            None => plane
+                .change_all_functions(&change, Attempt::First)
+                .inspect(|_| plane.replication.log.command_if_on(Db(0), args))?,
         };
         plane.respond(at, |reply| if answer.is_empty() { reply.ok() } else { reply.bulk(&answer) })
     })

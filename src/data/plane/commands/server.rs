@@ -82,7 +82,7 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, db: Option<Db
     FlushMode::parse(&request.args[1..], &plane.settings)?;
     plane.on_locked_node(at, request, move |plane, args| {
         plane.flush_stores(db);
-        plane.log_as_sent(plane.clients[at].session.db, args);
+        plane.replication.log.command_if_on(plane.clients[at].session.db, args);
         let replies_later = db.is_none() && plane.settings.has_save_points && plane.save_after_flushall(at);
         if replies_later { Ok(Flow::Done) } else { plane.ok(at) }
     })
@@ -140,7 +140,7 @@ fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let (first, second) = keyspace::parse_swapdb(request.args[1], request.args[2], &plane.settings)?;
     plane.on_locked_node(at, request, move |plane, args| {
         plane.swap_databases(first, second);
-        plane.log_as_sent(plane.clients[at].session.db, args);
+        plane.replication.log.command_if_on(plane.clients[at].session.db, args);
         plane.ok(at)
     })
 }

@@ -256,7 +256,7 @@ fn empty_slots(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done
         if plane.stores.iter_mut().any(|(_, store)| slots.iter().any(|slot| store.is_hidden(slot.index()))) {
             return Err(Error::new("TRYAGAIN The slot is being imported"));
         }
-        plane.all_cores().into_iter().for_each(|core| plane.drop_slots(core, &slots));
+        plane.options.all_cores().into_iter().for_each(|core| plane.drop_slots(core, &slots));
         plane.ok(at)
     })
 }

@@ -30,6 +30,7 @@ pub mod clients {
     pub use crate::cross_core::blocked_clients::BlockedClients;
 }
 
+use super::locking::holds_stores;
 use crate::Plane;
 use crate::admission::{Candidate, Waited};
 use crate::executor::{Call, Modes, Path};
@@ -160,7 +161,7 @@ impl Plane {
         now: u64,
         bump: &Bump,
     ) {
-        debug_assert!(self.holds_stores(&waiter.cores), "a waiter is woken with all its shards");
+        debug_assert!(holds_stores(&mut self.stores, &waiter.cores), "a waiter is woken with all its shards");
         debug_assert!(self.stores.of(key.slot).has_waiter(&waiter.id), "a waiter is served once");
         let command = self.registry.by_id(waiter.command);
         let args: &[&[u8]] = bump.alloc_slice_fill_iter(waiter.args.iter().map(|arg| &**arg));
@@ -207,7 +208,8 @@ impl Plane {
         let slow = logged.map(|cost| (cost.microseconds, waiter.args.clone()));
         RarePath::RemoteWaiterServed.reached_if(waiter.id.home != self.core());
         let WaiterId { client, number, .. } = waiter.id;
-        let (mut answer, source) = (Notice::Answered { client, number, reply: out, slow }, self.source(None, 0));
+        let (mut answer, source) =
+            (Notice::Answered { client, number, reply: out, slow }, self.push.publisher.source(None, 0));
         // In RESP3, replies and tracking invalidations share a connection, so the reply must wait for the round's invalidations.
         if source.position.is_some() && proto == Proto::Resp3 {
             self.push.publisher.add_listeners(Listeners { cores: 1 << waiter.id.home.0, bus: false });
@@ -259,7 +261,8 @@ impl Plane {
         let error = with_error.then(|| Error::new("UNBLOCKED client unblocked via CLIENT UNBLOCK"));
         let Some(waiting) = &client.waiting else {
             self.cross_core.blocked.resume_later(client.reference);
-            return self.with_relay(|relay| relay.unblock(at, error.as_ref())) || self.unblock_replica_wait(at, error);
+            return self.with_relay(|relay| relay.unblock(at, error.as_ref()))
+                || self.completion().unblock_replica_wait(at, error);
         };
         let timeout_reply = waiting.timeout_reply;
         match error {
@@ -281,7 +284,7 @@ impl Plane {
             }
         }
         for client in self.clients.references() {
-            if self.unblock_replica_wait(client.index, Some(error.clone())) {
+            if self.completion().unblock_replica_wait(client.index, Some(error.clone())) {
                 self.close_after_reply(client.index);
             }
         }

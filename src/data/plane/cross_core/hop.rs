@@ -269,7 +269,7 @@ impl Plane {
                 let needed =
                     wakeups::cores_to_wake(&mut self.stores, self.options.hasher, entry.db, spec, batch.args(bump));
                 if needed != 0 {
-                    self.lock_shards(self.cores_among(needed), Purpose::Batch(from, batch), bump);
+                    self.lock_shards(self.options.cores_among(needed), Purpose::Batch(from, batch), bump);
                     return;
                 }
             }

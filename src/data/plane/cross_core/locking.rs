@@ -20,21 +20,69 @@ mod tests;
 use crate::Plane;
 use crate::admission::Candidate;
 use crate::client::Client;
+use crate::client::table::Clients;
 use crate::client::transaction::Queue;
 use crate::message::{Message, ThreadId};
+use crate::registry::Registry;
 use crate::request::{Done, Flow, Request, Run, StallReason, borrowed, owned};
 use crate::scripts::job::LockedShards;
 use crate::shard_lock::{Holder, Purpose};
-use crate::subscribers::{bits_of, cores_in};
+use crate::subscribers::bits_of;
 use crate::wakeups;
 use bumpalo::Bump;
 use coreslot_base::gate::Pass;
 use coreslot_base::ids::{BorrowId, ClientRef, ClientSlot, CoreId, Db};
-use coreslot_command::spec::Spec;
 use coreslot_contract::log::LogEnd;
 use coreslot_mesh::Cut;
-use coreslot_slot::Slot;
-use coreslot_storage::store::Store;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::store::{Store, Stores};
+
+/// Returns whether the stores of `cores` are accessible.
+pub(super) fn holds_stores(stores: &mut Stores, cores: &[CoreId]) -> bool {
+    cores.iter().all(|core| stores.at(*core).is_some())
+}
+
+/// Gives the stores of `cores` one time, which is at least `earliest`, and returns it.
+fn advance_stores(stores: &mut Stores, cores: &[CoreId], earliest: u64) -> u64 {
+    let time = cores.iter().filter_map(|core| Some(stores.at(*core)?.lock_time)).fold(earliest, u64::max);
+    for core in cores {
+        if let Some(store) = stores.at(*core) {
+            store.lock_time = time;
+        }
+    }
+    time
+}
+
+/// Returns a bit set of the shards that the multi-core waiters need which `purpose` would wake.
+fn shards_to_wake(
+    purpose: &Purpose,
+    stores: &mut Stores,
+    (clients, registry, hasher): (&Clients, &Registry, KeyHasher),
+    bump: &Bump,
+) -> u128 {
+    let mut needed = 0;
+    let mut add = |db: Db, args: &[&[u8]]| {
+        if let Some(command) = registry.find(args) {
+            needed |= wakeups::cores_to_wake(stores, hasher, db, command.spec, args);
+        }
+    };
+    let mut add_member = |client: ClientRef, command: Option<&Vec<Vec<u8>>>| {
+        let Some(Client { session, .. }) = clients.get(client) else { return };
+        match command {
+            Some(args) => add(session.db, &borrowed(args)),
+            None => (session.multi.iter().flat_map(|multi| multi.commands.iter()))
+                .for_each(|(_, args)| add(session.db, &Vec::from_iter(args))),
+        }
+    };
+    match purpose {
+        Purpose::Script(client, args) => add_member(*client, Some(args)),
+        Purpose::Transaction(client) => add_member(*client, None),
+        Purpose::Group(group) => group.iter().for_each(|it| add_member(it.client, it.command.as_ref())),
+        Purpose::Batch(_, batch) => batch.commands.iter().for_each(|entry| add(entry.db, batch.args(bump))),
+        _ => {}
+    }
+    needed
+}
 
 impl Plane {
     /// Locks the shards of `cores`, which are in ascending order, and then runs `purpose`.
@@ -44,7 +92,7 @@ impl Plane {
 
     /// Requests the locks of all shards for work that is already in flight, and restarts the work once they are granted.
     pub(crate) fn relock_all(&mut self, work: (Purpose, Pass), bump: &Bump) -> Flow {
-        self.request_shards(self.all_cores(), work, bump)
+        self.request_shards(self.options.all_cores(), work, bump)
     }
 
     /// Executes a command on the shards of `cores`, after all earlier commands of its client.
@@ -89,40 +137,18 @@ impl Plane {
             work(self);
             return Ok(Flow::Done);
         }
-        Ok(self.lock_shards(self.all_cores(), Purpose::Work(self.clients[at].reference, Box::new(work)), request.bump))
+        Ok(self.lock_shards(
+            self.options.all_cores(),
+            Purpose::Work(self.clients[at].reference, Box::new(work)),
+            request.bump,
+        ))
     }
 
     /// Returns the time at which work on the locked shards of `cores` checks expiry.
     pub(crate) fn lock_time(&mut self, cores: &[CoreId]) -> u64 {
         self.effects.ttl_base = self.now.unix_ms;
         let expects_parts = cores.iter().any(|core| self.splits.clock.expects_parts_on(*core));
-        self.advance_stores(cores, if expects_parts { 0 } else { self.now.unix_ms })
-    }
-
-    /// Gives the stores of `cores` one time, which is at least `earliest`, and returns it.
-    fn advance_stores(&mut self, cores: &[CoreId], earliest: u64) -> u64 {
-        let time = cores.iter().filter_map(|core| Some(self.stores.at(*core)?.lock_time)).fold(earliest, u64::max);
-        for core in cores {
-            self.stores.at(*core).into_iter().for_each(|store| store.lock_time = time);
-        }
-        time
-    }
-
-    pub(crate) fn all_cores(&self) -> Vec<CoreId> {
-        (0..self.options.cores as u8).map(CoreId).collect()
-    }
-
-    /// Returns the cores of this node that are in a bit set, in ascending order.
-    pub(crate) fn cores_among(&self, bits: u128) -> Vec<CoreId> {
-        cores_in(bits).take_while(|core| core.index() < self.options.cores).collect()
-    }
-
-    /// Returns a bit set of the cores whose stores a keyed command needs on a standalone node.
-    pub(crate) fn cores_for(&self, spec: &Spec, args: &[&[u8]]) -> u128 {
-        if spec.reaches_any_key(args) {
-            return u128::MAX >> (u128::BITS as usize - self.options.cores);
-        }
-        spec.keys_in(args).into_iter().fold(0, |bits, key| bits | 1 << self.routes.owners().of(Slot::of_key(key)).0)
+        advance_stores(&mut self.stores, cores, if expects_parts { 0 } else { self.now.unix_ms })
     }
 
     /// Cancels a lock request and releases the shards that it holds. Returns the request's work, which has not run.
@@ -178,50 +204,31 @@ impl Plane {
         is_ordered
     }
 
-    /// Returns the shards with which request `id` must be restarted, if its work would wake a multi-core waiter (a command blocked on
-    /// keys of several cores) that needs more than it holds. Each restart adds a shard, which bounds their number.
-    fn shards_to_wake(&mut self, id: BorrowId, bump: &Bump) -> Option<Vec<CoreId>> {
-        let (cores, (purpose, _)) = self.cross_core.requests.get(id).expect("the request is pending");
-        let has_waiters = |core: &CoreId| self.stores.at(*core).is_some_and(|store| store.has_multi_core_waiters());
-        if cores.len() == self.options.cores || !cores.iter().any(has_waiters) {
-            return None;
-        }
-        let held = bits_of(cores);
-        let mut needed = held;
-        let mut add = |db: Db, args: &[&[u8]]| {
-            if let Some(command) = self.registry.find(args) {
-                needed |= wakeups::cores_to_wake(&mut self.stores, self.options.hasher, db, command.spec, args);
-            }
-        };
-        let mut add_member = |client: ClientRef, command: Option<&Vec<Vec<u8>>>| {
-            let Some(Client { session, .. }) = self.clients.get(client) else { return };
-            match command {
-                Some(args) => add(session.db, &borrowed(args)),
-                None => (session.multi.iter().flat_map(|multi| multi.commands.iter()))
-                    .for_each(|(_, args)| add(session.db, &Vec::from_iter(args))),
-            }
-        };
-        match purpose {
-            Purpose::Script(client, args) => add_member(*client, Some(args)),
-            Purpose::Transaction(client) => add_member(*client, None),
-            Purpose::Group(group) => group.iter().for_each(|it| add_member(it.client, it.command.as_ref())),
-            Purpose::Batch(_, batch) => batch.commands.iter().for_each(|entry| add(entry.db, batch.args(bump))),
-            _ => {}
-        }
-        (needed != held).then(|| self.cores_among(needed))
-    }
-
     /// Runs the work of a request that holds its shards. The match arms that return early release the shards themselves.
     fn run_locked(&mut self, id: BorrowId, bump: &Bump) -> Flow {
-        if let Some(cores) = self.shards_to_wake(id, bump) {
+        let (cores, (purpose, _)) = self.cross_core.requests.get(id).expect("the request is pending");
+        let has_waiters = |core: &CoreId| self.stores.at(*core).is_some_and(|store| store.has_multi_core_waiters());
+        // Restart with more shards if the work would wake a command that is blocked on those. Each restart adds one, which bounds them.
+        if cores.len() < self.options.cores
+            && cores.iter().any(has_waiters)
+            && let woken =
+                shards_to_wake(purpose, &mut self.stores, (&self.clients, self.registry, self.options.hasher), bump)
+            && woken & !bits_of(cores) != 0
+        {
+            let cores = self.options.cores_among(woken | bits_of(cores));
             let work = self.cancel_request(id);
             return self.request_shards(cores, work, bump);
         }
         let cut_time = self.cross_core.requests.cut_time(id);
         let (cores, (purpose, pass)) = self.cross_core.requests.remove(id).expect("the request is pending");
-        self.advance_stores(&cores, cut_time);
-        self.blame(&purpose, cores.len(), bump);
-        debug_assert!(cores.iter().all(|core| self.stores.at(*core).is_some()), "all locked stores are here");
+        advance_stores(&mut self.stores, &cores, cut_time);
+        if cores.len() > 1
+            && self.stats.counters.holds.lockers.samples()
+            && let Some(name) = blame::name_of_work(&purpose, &self.clients, self.registry, bump)
+        {
+            self.stats.counters.holds.lockers.record(&name, cores.len() as u64);
+        }
+        debug_assert!(holds_stores(&mut self.stores, &cores), "all locked stores are here");
         self.cross_core.wakeups.begin_command(&mut self.stores);
         let shards = || LockedShards { cores: cores.clone(), pass: Some(pass.clone()) };
         let is_gone = purpose.client().is_some_and(|client| self.clients.get(client).is_none());

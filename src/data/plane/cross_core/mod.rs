@@ -28,13 +28,15 @@ mod pipeline_tests;
 #[cfg(test)]
 mod quiesce_tests;
 
+use crate::client::Client;
 use crate::client::awaited::AwaitedSlots;
 use crate::cross_core::migrate::Migrations;
 use crate::message::hop::HopBatch;
 use crate::message::{Message, Stalled, ThreadId};
+use crate::request::StallReason;
 use crate::{shard_lock, wakeups};
 use coreslot_base::gate::{Gate, Pass};
-use coreslot_base::ids::QueryId;
+use coreslot_base::ids::{ClientRef, QueryId};
 use coreslot_base::simulation::Threshold;
 use coreslot_command::spec::Spec;
 use coreslot_slot::Slot;
@@ -96,6 +98,32 @@ impl CrossCore {
                 _ => false,
             })
         }
+    }
+
+    /// Returns the client that sent `query`, if that client is in a suspended transaction.
+    fn transaction_of(&self, query: QueryId) -> Option<ClientRef> {
+        self.queries.client_of(query).filter(|client| self.quiesce.is_suspended(*client))
+    }
+
+    /// Returns whether a client's command still waits for shard locks, and so has not started.
+    pub(crate) fn awaits_locks(&self, client: ClientRef) -> bool {
+        self.requests.purposes().any(|(purpose, _)| purpose.is_for(client))
+    }
+
+    /// Returns whether a client has commands that have not started.
+    pub(crate) fn has_unstarted_commands(&self, client: Option<&Client>) -> bool {
+        client.filter(|client| !client.session.closing).is_some_and(|client| match client.stall {
+            None | Some(StallReason::Relocation) => false,
+            Some(StallReason::Answer) if self.awaits_locks(client.reference) => true,
+            Some(_) => !client.input.is_empty(),
+        })
+    }
+
+    /// Returns whether a client has a command or transaction that has started and not finished.
+    pub(crate) fn has_begun(&self, client: &Client) -> bool {
+        let answered_later =
+            client.stall == Some(StallReason::Answer) && client.handoff.is_none() && !client.waits_for_replicas();
+        client.is_in_exec() || answered_later && !self.awaits_locks(client.reference)
     }
 
     /// Creates the idle state.

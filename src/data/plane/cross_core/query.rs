@@ -285,12 +285,14 @@ impl Plane {
         let answer = self.answer(&query);
         self.read_clocks();
         if let Query::AdoptUsers(_, asked_by) = query
-            && self.uses_old_permissions(asked_by)
+            && self.is_in_atomic_work()
+            && !self.cross_core.quiesce.has_transaction_of(asked_by, &self.clients)
         {
+            // Another client's atomic work still uses the old permissions.
             return self.cross_core.quiesce.defer(from, number, Query::Barrier);
         }
         if number != QueryId::UNANSWERED {
-            self.send_answer(from, number, answer);
+            self.outbox.answer(from, number, answer);
         }
     }
 }

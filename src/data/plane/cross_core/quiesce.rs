@@ -18,8 +18,8 @@
 use crate::Plane;
 use crate::client::Client;
 use crate::client::table::Clients;
+use crate::message::ThreadId;
 use crate::message::query::{Answer, Query};
-use crate::message::{Message, ThreadId};
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientId, ClientRef, QueryId};
 use coreslot_base::simulation::RarePath;
@@ -61,6 +61,11 @@ impl DeferredChanges {
         assert!(!self.is_running_group, "a group runs within one turn");
         assert!(self.transactions.iter().all(|client| clients.get(*client).is_some_and(Client::is_in_exec)));
         assert!(is_in_atomic_work || self.changes.is_empty(), "nothing will apply the deferred changes");
+    }
+
+    /// Returns whether a suspended transaction belongs to the client with this ID.
+    pub(crate) fn has_transaction_of(&self, id: Option<ClientId>, clients: &Clients) -> bool {
+        self.transactions.iter().filter_map(|client| clients.get(*client)).any(|client| Some(client.session.id) == id)
     }
 
     /// Records whether clients that share a lock request are being served.
@@ -116,12 +121,6 @@ impl Plane {
         }
     }
 
-    /// Returns whether atomic work still uses the ACL permissions that another client has just changed.
-    pub(crate) fn uses_old_permissions(&self, changed_by: Option<ClientId>) -> bool {
-        let mut running = self.cross_core.quiesce.transactions.iter().filter_map(|client| self.clients.get(*client));
-        self.is_in_atomic_work() && running.all(|client| Some(client.session.id) != changed_by)
-    }
-
     /// Applies a change that has waited for the parts of split writes, if they have run.
     pub(crate) fn retry_delayed_change(&mut self) {
         if self.splits.take_delay() {
@@ -141,15 +140,10 @@ impl Plane {
         self.cross_core.quiesce.changes.extend(waiting);
     }
 
-    /// Returns the client that sent `query`, if that client is in a suspended transaction.
-    fn transaction_of(&self, query: QueryId) -> Option<ClientRef> {
-        self.cross_core.queries.client_of(query).filter(|client| self.cross_core.quiesce.is_suspended(*client))
-    }
-
     /// Allows the transaction that sent `query` to change the node's role before it finishes. As in Redis, all of the
     /// transaction's writes are treated as made in the new role.
     pub(crate) fn change_role_within(&mut self, query: QueryId) {
-        let Some(client) = self.transaction_of(query) else { return };
+        let Some(client) = self.cross_core.transaction_of(query) else { return };
         self.cross_core.quiesce.changes_role = Some(client);
         // The query is answered only once all cores have the new state, so earlier state changes must be applied now.
         for (from, number, query) in std::mem::take(&mut self.cross_core.quiesce.changes) {
@@ -162,7 +156,7 @@ impl Plane {
 
     /// Releases the shard locks of the transaction that sent `query`, because the query cannot be answered while they are held.
     pub(crate) fn release_locks(&mut self, query: QueryId) {
-        let Some(client) = self.transaction_of(query) else { return };
+        let Some(client) = self.cross_core.transaction_of(query) else { return };
         let Some(transaction) = self.clients.get_mut(client).and_then(|it| it.session.multi.as_deref_mut()) else {
             return;
         };
@@ -172,7 +166,8 @@ impl Plane {
         self.stores.restore(&mut transaction.stores);
         let (cores, unit) = (transaction.running.clone().unwrap_or_default(), std::mem::take(&mut transaction.unit));
         self.cross_core.quiesce.transactions.retain(|other| *other != client);
-        self.end_unit(unit, Origin { core: self.core(), client });
+        let origin = Origin { core: self.core(), client };
+        self.messenger().end_unit(unit, origin);
         self.unlock_shards(&cores);
         self.apply_deferred_changes();
     }
@@ -191,13 +186,8 @@ impl Plane {
         for (from, number) in self.cross_core.gate.release() {
             match from == self.core().into() {
                 true => self.answered(from, number, Answer::Done, bump),
-                false => self.send_answer(from, number, Answer::Done),
+                false => self.outbox.answer(from, number, Answer::Done),
             }
         }
-    }
-
-    /// Answers another thread. Earlier writes reach the commit log first.
-    pub(crate) fn send_answer(&mut self, to: ThreadId, number: QueryId, answer: Answer) {
-        self.outbox.send(to, Message::Answer(number, answer));
     }
 }

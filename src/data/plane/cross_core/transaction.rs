@@ -6,6 +6,7 @@
 //! WATCH records the key's version, which the owning core increments on each change. A write therefore sends no messages to the
 //! watching clients.
 
+use super::locking::holds_stores;
 use crate::Plane;
 use crate::admission::Candidate;
 use crate::client::transaction::{Watch, aborted};
@@ -199,7 +200,7 @@ impl Plane {
         // A script's writes are not known in advance, and may wake a command that is blocked on several cores.
         needs_all |= needs_own && keys.iter().any(|key| self.options.common.awaited.may_have(Some(Slot::of_key(key))));
         if needs_all || self.options.cores == 1 && !keys.is_empty() {
-            return Ok((self.all_cores(), slot));
+            return Ok((self.options.all_cores(), slot));
         }
         let keys = keys.iter().copied().chain(session.watches.iter().map(|watch| &*watch.key));
         let mut cores: Vec<CoreId> = keys.map(|key| self.routes.owners().of(Slot::of_key(key))).collect();
@@ -214,7 +215,7 @@ impl Plane {
     pub(crate) fn begin_transaction(&mut self, at: ClientSlot, cores: &[CoreId], unlocks: bool, bump: &Bump) -> Flow {
         debug_assert!(!self.transacting(at), "a transaction begins once");
         debug_assert!(!self.clients[at].has_hops(), "EXEC waits for the earlier commands of its client");
-        debug_assert!(self.holds_stores(cores), "a transaction begins with its shards locked");
+        debug_assert!(holds_stores(&mut self.stores, cores), "a transaction begins with its shards locked");
         // Stop timing EXEC here, because the queued commands are timed separately.
         self.stats.stop_timer(self.clients.at_mut(at), 0, self.now);
         let now = self.lock_time(cores);
@@ -256,11 +257,6 @@ impl Plane {
         self.continue_transaction(at, bump)
     }
 
-    /// Returns whether the stores of `cores` are accessible.
-    pub(super) fn holds_stores(&mut self, cores: &[CoreId]) -> bool {
-        cores.iter().all(|core| self.stores.at(*core).is_some())
-    }
-
     /// Executes the rest of a transaction, first reacquiring its locks if it released them so that the bus core could answer one
     /// of its commands (see `quiesce.rs`).
     pub(crate) fn continue_transaction(&mut self, at: ClientSlot, bump: &Bump) -> Flow {
@@ -277,7 +273,7 @@ impl Plane {
         debug_assert!(
             {
                 let cores = self.clients[at].transaction().running.clone();
-                cores.is_some_and(|cores| self.holds_stores(&cores))
+                cores.is_some_and(|cores| holds_stores(&mut self.stores, &cores))
             },
             "a transaction continues with its shards locked"
         );
@@ -370,7 +366,7 @@ impl Plane {
                 self.output.replies.push_message(client, &transaction.messages);
             }
             let origin = Origin { core: self.options.core, client: client.reference };
-            self.end_unit(transaction.unit, origin);
+            self.messenger().end_unit(transaction.unit, origin);
             // Unlock only if the transaction ran. `unlock_shards` can emit push messages, which must not end up inside the error
             // reply of a rejected transaction.
             if let Some(cores) = transaction.running {

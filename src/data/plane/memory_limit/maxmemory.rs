@@ -9,9 +9,15 @@ use crate::message::{Notice, ThreadId};
 use coreslot_base::ids::CoreId;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::spec::flag;
+use coreslot_storage::store::Stores;
 
 /// With core ports, writes do not wait for the evictions of a core whose turn has lasted this long.
 const DONOR_TURN_NS: usize = 1_000_000;
+
+#[inline]
+fn is_nearly_full(stores: &mut Stores, cores: &[CoreId]) -> bool {
+    cores.iter().any(|core| stores.at(*core).is_some_and(|store| store.is_nearly_full()))
+}
 
 impl Plane {
     /// Schedules a `maxmemory` check for the end of this turn.
@@ -55,13 +61,8 @@ impl Plane {
     #[inline(always)]
     pub(crate) fn is_oom(&mut self, flags: u32, cores: &[CoreId]) -> bool {
         flags & flag::DENYOOM != 0
-            && (self.settings.maxmemory != 0 || self.is_nearly_full(cores))
+            && (self.settings.maxmemory != 0 || is_nearly_full(&mut self.stores, cores))
             && !self.try_evict(cores)
-    }
-
-    #[inline]
-    fn is_nearly_full(&mut self, cores: &[CoreId]) -> bool {
-        cores.iter().any(|core| self.stores.at(*core).is_some_and(|store| store.is_nearly_full()))
     }
 
     #[inline(never)]
@@ -78,7 +79,7 @@ impl Plane {
             // As in Redis, the data must not change during a pause. EXEC checks a queued command again.
             return true;
         }
-        if self.is_nearly_full(cores)
+        if is_nearly_full(&mut self.stores, cores)
             && !self.with_evictor(|_, memory| cores.iter().all(|core| memory.shrink(*core, u64::MAX, None)))
         {
             return false;

@@ -2,12 +2,13 @@
 
 use super::order::{MAX_BYTES, MessageOrder};
 use crate::Plane;
+use crate::client::Client;
 use crate::message::Notice;
 use crate::message::push::{RoundId, Source};
-use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_base::ids::{ClientRef, CoreId};
 use coreslot_base::simulation::Threshold;
 use coreslot_contract::publications::{Publications, Published};
-use coreslot_storage::origin::Origin;
+use coreslot_contract::settings::Settings;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::iter::Peekable;
@@ -15,7 +16,7 @@ use std::iter::Peekable;
 /// The most ticks over which a burst of released messages is spread.
 const MAX_BURST_TICKS: usize = 10;
 
-enum Item {
+pub(super) enum Item {
     Message(Publications),
     /// The reply to a blocked command.
     Answer(Box<Notice>),
@@ -42,13 +43,52 @@ impl Item {
 }
 
 impl Inbox {
-    fn must_hold(&self, source: &Source) -> bool {
+    pub(super) fn must_hold(&self, source: &Source) -> bool {
         self.order.must_hold(source) || !self.released.is_empty()
+    }
+
+    /// Returns whether nothing waits for delivery.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.must_hold(&Source::default())
+    }
+
+    pub(super) fn hold(&mut self, source: Source, item: Item, bytes: usize) {
+        if self.order.must_hold(&source) { self.order.push(source, item, bytes) } else { self.released.push_back(item) }
+    }
+
+    /// Returns whether earlier messages have yet to be delivered. If so, the client's replies wait for them.
+    pub(super) fn delays(&mut self, client: &mut Client) -> bool {
+        let waits = !self.is_empty() && !self.passed.contains(&client.reference);
+        if waits {
+            self.hold(Source::default(), Item::Barrier(client.reference, client.delay_replies()), 0);
+        }
+        waits
+    }
+
+    /// Releases the items that waited for `round`. Returns whether no earlier ones are still being delivered.
+    pub(crate) fn end_round(&mut self, round: RoundId) -> bool {
+        let (items, was_idle) = (self.order.end_round(round), self.released.is_empty());
+        self.step_bytes += items.iter().map(Item::bytes).sum::<usize>() / MAX_BURST_TICKS;
+        self.released.extend(items);
+        was_idle
+    }
+
+    /// Returns whether so many messages wait that publishers have to wait too.
+    pub(crate) fn is_full(&self, settings: &Settings) -> bool {
+        self.order.bytes() > max_held_bytes(settings) || !self.released.is_empty()
     }
 
     #[inline]
     pub(crate) fn end_turn(&mut self) {
         self.passed.clear();
+    }
+}
+
+fn max_held_bytes(settings: &Settings) -> usize {
+    match settings.output_limit_pubsub.hard as usize {
+        0 => MAX_BYTES,
+        hard => MAX_BYTES.min(hard / 4),
     }
 }
 
@@ -64,16 +104,6 @@ impl Notice {
 }
 
 impl Plane {
-    /// Delivers a message to this core's subscribers, or holds it if other messages may have to be delivered first.
-    pub(crate) fn receive_message(&mut self, source: &Source, published: Published<'_>) {
-        let Published { sharded, channel, message } = published;
-        if self.push.inbox.must_hold(source) {
-            self.hold_item(*source, Item::Message(Publications::from_iter([published])), channel.len() + message.len());
-        } else {
-            self.deliver_message(channel, message, sharded);
-        }
-    }
-
     /// Receives the next messages of [`Notice::messages`]: one, or a run on one channel. Returns false if there are none. The caller
     /// can send the output in between.
     #[doc(hidden)]
@@ -84,7 +114,7 @@ impl Plane {
         let Some((source, first)) = batch.next() else { return false };
         let inbox = &self.push.inbox;
         if let Some(source) = source.filter(|source| inbox.must_hold(source)) {
-            self.receive_message(source, first);
+            self.messenger().receive(source, first);
             return true;
         }
         let mut messages = SmallVec::<[_; 8]>::from_elem(first.message, 1);
@@ -112,93 +142,35 @@ impl Plane {
                 if self.clients.get(*client).is_some_and(|it| it.session.tracking.is_some()) =>
             {
                 let bytes = reply.len();
-                self.hold_item(source, Item::Answer(Box::new(answer)), bytes);
+                self.push.inbox.hold(source, Item::Answer(Box::new(answer)), bytes);
             }
             _ => self.handle_notice(answer),
         }
     }
 
-    /// Handles the end of a round: delivers the messages that no longer need to be held.
-    pub(crate) fn round_ended(&mut self, round: RoundId) {
-        let items = self.push.inbox.order.end_round(round);
-        let inbox = &mut self.push.inbox;
-        let was_idle = inbox.released.is_empty();
-        inbox.step_bytes += items.iter().map(Item::bytes).sum::<usize>() / MAX_BURST_TICKS;
-        inbox.released.extend(items);
-        if was_idle {
-            self.deliver_released();
-        }
-    }
-
     /// Delivers as many released items as a subscriber can take at once. Also called on every tick.
     pub(crate) fn deliver_released(&mut self) {
-        let mut room = self.max_held_bytes().max(self.push.inbox.step_bytes).max(1);
+        let mut room = max_held_bytes(&self.settings).max(self.push.inbox.step_bytes).max(1);
         while room > 0
             && let Some(item) = self.push.inbox.released.pop_front()
         {
             room = room.saturating_sub(item.bytes());
-            self.deliver_item(item);
+            match item {
+                Item::Message(messages) => {
+                    for message in messages.iter() {
+                        self.push.pubsub.deliver(&mut self.clients, &mut self.output.replies, message);
+                    }
+                }
+                Item::Answer(answer) => self.handle_notice(*answer),
+                Item::Barrier(client, number) => {
+                    self.push.inbox.passed.push(client);
+                    self.completion().answer_waiting(client, number, b"", None);
+                }
+            }
         }
         if self.push.inbox.released.is_empty() {
             self.push.inbox.released = VecDeque::new();
             self.push.inbox.step_bytes = 0;
-        }
-    }
-
-    /// Ensures that earlier messages are delivered before a client's subscriptions change. Returns whether the client must wait
-    /// and retry its command.
-    pub(crate) fn awaits_earlier_messages(&mut self, at: ClientSlot) -> bool {
-        if self.transacting(at) {
-            let shards = self.replication.log.unit.as_ref().map_or(0, |unit| unit.shards);
-            let messages = self.replication.log.unit.as_mut().map(|unit| std::mem::take(&mut unit.messages));
-            let origin = Origin { core: self.core(), client: self.clients[at].reference };
-            self.publish_deferred(messages.unwrap_or_default(), origin, shards);
-            return false;
-        }
-        let (inbox, client) = (&self.push.inbox, &mut self.clients[at]);
-        if client.has_hops() {
-            return true;
-        }
-        let waits = inbox.must_hold(&Source::default()) && !inbox.passed.contains(&client.reference);
-        if waits {
-            let barrier = Item::Barrier(client.reference, client.delay_replies());
-            self.hold_item(Source::default(), barrier, 0);
-        }
-        waits
-    }
-
-    fn hold_item(&mut self, source: Source, item: Item, bytes: usize) {
-        let inbox = &mut self.push.inbox;
-        if inbox.order.must_hold(&source) {
-            inbox.order.push(source, item, bytes)
-        } else {
-            inbox.released.push_back(item)
-        }
-        self.throttle.schedule_update();
-    }
-
-    /// Returns whether so many messages wait for a round that publishers have to wait too.
-    pub(crate) fn holds_too_many_messages(&self) -> bool {
-        self.push.inbox.order.bytes() > self.max_held_bytes() || !self.push.inbox.released.is_empty()
-    }
-
-    fn max_held_bytes(&self) -> usize {
-        match self.settings.output_limit_pubsub.hard as usize {
-            0 => MAX_BYTES,
-            hard => MAX_BYTES.min(hard / 4),
-        }
-    }
-
-    fn deliver_item(&mut self, item: Item) {
-        match item {
-            Item::Message(one) => {
-                one.iter().for_each(|it| _ = self.deliver_message(it.channel, it.message, it.sharded))
-            }
-            Item::Answer(answer) => self.handle_notice(*answer),
-            Item::Barrier(client, number) => {
-                self.push.inbox.passed.push(client);
-                self.completion().answer_waiting(client, number, b"", None);
-            }
         }
     }
 }

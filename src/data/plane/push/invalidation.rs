@@ -117,6 +117,10 @@ impl Invalidations {
         self.sizes.resize(cores, 0);
     }
 
+    pub(super) fn cores(&self) -> usize {
+        self.sizes.len()
+    }
+
     /// Turns tracking on or off for a client. Returns its previous state.
     pub fn set_tracking(&mut self, client: &mut Client, tracking: Option<Box<Tracking>>) -> Option<Box<Tracking>> {
         _ = if tracking.is_some() {

@@ -2,10 +2,11 @@
 
 pub mod channels;
 pub(crate) mod fence;
-mod fenced_replies;
+pub(crate) mod fenced_replies;
 mod in_flight;
 mod inbox;
 pub mod invalidation;
+pub(crate) mod messenger;
 pub mod monitor;
 pub mod order;
 mod publish;

@@ -7,9 +7,10 @@
 //! Without monitors, commands stay on the fast path and never reach this code.
 
 use crate::Plane;
+use crate::client::Client;
 use crate::client::session::Session;
 use crate::client::table::Clients;
-use crate::holds::Reason;
+use crate::holds::{Holds, Reason};
 use crate::message::push::Line;
 use crate::message::{Message, Notice};
 use crate::outbox::Outbox;
@@ -107,6 +108,29 @@ impl Monitors {
         }
     }
 
+    /// Records whether `core` has monitors.
+    pub(crate) fn set_monitored(&mut self, core: CoreId, on: bool, holds: &mut Holds) {
+        self.cores.retain(|known| *known != core);
+        if on {
+            self.cores.push(core);
+        }
+        holds.set_check(Reason::Monitor, self.is_on());
+    }
+
+    /// Ends the MONITOR mode of a client of core `here`.
+    pub(crate) fn stop(&mut self, client: &mut Client, here: CoreId, holds: &mut Holds, outbox: &mut Outbox) {
+        if !std::mem::take(&mut client.session.monitors) {
+            return;
+        }
+        client.refresh_fast_path();
+        self.local.retain(|(known, _)| *known != client.reference);
+        if self.local.is_empty() {
+            (self.fresh, self.held) = Default::default();
+            self.set_monitored(here, false, holds);
+            outbox.broadcast(|| Notice::MonitorsGone(here));
+        }
+    }
+
     /// Buffers lines for this core's monitors.
     pub fn receive(&mut self, lines: &[Line]) {
         if !self.local.is_empty() {
@@ -153,7 +177,7 @@ fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let reference = client.reference;
     plane.push.monitors.local.push((reference, false));
     let core = plane.core();
-    let announce = move |plane: &mut Plane| plane.monitored_by(core, true);
+    let announce = move |plane: &mut Plane| plane.push.monitors.set_monitored(core, true, &mut plane.holds);
     plane.on_cores(at, plane.data_cores(), announce, move |plane, _| {
         plane.push.monitors.local.iter_mut().for_each(|(client, has_ok)| *has_ok |= *client == reference);
         plane.ok(at)
@@ -161,49 +185,6 @@ fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 impl Plane {
-    /// Records whether `core` has monitors.
-    pub(crate) fn monitored_by(&mut self, core: CoreId, on: bool) {
-        self.push.monitors.cores.retain(|known| *known != core);
-        if on {
-            self.push.monitors.cores.push(core);
-        }
-        self.holds.set_check(Reason::Monitor, self.push.monitors.is_on());
-    }
-
-    /// Ends a client's MONITOR mode.
-    pub(crate) fn stop_monitoring(&mut self, at: ClientSlot) {
-        let client = &mut self.clients[at];
-        if !std::mem::take(&mut client.session.monitors) {
-            return;
-        }
-        client.refresh_fast_path();
-        let reference = client.reference;
-        self.push.monitors.local.retain(|(known, _)| *known != reference);
-        if self.push.monitors.local.is_empty() {
-            (self.push.monitors.fresh, self.push.monitors.held) = Default::default();
-            let core = self.core();
-            self.monitored_by(core, false);
-            self.outbox.broadcast(|| Notice::MonitorsGone(core));
-        }
-    }
-
-    /// Records a command from this node's primary.
-    #[cold]
-    pub(crate) fn monitor_replicated(&mut self, db: Db, request: &Request<'_>) {
-        let state = &self.role.state();
-        let (Some(command), Some(primary), false) = (request.command, state.primary.clone(), state.disk.loading) else {
-            return;
-        };
-        // Unless one core holds all shards, every core applies a replicated PUBLISH, so record it only on core 0.
-        let is_copy = command.spec.full_name().ends_with("publish")
-            && !self.cross_core.lock.is_locked()
-            && self.core() != CoreId(0);
-        if !is_copy && !command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) {
-            self.push.monitors.record((self.options.wall_clock)(), db, &primary, (command, request.args));
-            self.push.monitors.keep();
-        }
-    }
-
     /// Records a finished or rejected EXEC. `spelling` is the command name exactly as the client sent it.
     pub(crate) fn monitor_exec(&mut self, at: ClientSlot, spelling: &[u8]) {
         if self.push.monitors.is_on()

@@ -10,15 +10,13 @@ use crate::message::query::Query;
 use crate::message::{Message, Notice, ThreadId};
 use crate::outbox::Outbox;
 use crate::request::{Done, Request};
-use crate::subscribers::{Receivers, cores_in};
-use crate::write_log::{Author, Publication};
+use crate::subscribers::cores_in;
+use crate::write_log::Author;
 use coreslot_base::ids::ClientSlot;
 use coreslot_base::simulation::Threshold;
-use coreslot_command::exec::Event;
 use coreslot_contract::log::Audience;
 use coreslot_contract::publications::Published;
 use coreslot_resp::Error;
-use coreslot_slot::Slot;
 use coreslot_storage::origin::Origin;
 use std::sync::Arc;
 
@@ -42,6 +40,13 @@ pub struct Publisher {
 }
 
 impl Publisher {
+    /// Returns the running command's client, shards and round position. Receivers use these to order the command's messages.
+    /// `shards` must not include a store that is on this core for other work, because it can be at another point in the order of rounds.
+    #[inline]
+    pub(crate) fn source(&self, client: Option<Origin>, shards: u128) -> Source {
+        Source { client, shards, position: self.in_round }
+    }
+
     #[inline]
     pub(crate) fn set_position(&mut self, position: Option<RoundPosition>) {
         self.in_round = position;
@@ -85,7 +90,7 @@ impl Publisher {
     }
 
     /// Adds a message to the batch. `cores` is the bitmask of the cores that must receive it.
-    fn send_to_cores(&mut self, outbox: &mut Outbox, cores: u128, source: Source, published: Published<'_>) {
+    pub(super) fn send_to_cores(&mut self, outbox: &mut Outbox, cores: u128, source: Source, published: Published<'_>) {
         self.open(outbox, published).for_cores.push(source, cores, published);
         self.cores |= cores;
         self.unconfirmed.1 |= self.cores;
@@ -128,7 +133,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         _ if at == SCRIPT_CLIENT => plane.scripts.job().held,
         cores => cores.into_iter().flatten().fold(0, |bits, core| bits | 1 << core.0),
     };
-    let source = plane.source(Some(origin), shards);
+    let source = plane.push.publisher.source(Some(origin), shards);
     if has_peers {
         plane.push.publisher.add_listeners(Listeners { cores: 0, bus: true });
         plane.push.publisher.open(&mut plane.outbox, published).for_nodes.push(source, 0, published);
@@ -139,7 +144,7 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         log.command_for(Audience::Replicas, plane.clients[at].session.db, request.args);
         log.author = Author::UNKNOWN;
     }
-    let count = plane.publish_here(source, published) as i64;
+    let count = plane.messenger().publish(source, published) as i64;
     let (bytes, cores) = plane.push.publisher.unconfirmed;
     if bytes <= Threshold::PublishAhead.get() {
         return plane.respond(at, |reply| reply.int(count));
@@ -150,74 +155,4 @@ pub(super) fn publish(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, 
         plane.push.publisher.unconfirmed = (0, 0);
         plane.respond(at, |reply| reply.int(count))
     })
-}
-
-impl Plane {
-    /// Returns the running command's client, shards and round position. Receivers use these to order the command's messages.
-    /// `shards` must not include a store that is on this core for other work, because it can be at another point in the order of rounds.
-    #[inline]
-    pub(crate) fn source(&self, client: Option<Origin>, shards: u128) -> Source {
-        Source { client, shards, position: self.push.publisher.in_round }
-    }
-
-    /// Sends a message to the subscribers of all cores. Returns the number of matching subscriptions.
-    pub(crate) fn publish_here(&mut self, source: Source, published: Published<'_>) -> u64 {
-        let Published { sharded, channel, message } = published;
-        // Defer the message until the transaction or script is logged, so that subscribers cannot learn of unlogged
-        // writes. Once one message is deferred, later ones are too, to keep their order.
-        let awaits_unit =
-            self.replication.log.unit.as_ref().is_some_and(|unit| {
-                self.role.replies_wait() && !self.replication.applying || !unit.messages.is_empty()
-            });
-        if !awaits_unit {
-            return self.send_to_subscribers(source, published);
-        }
-        let count = self.options.common.subscribers.of(channel, sharded).count;
-        if count > 0 {
-            self.replication.log.unit.iter_mut().for_each(|unit| unit.shards |= source.shards);
-            self.replication.log.publish(Publication { channel: channel.into(), message: message.into(), sharded });
-        }
-        count
-    }
-
-    /// Sends a replicated message to the subscribers of this core only.
-    pub(crate) fn publish_on_core(&mut self, published: Published<'_>) {
-        self.push.publisher.add_listeners(Listeners { cores: 1 << self.core().0, bus: false });
-        self.receive_message(&self.source(None, 0), published);
-    }
-
-    /// Sends the messages that a transaction or script of `origin` has deferred.
-    pub(crate) fn publish_deferred(&mut self, messages: Vec<Publication>, origin: Origin, shards: u128) {
-        let source = self.source(Some(origin), shards);
-        for Publication { channel, message, sharded } in &messages {
-            self.send_to_subscribers(source, Published { sharded: *sharded, channel, message });
-        }
-    }
-
-    fn send_to_subscribers(&mut self, source: Source, published: Published<'_>) -> u64 {
-        let (Published { sharded, channel, message }, here) = (published, 1 << self.core().0);
-        if self.options.cores == 1 {
-            return self.deliver_message(channel, message, sharded) as u64;
-        }
-        let Receivers { count, cores } = self.options.common.subscribers.of(channel, sharded);
-        self.push.publisher.add_listeners(Listeners { cores, bus: false });
-        if cores & !here != 0 {
-            self.push.publisher.send_to_cores(&mut self.outbox, cores & !here, source, published);
-        }
-        if cores & here != 0 {
-            self.receive_message(&source, published);
-        }
-        count
-    }
-
-    /// Publishes keyspace events that a command of `client` has caused.
-    pub(crate) fn announce(&mut self, events: Vec<Event>, client: Option<Origin>) {
-        let notify = self.settings.notify;
-        for event in events {
-            let source = self.source(client, 1 << self.routes.owners().of(Slot::of_key(&event.key)).0);
-            event.publish(notify, |channel, message| {
-                self.publish_here(source, Published { sharded: false, channel, message });
-            });
-        }
-    }
 }

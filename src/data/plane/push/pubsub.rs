@@ -8,7 +8,6 @@ use crate::request::{Command, Done, Flow, Request, SessionHandler, StallReason, 
 use coreslot_base::ids::ClientSlot;
 use coreslot_command::help;
 use coreslot_command::route::SlotAccess;
-use coreslot_contract::publications::Published;
 use coreslot_resp::{Error, Proto};
 use std::collections::BTreeSet;
 
@@ -38,7 +37,7 @@ fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kin
     if kind == Kind::Shard {
         plane.check_channels(at, &request.args[1..])?;
     }
-    if plane.awaits_earlier_messages(at) {
+    if plane.messenger().awaits_earlier_messages(at) {
         return Ok(Flow::Retry(StallReason::Drain));
     }
     plane.push.pubsub.subscribe(&mut plane.clients[at], &mut plane.output.replies, kind, &request.args[1..])?;
@@ -49,7 +48,7 @@ fn unsubscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: K
     if kind == Kind::Shard {
         plane.check_channels(at, &request.args[1..])?;
     }
-    if plane.awaits_earlier_messages(at) {
+    if plane.messenger().awaits_earlier_messages(at) {
         return Ok(Flow::Retry(StallReason::Drain));
     }
     plane.push.pubsub.unsubscribe(&mut plane.clients[at], &mut plane.output.replies, kind, &request.args[1..]);
@@ -94,11 +93,6 @@ impl Plane {
         }
         let slot_access = SlotAccess { channels: true, ..self.clients[at].session.slot_access() };
         self.routes.one_slot(channels, slot_access, &self.topology).map(drop)
-    }
-
-    /// Delivers a message to this core's subscribers. Returns the number of matching subscriptions.
-    pub(crate) fn deliver_message(&mut self, channel: &[u8], message: &[u8], sharded: bool) -> usize {
-        self.push.pubsub.deliver(&mut self.clients, &mut self.output.replies, Published { sharded, channel, message })
     }
 }
 

@@ -60,7 +60,7 @@ impl Plane {
             plane.role.set_state(state);
             pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
             [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.allows_noscript] = debug;
-            monitors.into_iter().for_each(|core| plane.monitored_by(core, true));
+            monitors.into_iter().for_each(|core| plane.push.monitors.set_monitored(core, true, &mut plane.holds));
             functions.into_iter().for_each(|it| plane.scripts.follow(Change::Load(it.into(), false), &plane.settings));
             // Other cores send confined scripts in rounds. One that restarted here would run after its client's later commands.
             plane.scripts.confinement = confinement;

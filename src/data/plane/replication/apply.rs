@@ -52,13 +52,16 @@ fn show(plane: &mut Plane, batch: &ApplyBatch, db: Db, request: &Request<'_>, st
         Some(Some(start)) => &command_at(batch, start),
         Some(None) => return,
     };
-    if plane.push.monitors.is_on() {
-        plane.monitor_replicated(db, &Request { args, ..request.clone() });
-    }
     let state = plane.role.state();
-    if let (Some(primary), Some(command), false) = (&state.primary, request.command, state.disk.loading) {
-        plane.stats.complete(Issuer::Primary(primary), (command, args), Measures::of_request(args), plane.now);
+    let (Some(primary), Some(command), false) = (&state.primary, request.command, state.disk.loading) else { return };
+    // Unless one core holds all shards, every core applies a replicated PUBLISH, so record it only on core 0.
+    let is_copy =
+        command.spec.full_name().ends_with("publish") && !plane.cross_core.lock.is_locked() && plane.core().0 != 0;
+    if plane.push.monitors.is_on() && !is_copy && !command.spec.is(flag::SKIP_MONITOR | flag::ADMIN) {
+        plane.push.monitors.record((plane.options.wall_clock)(), db, primary, (command, args));
+        plane.push.monitors.keep();
     }
+    plane.stats.complete(Issuer::Primary(primary), (command, args), Measures::of_request(args), plane.now);
 }
 
 /// Logs a command from the primary, if it was slow.
@@ -387,16 +390,16 @@ impl Plane {
                 let (channel, message, sharded) = (args[1], args[2], name == "spublish");
                 if self.cross_core.lock.is_locked() {
                     // With all shards locked, only this core executes the command, so it publishes to every core.
-                    self.publish_here(Source::default(), Published { sharded, channel, message });
+                    self.messenger().publish(Source::default(), Published { sharded, channel, message });
                 } else {
-                    self.publish_on_core(Published { sharded, channel, message });
+                    self.messenger().publish_on_core(Published { sharded, channel, message });
                 }
                 return Ok(());
             }
             "flushall" => self.apply_flushall(),
             "trimslots" | "cluster|flushslot" => {
                 let slots = slots::slots_to_empty(command, args)?;
-                self.all_cores().into_iter().for_each(|core| self.drop_slots(core, &slots));
+                self.options.all_cores().into_iter().for_each(|core| self.drop_slots(core, &slots));
                 return Ok(());
             }
             // The query precedes the batch's completion, so the control plane knows every step that this node has acknowledged.
@@ -422,7 +425,7 @@ impl Plane {
             }
             _ => return Err(Error::new("ERR it is not a command for replicas")),
         }
-        self.log_as_sent(db, args);
+        self.replication.log.command_if_on(db, args);
         Ok(())
     }
 }

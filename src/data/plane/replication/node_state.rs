@@ -10,7 +10,8 @@ use coreslot_contract::audit::{self, Event, Occasion};
 use coreslot_contract::node_state::NodeState;
 use coreslot_resp::Error;
 use coreslot_script::functions::Policy;
-use coreslot_storage::store::Store;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::store::{Store, Stores};
 use std::sync::Arc;
 
 impl Plane {
@@ -76,16 +77,23 @@ impl Plane {
                 self.replication.log.cut(number);
                 Ok(Answer::Done)
             }
-            GlobalOp::Replace(stores, functions) => self.restore_functions(functions, Policy::Flush).map(|()| {
-                let old = self.stores.iter_mut().zip(stores).map(|((_, store), new)| store.replace(new)).collect();
-                report_data(self, Occasion::Loaded);
-                Answer::Stores(old)
-            }),
-            GlobalOp::Add { stores, functions, replaces } => self.add(stores, functions, replaces).map(Answer::Stores),
+            GlobalOp::Replace(stores, functions) => {
+                self.scripts.restore_functions(functions, Policy::Flush, &self.settings, &mut self.outbox).map(|()| {
+                    let old = self.stores.iter_mut().zip(stores).map(|((_, store), new)| store.replace(new)).collect();
+                    report_data(self, Occasion::Loaded);
+                    Answer::Stores(old)
+                })
+            }
+            GlobalOp::Add { stores, functions, replaces } => {
+                let policy = if replaces { Policy::Replace } else { Policy::Append };
+                let restore = || self.scripts.restore_functions(functions, policy, &self.settings, &mut self.outbox);
+                merge(&mut self.stores, &stores, self.options.hasher, replaces, restore)
+                    .map(|()| Answer::Stores(stores))
+            }
             GlobalOp::FlushAll => {
                 audit::report(|| Event::Untracked);
                 self.apply_flushall();
-                self.log_as_sent(Db(0), &[b"FLUSHALL"]);
+                self.replication.log.command_if_on(Db(0), &[b"FLUSHALL"]);
                 self.replication.log.end_unit();
                 Ok(Answer::Done)
             }
@@ -94,33 +102,36 @@ impl Plane {
                 return self.outbox.send(ThreadId::BUS, Message::Applied(batch));
             }
         };
-        self.send_answer(ThreadId::BUS, number, result.unwrap_or_else(|error| Answer::Reply(Err(error))));
+        self.outbox.answer(ThreadId::BUS, number, result.unwrap_or_else(|error| Answer::Reply(Err(error))));
     }
+}
 
-    /// Copies the keys of the `new` stores into the current stores, and returns `new` so that it can be freed. Changes nothing on
-    /// error.
-    #[allow(clippy::vec_box, reason = "the stores are received and sent back boxed")]
-    fn add(&mut self, new: Vec<Box<Store>>, functions: Vec<Vec<u8>>, replaces: bool) -> Result<Vec<Box<Store>>, Error> {
-        let (hasher, databases) = (self.options.hasher, self.settings.databases);
-        let mut keys = vec![Vec::new(); new.len()];
-        for (((_, store), new), keys) in self.stores.iter_mut().zip(&new).zip(&mut keys) {
-            for db in Db::all(databases) {
-                // Pass time 0, so that expired keys are listed too.
-                new.keys(db, 0, |bytes, handle| keys.push((db, Box::<[u8]>::from(bytes), handle)));
-            }
-            let exists = |(db, bytes, _): &(Db, Box<[u8]>, _)| store.peek(*db, &hasher.key(bytes), 0).is_some();
-            if !replaces && keys.iter().any(exists) {
-                return Err(Error::new("ERR a key of the file is there already"));
-            }
+/// Copies the keys of the `new` stores into the current stores, after `restore_functions` has succeeded. Changes nothing on error.
+fn merge(
+    stores: &mut Stores,
+    new: &[Box<Store>],
+    hasher: KeyHasher,
+    replaces: bool,
+    restore_functions: impl FnOnce() -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut keys = vec![Vec::new(); new.len()];
+    for (((_, store), new), keys) in stores.iter_mut().zip(new).zip(&mut keys) {
+        for db in Db::all(store.databases()) {
+            // Pass time 0, so that expired keys are listed too.
+            new.keys(db, 0, |bytes, handle| keys.push((db, Box::<[u8]>::from(bytes), handle)));
         }
-        self.restore_functions(functions, if replaces { Policy::Replace } else { Policy::Append })?;
-        for (((_, store), new), keys) in self.stores.iter_mut().zip(&new).zip(keys) {
-            for (db, bytes, handle) in keys {
-                let key = hasher.key(&bytes);
-                store.remove(db, &key, 0);
-                store.put(db, &key, new.copy_of(handle), 0);
-            }
+        let exists = |(db, bytes, _): &(Db, Box<[u8]>, _)| store.peek(*db, &hasher.key(bytes), 0).is_some();
+        if !replaces && keys.iter().any(exists) {
+            return Err(Error::new("ERR a key of the file is there already"));
         }
-        Ok(new)
     }
+    restore_functions()?;
+    for (((_, store), new), keys) in stores.iter_mut().zip(new).zip(keys) {
+        for (db, bytes, handle) in keys {
+            let key = hasher.key(&bytes);
+            store.remove(db, &key, 0);
+            store.put(db, &key, new.copy_of(handle), 0);
+        }
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::commands::server::cluster_only;
 use crate::cross_core::query;
 use crate::message::replication::ReplicaHandoff;
-use crate::message::{Notice, ThreadId};
+
 use crate::request::{Done, Flow, Request, SessionHandler, StallReason, owned};
 use coreslot_base::ids::{ClientRef, ClientSlot};
 use coreslot_base::number;
@@ -191,15 +191,5 @@ impl Plane {
         handoff.input = std::mem::take(&mut client.input);
         self.forget_client(reference.index);
         Some(handoff)
-    }
-
-    /// Unblocks a client that is waiting for replicas. The reply is `error` if given, and otherwise the current number of
-    /// acknowledgements. Returns whether the client was waiting.
-    pub(crate) fn unblock_replica_wait(&mut self, at: ClientSlot, error: Option<Error>) -> bool {
-        let waits = self.clients[at].waits_for_replicas();
-        if waits {
-            self.outbox.notify(ThreadId::BUS, Notice::EndWait(self.clients[at].session.id, error));
-        }
-        waits
     }
 }

@@ -5,24 +5,15 @@
 
 use crate::Plane;
 use crate::holds::{self, Reason};
-use crate::write_log::Unit;
-use coreslot_base::ids::Db;
 use coreslot_command::spec::flag;
-use coreslot_storage::origin::Origin;
 
 impl Plane {
     /// Logs the deletion of keys that expired or were evicted outside of a command, and publishes their keyspace events.
     pub(crate) fn propagate_removed(&mut self) {
         if self.stores.has_pending_events() {
             let events = self.executor().propagate_removed();
-            self.announce(events, None);
-        }
-    }
-
-    /// Logs a command verbatim, regardless of its effects.
-    pub(crate) fn log_as_sent(&mut self, db: Db, args: &[impl AsRef<[u8]>]) {
-        if self.replication.log.on {
-            self.replication.log.command(db, args);
+            let notify = self.settings.notify;
+            self.messenger().announce(events, notify, None);
         }
     }
 
@@ -41,15 +32,5 @@ impl Plane {
     #[inline]
     pub fn awaits_commits(&self) -> bool {
         self.replication.log.on && self.role.replies_wait()
-    }
-
-    /// Logs a transaction or script of `origin`, and publishes the messages that were deferred until it was logged.
-    pub(crate) fn end_unit(&mut self, unit: Unit, origin: Origin) {
-        let shards = unit.shards;
-        self.replication.log.end(unit);
-        if !self.replication.log.messages.is_empty() {
-            let messages = std::mem::take(&mut self.replication.log.messages);
-            self.publish_deferred(messages, origin, shards);
-        }
     }
 }

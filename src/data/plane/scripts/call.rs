@@ -12,7 +12,7 @@ use crate::scripts::call_rules::{CallRules, NOT_FROM_SCRIPT};
 use crate::scripts::job::Job;
 use crate::scripts::late_lock::restart_reply;
 use bumpalo::Bump;
-use coreslot_base::ids::{ClientId, ClientRef, ClientSlot};
+use coreslot_base::ids::{ClientId, ClientRef, CoreId};
 use coreslot_command::acl::User;
 use coreslot_command::spec::flag;
 use coreslot_contract::log::Audience;
@@ -79,7 +79,14 @@ impl Plane {
             Run::Script => return Some(self.stats.error_reply(&Error::new(NOT_FROM_SCRIPT))),
         };
         let began = (self.options.clock)();
-        let at = self.script_client(proto);
+        let (at, reference) = (SCRIPT_CLIENT, ClientRef { index: SCRIPT_CLIENT, generation: self.scripts.begun });
+        if self.clients.get(reference).is_none() {
+            let cores = self.stores.iter_mut().map(|(core, _)| core).collect();
+            let id = ClientId::new(0, self.core());
+            self.clients.insert(pseudo_client(self.scripts.job(), reference, id, cores, self.now.unix_ms));
+        }
+        self.clients[at].session.db = self.scripts.job().db;
+        self.clients[at].session.proto = proto;
         // Freeze the clock so that no key expires during a script, even in SCAN or RANDOMKEY.
         let now = self.now.unix_ms;
         if !self.replication.applying && concerns_all_keys(command.spec) {
@@ -98,7 +105,7 @@ impl Plane {
         let elapsed = self.now.mono_ns.saturating_sub(began);
         self.stats.count(command.id(), 1, elapsed, request.outcome.get() == Outcome::Failed);
         self.log_call(command.id(), elapsed / 1000, 0);
-        Some(self.take_script_reply(command))
+        Some(take_reply(&mut self.clients[at], command))
     }
 
     /// Runs a keyed command of a script, and returns its reply.
@@ -151,33 +158,23 @@ impl Plane {
         self.replication.log.set_audience(Audience::All);
         result
     }
+}
 
-    /// Returns the script's pseudo-client, creating it if needed.
-    fn script_client(&mut self, proto: Proto) -> ClientSlot {
-        let reference = ClientRef { index: SCRIPT_CLIENT, generation: self.scripts.begun };
-        let (db, cores) = (self.scripts.job().db, self.stores.iter_mut().map(|(core, _)| core).collect());
-        if self.clients.get(reference).is_none() {
-            let id = ClientId::new(0, self.core());
-            let user = self.scripts.job().run_as.as_ref().map_or_else(User::superuser, |run_as| run_as.user.clone());
-            let mut session = Session::new(id, self.now.unix_ms, user);
-            session.login.authenticated = true;
-            // Mark the pseudo-client as a running transaction, because the script already holds its shards.
-            session.multi.get_or_insert_default().running = Some(cores);
-            let mut client = Client::new(reference, session);
-            client.queue.push_back(PendingReply::Waiting);
-            self.clients.insert(client);
-        }
-        let session = &mut self.clients[SCRIPT_CLIENT].session;
-        session.db = db;
-        session.proto = proto;
-        SCRIPT_CLIENT
-    }
+/// Creates a script's pseudo-client. It appears to run a transaction, because the script already holds the shards of `cores`.
+fn pseudo_client(job: &Job, reference: ClientRef, id: ClientId, cores: Vec<CoreId>, now_ms: u64) -> Client {
+    let user = job.run_as.as_ref().map_or_else(User::superuser, |run_as| run_as.user.clone());
+    let mut session = Session::new(id, now_ms, user);
+    session.login.authenticated = true;
+    session.multi.get_or_insert_default().running = Some(cores);
+    let mut client = Client::new(reference, session);
+    client.queue.push_back(PendingReply::Waiting);
+    client
+}
 
-    /// Takes the pseudo-client's reply.
-    pub(crate) fn take_script_reply(&mut self, command: &Command) -> Vec<u8> {
-        match self.clients[SCRIPT_CLIENT].queue.pop_back_if(|reply| matches!(reply, PendingReply::Ready(_))) {
-            Some(PendingReply::Ready(reply)) => reply,
-            _ => format!("-ERR {} has no reply\r\n", command.spec.full_name()).into_bytes(),
-        }
+/// Takes the pseudo-client's reply.
+pub(super) fn take_reply(client: &mut Client, command: &Command) -> Vec<u8> {
+    match client.queue.pop_back_if(|reply| matches!(reply, PendingReply::Ready(_))) {
+        Some(PendingReply::Ready(reply)) => reply,
+        _ => format!("-ERR {} has no reply\r\n", command.spec.full_name()).into_bytes(),
     }
 }

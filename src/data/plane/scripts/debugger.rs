@@ -9,6 +9,7 @@
 //! Invariant: `Job::session` is set if and only if the engine is debugging the job's script.
 
 use crate::Plane;
+use crate::client::table::Clients;
 use crate::request::CommandLine;
 use crate::scripts::Scripts;
 use crate::scripts::job::Job;
@@ -61,6 +62,28 @@ impl Scripts {
         self.job.as_deref_mut().filter(|job| job.is_stopped() && job.caller.client() == Some(client))
     }
 
+    /// Marks the script as stopped. Returns the debugging client and the debugger's output, unless that client has disconnected.
+    pub(crate) fn stop_in_debugger(&mut self, clients: &Clients) -> Option<(ClientSlot, Vec<u8>)> {
+        let (lines, job) = (self.runtime.engine().lines(), self.job_mut());
+        let client = job.caller.client().filter(|client| clients.get(*client).is_some())?;
+        job.session.as_mut()?.stopped = true;
+        Some((client.index, lines_as_reply(&lines)))
+    }
+
+    /// Ends the session, rolling back if needed. Returns the remaining output as a reply.
+    pub(crate) fn end_session(&mut self, job: &mut Job, stores: &mut Stores, hasher: KeyHasher, now: u64) -> Vec<u8> {
+        let Some(session) = job.session.as_mut() else { return Vec::new() };
+        for ((db, key), value) in session.undo_log.take().into_iter().flatten() {
+            let key = hasher.key(&key);
+            let store = stores.of(key.slot);
+            store.remove(db, &key, now);
+            value.into_iter().for_each(|value| _ = store.put(db, &key, value, now));
+        }
+
+        log::warn!("Lua debugging session ended");
+        lines_as_reply(&self.runtime.engine().end_debugging())
+    }
+
     /// Resumes the script if its debugging client has disconnected or reached EOF.
     pub(crate) fn leave_debugger(&mut self, client: ClientRef) {
         self.stopped_for(client).into_iter().for_each(Job::clear_debugger_stop);
@@ -68,17 +91,6 @@ impl Scripts {
 }
 
 impl Plane {
-    /// Marks the script as stopped, and sends the debugger's output to the debugging client. Returns false if no debugging client
-    /// is connected.
-    pub(crate) fn stopped_in_debugger(&mut self) -> bool {
-        let (lines, job) = (self.scripts.runtime.engine().lines(), self.scripts.job_mut());
-        let client = job.caller.client().filter(|client| self.clients.get(*client).is_some());
-        let Some((client, session)) = client.zip(job.session.as_mut()) else { return false };
-        session.stopped = true;
-        self.reply(client.index).raw(&lines_as_reply(&lines));
-        true
-    }
-
     /// Executes buffered debugger commands.
     pub(crate) fn debugger_input(&mut self, at: ClientSlot, bump: &Bump) {
         let client = self.clients[at].reference;
@@ -107,20 +119,6 @@ impl Plane {
             let step = self.scripts.runtime.engine().obey(arguments, slice_ends);
             self.resume_script(step, bump);
         }
-    }
-
-    /// Ends the session, rolling back if needed. Returns the remaining output as a reply.
-    pub(crate) fn end_session(&mut self, job: &mut Job) -> Vec<u8> {
-        let Some(session) = job.session.as_mut() else { return Vec::new() };
-        for ((db, key), value) in session.undo_log.take().into_iter().flatten() {
-            let (key, now) = (self.options.hasher.key(&key), self.now.unix_ms);
-            let store = self.stores.of(key.slot);
-            store.remove(db, &key, now);
-            value.into_iter().for_each(|value| _ = store.put(db, &key, value, now));
-        }
-
-        log::warn!("Lua debugging session ended");
-        lines_as_reply(&self.scripts.runtime.engine().end_debugging())
     }
 }
 

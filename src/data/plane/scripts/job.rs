@@ -1,18 +1,21 @@
 //! The running script.
 
+use crate::client::SCRIPT_CLIENT;
 use crate::client::session::Debugging;
-use crate::client::transaction::WriteChecks;
+use crate::client::table::Clients;
+use crate::client::transaction::{Transaction, WriteChecks};
 use crate::message::ThreadId;
 use crate::message::hop::{ConfinedBy, HopBatch, RunAs, Script, Work};
 use crate::message::script::{Priority, SlowScript};
 use crate::request::{Command, Run};
 use crate::round_lock::NoRounds;
-use crate::subscribers::cores_in;
+use crate::subscribers::{bits_of, cores_in};
 use crate::write_log::Unit;
 use coreslot_base::gate::Pass;
 use coreslot_base::ids::{BorrowId, ClientRef, CoreId, Db};
 use coreslot_command::route::SlotAccess;
 use coreslot_command::spec::flag;
+use coreslot_contract::settings::Settings;
 use coreslot_mesh::shared_stats::HeldPermit;
 use coreslot_resp::{Error, Proto};
 use coreslot_script::known::Sha;
@@ -53,6 +56,30 @@ impl Caller {
         match self {
             Caller::Batch(_, batch) if let [Work::Script(script)] = &batch.work[..] => script.confined_by,
             _ => ConfinedBy::Nothing,
+        }
+    }
+
+    fn transaction<'c>(&self, clients: &'c Clients) -> Option<&'c Transaction> {
+        clients[self.client()?.index].session.multi.as_deref()
+    }
+
+    /// Returns whether `cluster-confine-scripts` applies. A transaction uses the value captured at EXEC, and a hop its sender's.
+    pub(crate) fn is_confined(&self, clients: &Clients, settings: &Settings) -> bool {
+        let applies = settings.confines_scripts() || self.confined_by() == ConfinedBy::Directive;
+        self.transaction(clients).map_or(applies, |transaction| transaction.confines_scripts)
+    }
+
+    /// Returns the calling client, and whether its reads are tracked. `generation` is that of the pseudo-client of core `here`.
+    pub(crate) fn origin(&self, clients: &Clients, here: CoreId, generation: u32) -> (Origin, bool) {
+        match self {
+            Caller::Client(client) => {
+                (Origin { core: here, client: *client }, clients[client.index].session.tracks_reads())
+            }
+            Caller::Primary => (Origin { core: here, client: ClientRef { index: SCRIPT_CLIENT, generation } }, false),
+            Caller::Batch(from, batch) => {
+                let entry = &batch.commands[0];
+                (Origin { core: CoreId(from.0 as u8), client: entry.client }, entry.tracks)
+            }
         }
     }
 
@@ -175,6 +202,12 @@ impl<'a> Call<'a> {
         let (slot_access, shards) = Default::default();
         Call { caller, args, command, db, proto, slot_access, run_as: None, shards, debugging: None }
     }
+
+    /// Returns a bit set of the shards that are locked for the script or its transaction.
+    pub(crate) fn shards_held(&self, clients: &Clients) -> u128 {
+        let running = self.caller.transaction(clients).and_then(|transaction| transaction.running.as_ref());
+        bits_of(running.unwrap_or(&self.shards.cores))
+    }
 }
 
 /// A finished script and its reply.
@@ -209,6 +242,17 @@ impl Job {
     /// Returns whether the script holds every shard. `cores` is the number of data cores.
     pub(crate) fn holds_all(&self, cores: usize) -> bool {
         self.held.count_ones() as usize == cores
+    }
+
+    /// Returns whether the script may use a shard. It is not enough that the store is on this core: another lock request may hold
+    /// the store, and release it at any time.
+    pub(crate) fn holds(&self, core: CoreId, stores: &mut Stores) -> bool {
+        if let Caller::Primary = self.caller { stores.at(core).is_some() } else { self.held & 1 << core.0 != 0 }
+    }
+
+    /// Returns the shards that the script does not hold. `cores` is the number of data cores.
+    pub(crate) fn missing_shards(&self, stores: &mut Stores, cores: usize) -> Vec<CoreId> {
+        (0..cores as u8).map(CoreId).filter(|core| !self.holds(*core, stores)).collect()
     }
 
     pub(crate) fn may_lock_later(&self, cores: usize) -> bool {

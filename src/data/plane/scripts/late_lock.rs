@@ -31,7 +31,7 @@ use crate::Plane;
 use crate::message::script::LateLock;
 use crate::message::{Message, Notice};
 use crate::request::{Command, Request, Run, slots_of};
-use crate::scripts::job::{Caller, Job, Reach};
+use crate::scripts::job::{Job, Reach};
 use crate::shard_lock::Holder;
 use crate::shard_lock::Purpose;
 use bumpalo::Bump;
@@ -78,24 +78,13 @@ impl Plane {
     fn lacks_stores(&mut self, request: &Request<'_>, command: &Command) -> bool {
         let has_pattern = !self.settings.cluster_enabled && command.spec.reaches_any_key(request.args);
         if has_pattern || matches!(command.run, Run::Node(_)) && concerns_all_keys(command.spec) {
-            return !self.missing_shards().is_empty();
+            return !self.scripts.job().missing_shards(&mut self.stores, self.options.cores).is_empty();
         }
         // `has_keys` excludes sharded pub/sub commands such as SPUBLISH, whose channels have a slot but need no store.
-        slots_of(request, command).iter().any(|slot| !self.script_holds(self.routes.owners().of(*slot)))
+        slots_of(request, command)
+            .iter()
+            .any(|slot| !self.scripts.job().holds(self.routes.owners().of(*slot), &mut self.stores))
             && command.spec.has_keys()
-    }
-
-    fn missing_shards(&mut self) -> Vec<CoreId> {
-        self.all_cores().into_iter().filter(|core| !self.script_holds(*core)).collect()
-    }
-
-    /// Returns whether the script may use a shard. It is not enough that the store is on this core: another lock request may hold
-    /// the store, and release it at any time.
-    fn script_holds(&mut self, core: CoreId) -> bool {
-        match self.scripts.job() {
-            Job { caller: Caller::Primary, .. } => self.stores.at(core).is_some(),
-            job => job.held & 1 << core.0 != 0,
-        }
     }
 
     /// Restarts the script with all shards if it has had no side effects. Otherwise requests the missing shards.
@@ -106,7 +95,7 @@ impl Plane {
             return self.scripts.runtime.engine().kill();
         }
         RarePath::LateLock.reached();
-        let cores = self.missing_shards();
+        let cores = self.scripts.job().missing_shards(&mut self.stores, self.options.cores);
         let id = self.cross_core.requests.start(cores, (Purpose::RunningScript, self.cross_core.gate.enter()));
         self.scripts.job_mut().progress.late_lock = Some(id);
         self.request_next_late(id);

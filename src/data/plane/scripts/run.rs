@@ -21,6 +21,7 @@ use crate::message::hop::{ConfinedBy, HopBatch, Script, Work};
 use crate::message::{Notice, ThreadId};
 use crate::request::slots_of;
 use crate::request::{Command, CommandLine, Flow, Outcome, Request, StallReason, borrowed, owned};
+use crate::scripts::call::take_reply;
 use crate::scripts::confinement::adopt_senders_proof;
 use crate::scripts::debugger;
 use crate::scripts::job::{Call, Caller, Ended, Job, LockedShards, Progress, Reach, Running, Session};
@@ -34,7 +35,7 @@ use crate::subscribers::bits_of;
 use crate::write_log::Unit;
 use bumpalo::Bump;
 use coreslot_base::chain::chunk_size;
-use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
+use coreslot_base::ids::{ClientSlot, CoreId};
 use coreslot_base::limits;
 use coreslot_base::simulation::{RarePath, Threshold};
 use coreslot_command::route::{Route, SlotAccess};
@@ -43,7 +44,6 @@ use coreslot_resp::{Error, Reply};
 use coreslot_script::registration::Flags;
 use coreslot_script::{Invocation, Step, engine};
 use coreslot_slot::Slot;
-use coreslot_storage::origin::Origin;
 
 /// The commands that run scripts.
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
@@ -67,7 +67,7 @@ impl Plane {
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
             Route::Rejected(error) => self.refuse(at, request, error),
-            _ if cores > 1 && needs_all() => self.span(at, request, self.all_cores()),
+            _ if cores > 1 && needs_all() => self.span(at, request, self.options.all_cores()),
             _ if cores > 1
                 && let keys = self.scripts.undeclared_keys((command, request.args), &self.settings, request.bump)
                 && !keys.is_empty() =>
@@ -98,7 +98,7 @@ impl Plane {
         let mut slots = slots_of(request, request.admitted());
         slots.extend(undeclared.iter().map(|key| Slot::of_key(key)));
         if slots.iter().any(|slot| self.options.common.awaited.may_have(Some(*slot))) {
-            return self.span(at, request, self.all_cores());
+            return self.span(at, request, self.options.all_cores());
         }
         match self.routes.owners().of_all(&slots)[..] {
             // Deferred commands of other clients must run first, and `blocks` has checked only the declared keys.
@@ -109,7 +109,7 @@ impl Plane {
                 let key = request.key.or_else(|| Some(self.options.hasher.key(undeclared[0])));
                 self.hop_script(at, &Request { key, outcome: Outcome::Not.into(), ..*request }, slot_access, core)
             }
-            ref cores => self.span(at, request, self.cores_among(bits_of(cores) | 1 << self.core().0)),
+            ref cores => self.span(at, request, self.options.cores_among(bits_of(cores) | 1 << self.core().0)),
         }
     }
 
@@ -270,7 +270,7 @@ impl Plane {
         let Prepared { function, flags, name, keys, argv, read_only, is_function } = prepared;
         let client_in_exec = matches!(&call.caller, Caller::Client(client) if self.transacting(client.index));
         let in_transaction = client_in_exec || self.replication.applying && self.replication.log.is_in_unit();
-        let (origin, tracks) = self.origin_of(&call.caller);
+        let (origin, tracks) = call.caller.origin(&self.clients, self.core(), self.scripts.begun);
         let write_checks = self.write_checks_for(&call, client_in_exec);
         if !self.replication.applying
             && let Err(error) = self.role.admit_script(flags, read_only, &write_checks)
@@ -281,9 +281,10 @@ impl Plane {
         let began_ns = self.now.mono_ns;
         let read_only = read_only || !flags.any(Flags::COMPATIBLE) && flags.any(Flags::NO_WRITES);
         let (slot, is_cluster) = (only_slot(keys), self.settings.cluster_enabled);
-        let is_confined =
-            self.confines(&call.caller) && !flags.any(Flags::ALLOW_CROSS_SLOT) && (is_cluster || slot.is_some());
-        let held = self.shards_of(&call);
+        let is_confined = call.caller.is_confined(&self.clients, &self.settings)
+            && !flags.any(Flags::ALLOW_CROSS_SLOT)
+            && (is_cluster || slot.is_some());
+        let held = call.shards_held(&self.clients) | 1 << self.core().0;
         let holds = |key: &[u8]| held & 1 << self.routes.owners().of(Slot::of_key(key)).0 != 0;
         let reach = match self.options.cores > 1 && !self.replication.applying && !is_confined {
             true => self.scripts.initial_reach((call.command, call.args), name.bytes(), keys, &self.settings, holds),
@@ -340,37 +341,6 @@ impl Plane {
         Ok(ended)
     }
 
-    /// Returns whether `cluster-confine-scripts` applies. A transaction uses the value captured at EXEC, and a hop its sender's.
-    fn confines(&self, caller: &Caller) -> bool {
-        let transaction = caller.client().and_then(|client| self.clients[client.index].session.multi.as_ref());
-        let applies = self.settings.confines_scripts() || caller.confined_by() == ConfinedBy::Directive;
-        transaction.map_or(applies, |transaction| transaction.confines_scripts)
-    }
-
-    /// Returns a bit set of the shards that a script holds when it starts.
-    fn shards_of(&self, call: &Call<'_>) -> u128 {
-        let transaction = call.caller.client().and_then(|client| self.clients[client.index].session.multi.as_ref());
-        let cores = transaction.and_then(|transaction| transaction.running.as_ref()).unwrap_or(&call.shards.cores);
-        cores.iter().fold(1 << self.core().0, |held, core| held | 1 << core.0)
-    }
-
-    /// Returns the calling client, and whether its reads are tracked.
-    fn origin_of(&self, caller: &Caller) -> (Origin, bool) {
-        match caller {
-            Caller::Client(client) => {
-                (Origin { core: self.core(), client: *client }, self.clients[client.index].session.tracks_reads())
-            }
-            Caller::Primary => {
-                let client = ClientRef { index: SCRIPT_CLIENT, generation: self.scripts.begun };
-                (Origin { core: self.core(), client }, false)
-            }
-            Caller::Batch(from, batch) => {
-                let entry = &batch.commands[0];
-                (Origin { core: CoreId(from.0 as u8), client: entry.client }, entry.tracks)
-            }
-        }
-    }
-
     /// Returns the conditions that reject a script's writes. A transaction uses those captured at EXEC.
     fn write_checks_for(&mut self, call: &Call<'_>, client_in_exec: bool) -> WriteChecks {
         let is_oom = match &call.caller {
@@ -394,7 +364,10 @@ impl Plane {
             step = match step {
                 Step::Done(outcome) => break outcome,
                 Step::Slice => return self.suspend(),
-                Step::Stop if self.stopped_in_debugger() => return self.suspend(),
+                Step::Stop if let Some((client, output)) = self.scripts.stop_in_debugger(&self.clients) => {
+                    self.reply(client).raw(&output);
+                    return self.suspend();
+                }
                 Step::Stop => {
                     self.scripts.runtime.engine().go_on((self.options.clock)() + Threshold::ScriptSliceNs.get() as u64)
                 }
@@ -415,13 +388,13 @@ impl Plane {
             self.stats.counters.scripts_left_slot += 1;
             self.scripts.confinement.log_left_slot(&job);
         }
-        let debug_output = self.end_session(&mut job);
+        let debug_output = self.scripts.end_session(&mut job, &mut self.stores, self.options.hasher, self.now.unix_ms);
         if self.scripts.confinement.classify(&job, &self.scripts.runtime) {
             self.outbox.broadcast(|| Notice::ScriptReach(job.name().into(), true));
         }
         if !job.script.in_transaction {
             let unit = self.replication.log.suspend();
-            self.end_unit(unit, job.origin);
+            self.messenger().end_unit(unit, job.origin);
         }
         self.clients.remove_script_client();
         let (reply, failed) =
@@ -501,7 +474,7 @@ impl Plane {
         // Check `busy-reply-threshold` here too. The usual check follows the end of a time slice, which a script never reaches if
         // it keeps suspending to query other cores.
         self.check_busy_script(bump);
-        let reply = self.take_script_reply(command);
+        let reply = take_reply(&mut self.clients[SCRIPT_CLIENT], command);
         self.answer_call(reply, bump);
     }
 
@@ -532,7 +505,7 @@ impl Plane {
             let unit = self.replication.log.suspend();
             match ended.job.caller.client() {
                 Some(client) => self.clients[client.index].transaction().unit = unit,
-                None => self.end_unit(unit, ended.job.origin),
+                None => self.messenger().end_unit(unit, ended.job.origin),
             }
         }
         if ended.job.progress.busy { self.busy_script_done(ended, bump) } else { self.finish_script(ended, bump) }

@@ -4,7 +4,7 @@ use super::Completion;
 use crate::completion::{Issuer, Measures};
 use crate::holds::Reason;
 use crate::message::hop::{HopCommand, SlowCommand, Waiting};
-use crate::message::{Message, Notice, Stalled};
+use crate::message::{Message, Notice, Stalled, ThreadId};
 use crate::request::borrowed;
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
 use coreslot_resp::{Error, Reply};
@@ -75,6 +75,16 @@ impl Completion<'_> {
     pub fn unblock_with(&mut self, at: ClientSlot, error: &Error) {
         self.stats.count_error(error);
         self.unblock(at, |reply| reply.error(error));
+    }
+
+    /// Unblocks a client that is waiting for replicas. The reply is `error` if given, and otherwise the current number of
+    /// acknowledgements. Returns whether the client was waiting.
+    pub fn unblock_replica_wait(&mut self, at: ClientSlot, error: Option<Error>) -> bool {
+        let waits = self.clients[at].waits_for_replicas();
+        if waits {
+            self.outbox.notify(ThreadId::BUS, Notice::EndWait(self.clients[at].session.id, error));
+        }
+        waits
     }
 
     /// Unblocks a client without a reply.

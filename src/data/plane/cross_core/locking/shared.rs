@@ -188,7 +188,7 @@ impl Plane {
         match command.run {
             Run::Keyed(_) => {
                 let db = self.clients[at].session.db;
-                let needed = self.cores_for(spec, request.args);
+                let needed = self.options.cores_for(spec, request.args);
                 let woken = cores_to_wake(&mut self.stores, self.options.hasher, db, spec, request.args);
                 !spec.is(flag::BLOCKING) && needed != 0 && (needed | woken) & !held == 0
             }

@@ -134,7 +134,7 @@ impl PartRun<'_> {
         }
         if is_whole {
             let unit = self.plane.replication.log.suspend();
-            self.plane.end_unit(unit, self.origin);
+            self.plane.messenger().end_unit(unit, self.origin);
         }
         self.plane.replication.log.set_joint(None);
         self.move_to(1 + part.total);
