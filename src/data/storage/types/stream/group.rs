@@ -132,12 +132,22 @@ impl Group {
             }
             return (number, false);
         }
-        let number = ConsumerNumber(self.next);
-        self.next += 1;
+        let number = self.unused_number();
         self.consumers
             .insert(number, Consumer { name: name.to_vec(), seen: now, active: None, pending: SharedMap::default() });
         self.by_name.insert(name.into(), number);
         (number, true)
+    }
+
+    /// Returns the next free number. The counter wraps around if consumers come and go, and early ones may still exist.
+    fn unused_number(&mut self) -> ConsumerNumber {
+        loop {
+            let number = ConsumerNumber(self.next);
+            self.next = self.next.wrapping_add(1);
+            if self.consumers.get(&number).is_none() {
+                return number;
+            }
+        }
     }
 
     /// Sets a consumer's active time.
@@ -206,5 +216,25 @@ impl Group {
             relocator.vec(&mut consumer.name);
             consumer.pending.defrag_all(relocator, |_, _| {});
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consumer_numbers_wrap_around_those_in_use() {
+        let mut group = Group::new(Id::ZERO, None);
+        let (first, _) = group.consumer_named(b"a", 0);
+        group.consumer_named(b"b", 0);
+        group.give(Id::ZERO, Pending { consumer: first, delivered: 0, count: 1 });
+        group.next = u32::MAX;
+        assert_eq!(group.consumer_named(b"c", 0), (ConsumerNumber(u32::MAX), true));
+        assert_eq!(group.consumer_named(b"d", 0), (ConsumerNumber(2), true));
+        assert_eq!(group.remove_consumer(b"d"), Some(0));
+        let names: Vec<_> = group.consumers().map(|consumer| &consumer.name[..]).collect();
+        assert_eq!(names, [b"a", b"b", b"c"]);
+        assert_eq!(group.consumer(first).pending.len(), 1);
     }
 }
