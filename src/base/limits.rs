@@ -359,6 +359,10 @@ const _: () = assert!(SCRIPT_MEMORY < i32::MAX as usize);
 /// not bound this output, because a single Lua value may be copied many times.
 pub const SCRIPT_OUTPUT: usize = 1 << 30;
 
+/// Maximum bytes of a node's cached `EVAL` texts, with or without `maxmemory`. Pinned scripts do not count.
+#[doc(hidden)]
+pub const EVAL_TEXTS: usize = 8 << 20;
+
 /// Size in bytes at which a script's reply stops growing.
 pub const SCRIPT_REPLY: usize = 512 << 20;
 

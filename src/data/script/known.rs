@@ -322,6 +322,27 @@ mod tests {
     }
 
     #[test]
+    fn eval_texts_are_bounded_without_maxmemory() {
+        let (engine, mut known) = (Engine::new(|| 0, false).unwrap(), Known::default());
+        let bound = coreslot_base::limits::EVAL_TEXTS;
+        let load = |known: &mut Known, number: usize| {
+            known.load(&engine, format!("return {number} --{}", "x".repeat(bound / 20)).as_bytes()).unwrap().0
+        };
+        let [pinned, used, unused] = [0, 1, 2].map(|number| load(&mut known, number));
+        known.pin(&pinned);
+        for number in 3..30 {
+            let newest = load(&mut known, number);
+            assert!(known.texts().gauge(Gauge::EvictableBytes) <= bound as u64);
+            assert!(known.has(&newest));
+            assert!(known.has(&used));
+            known.function(&engine, &used).unwrap();
+        }
+        assert!(known.has(&pinned));
+        assert!(!known.has(&unused));
+        assert!(known.bytes() > bound / 10 * 9, "no more is evicted than necessary");
+    }
+
+    #[test]
     fn concurrent_flush_neither_fails_eval_nor_is_undone() {
         let (engine, mut known) = (Engine::new(|| 0, false).unwrap(), Known::default());
         let (sha, _) = known.load(&engine, b"return 1").unwrap();

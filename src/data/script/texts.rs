@@ -6,6 +6,7 @@
 use super::registration::Flags;
 use crate::engine::Shared;
 use coreslot_base::heap::rounded_arc;
+use coreslot_base::limits;
 use coreslot_mesh::shared_stats::Counts;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -116,12 +117,18 @@ impl Texts {
         self.lock().scripts.get(sha).map(|(script, _)| script.clone())
     }
 
-    /// Adds a script, or marks it as the most recently used. `pin` exempts it from eviction. Returns the resulting value of
-    /// `Gauge::Version`.
+    /// Adds a script, or marks it as the most recently used. `pin` exempts it from eviction. Returns a value of `Gauge::Version`
+    /// at which the script was cached. Evicts other scripts to stay within [`limits::EVAL_TEXTS`].
     ///
     /// Does nothing and returns `None` if [`Gauge::Flushes`] no longer equals `flushes`. The caller's command is then ordered
     /// before a concurrent flush, and must not add the script back.
     pub fn put(&self, sha: Sha, script: &Script, pin: bool, flushes: u64) -> Option<u64> {
+        let version = self.insert(sha, script, pin, flushes);
+        while self.evict_one(limits::EVAL_TEXTS as u64) {}
+        version
+    }
+
+    fn insert(&self, sha: Sha, script: &Script, pin: bool, flushes: u64) -> Option<u64> {
         let Table { scripts, by_use } = &mut *self.lock();
         if flushes != self.gauge(Gauge::Flushes) {
             return None;
