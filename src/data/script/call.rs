@@ -5,9 +5,8 @@
 
 use super::bridge::{Bridge, Lent, Resume, Suspend};
 use super::stack::{Kind, Stack};
-use super::{builtin, convert};
+use super::{builtin, convert, number_text};
 use crate::native::COUNTED;
-use coreslot_base::double;
 use coreslot_base::simulation::Threshold;
 use mlua::{Lua, Result, Table};
 
@@ -29,10 +28,11 @@ fn call(stack: &Stack, bridge: &Bridge) -> bool {
     if !bridge.is_inside() {
         raise(stack, "ERR redis.call/pcall can only be called inside a script invocation");
     }
-    let reply = match take_arguments(stack, bridge) {
-        Ok(()) => yield_for_reply(stack, bridge, Suspend::Call),
-        Err(text) => bridge.lend(format!("-{text}\r\n").into_bytes()),
-    };
+    if let Err(text) = take_arguments(stack, bridge) {
+        convert::push_field(stack, "err", text.as_bytes());
+        return true;
+    }
+    let reply = yield_for_reply(stack, bridge, Suspend::Call);
     let error = reply.bytes.strip_prefix(b"-");
     match error {
         Some(text) => {
@@ -94,7 +94,7 @@ fn take_arguments(stack: &Stack, bridge: &Bridge) -> std::result::Result<(), &'s
                 }
                 arguments.push(text);
             }
-            Kind::Number(number) => arguments.push(double::Buffer::new().format(number)),
+            Kind::Number(number) => arguments.push(number_text::format(number, &mut [0; _])),
             _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
         }
     }
@@ -102,7 +102,7 @@ fn take_arguments(stack: &Stack, bridge: &Bridge) -> std::result::Result<(), &'s
 }
 
 /// Raises an error that does not come from a command.
-fn raise(stack: &Stack, text: &'static str) -> ! {
+pub(crate) fn raise(stack: &Stack, text: &'static str) -> ! {
     convert::push_field(stack, "err", text.as_bytes());
     stack.raise()
 }

@@ -32,6 +32,7 @@ mod json_options;
 pub mod known;
 pub mod library;
 pub mod native;
+mod number_text;
 pub mod reach;
 pub mod registration;
 mod stack;
