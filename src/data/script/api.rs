@@ -8,8 +8,10 @@ use super::{builtin, call, guards, library};
 use crate::native::{Failure, LIBRARY_SOURCE, SCRIPT_SOURCE, add, failure, message};
 use crate::registration;
 use crate::registration::Registering;
+use crate::stack::Frame;
 use coreslot_base::limits;
 use mlua::{Lua, MultiValue, Result, Table, Value};
+use std::ffi::c_int;
 use std::rc::Rc;
 
 /// Converts an error to the table that scripts see.
@@ -44,8 +46,8 @@ pub fn native(lua: &Lua, bridge: &Rc<Bridge>, registering: &Registering, depreca
     guards::add_all(lua, &native)?;
     native.set("position", lua.create_function(|lua, ()| Ok(position(lua)))?)?;
     let functions = lua.create_table()?;
-    functions.set("redis", redis(lua, bridge)?)?;
-    functions.set("math", random(lua, bridge)?)?;
+    functions.set("redis", redis(lua)?)?;
+    functions.set("math", random(lua)?)?;
     functions.set("os", os(lua, bridge.clock)?)?;
     let inner = registering.clone();
     let register = lua.create_function(move |lua, args: MultiValue| registration::register(lua, &inner, &args))?;
@@ -76,12 +78,12 @@ fn position(lua: &Lua) -> (Option<String>, Option<usize>) {
 }
 
 /// Creates the table of `redis.*` functions.
-fn redis(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
+fn redis(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     call::add(lua, &table)?;
     builtin::add(lua, &table, "sha1hex", |frame| {
         if frame.top() != 1 {
-            frame.fail("wrong number of arguments");
+            call::raise(frame, "ERR wrong number of arguments");
         }
         let digest = sha1_smol::Sha1::from(frame.text(1).unwrap_or_default()).digest().bytes();
         let digit = |index: usize| b"0123456789abcdef"[usize::from(digest[index / 2] >> (4 - index % 2 * 4) & 15)];
@@ -97,39 +99,41 @@ fn redis(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
         let [Value::String(text)] = args.as_slices().0 else { return error_value(lua, WRONG_ARGUMENTS) };
         one_field(lua, "ok", text.as_bytes()).map(Value::Table)
     })?;
-    add(lua, &table, "log", |lua, args: MultiValue| log(lua, &args))?;
-    let inner = bridge.clone();
-    add(lua, &table, "setresp", move |lua, args: MultiValue| {
-        let [value] = args.as_slices().0 else { return failure("redis.setresp() requires one argument.") };
-        match lua.coerce_number(value.clone())? {
-            _ if !inner.is_inside() => failure("redis.setresp can only be called inside a script invocation"),
-            Some(2.0) => {
-                inner.resp3.set(false);
-                Ok(Value::Nil)
-            }
-            Some(3.0) => {
-                inner.resp3.set(true);
-                Ok(Value::Nil)
-            }
-            _ => failure("RESP version must be 2 or 3."),
-        }
-    })?;
-    let inner = bridge.clone();
-    add(lua, &table, "set_repl", move |lua, args: MultiValue| {
-        let [value] = args.as_slices().0 else { return failure("redis.set_repl() requires two arguments.") };
-        match lua.coerce_number(value.clone())?.unwrap_or(0.0) as i64 {
-            _ if !inner.is_inside() => failure("redis.set_repl can only be called inside a script invocation"),
-            flags @ 0..=3 => {
-                inner.replicate.set(flags as u8);
-                Ok(Value::Nil)
-            }
-            _ => failure("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
-        }
-    })?;
+    table.set("log", lua.create_function(|lua, args: MultiValue| log(lua, &args))?)?;
+    builtin::add(lua, &table, "setresp", setresp)?;
+    builtin::add(lua, &table, "set_repl", set_repl)?;
     add(lua, &table, "breakpoint", |_, _: MultiValue| Ok(Value::Boolean(false)))?;
-    add(lua, &table, "debug", |_, _: MultiValue| Ok(Value::Nil))?;
+    builtin::add(lua, &table, "debug", |_| 0)?;
     add(lua, &table, "replicate_commands", |_, _: MultiValue| Ok(Value::Boolean(true)))?;
     Ok(table)
+}
+
+fn setresp(frame: &Frame) -> c_int {
+    if frame.top() != 1 {
+        call::raise(frame, "ERR redis.setresp() requires one argument.");
+    }
+    if !frame.bridge().is_inside() {
+        call::raise(frame, "ERR redis.setresp can only be called inside a script invocation");
+    }
+    match frame.number(1).map_or(0, builtin::truncate) {
+        version @ (2 | 3) => frame.bridge().resp3.set(version == 3),
+        _ => call::raise(frame, "ERR RESP version must be 2 or 3."),
+    }
+    0
+}
+
+fn set_repl(frame: &Frame) -> c_int {
+    if frame.top() != 1 {
+        call::raise(frame, "ERR redis.set_repl() requires one argument.");
+    }
+    if !frame.bridge().is_inside() {
+        call::raise(frame, "ERR redis.set_repl can only be called inside a script invocation");
+    }
+    match frame.number(1).map_or(0, builtin::truncate) {
+        flags @ 0..=3 => frame.bridge().replicate.set(flags as u8),
+        _ => call::raise(frame, "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
+    }
+    0
 }
 
 const WRONG_ARGUMENTS: &str = "wrong number or type of arguments";
@@ -139,10 +143,15 @@ fn error_value(lua: &Lua, text: &str) -> Result<Value> {
     one_field(lua, "err", format!("ERR {text}")).map(Value::Table)
 }
 
-/// Normalizes the text of an error reply: strips a leading dash, and prepends `ERR ` if the text contains no space.
+/// Normalizes the text of an error reply: strips a leading dash, and line breaks around the message. A text without a space
+/// gets the code `ERR`.
 fn error_text(text: &[u8]) -> Vec<u8> {
-    let text = text.strip_prefix(b"-").unwrap_or(text);
-    if memchr::memchr(b' ', text).is_some() { text.to_vec() } else { [b"ERR ", text].concat() }
+    let text = builtin::until_nul(text.strip_prefix(b"-").unwrap_or(text));
+    let (code, mut message) = memchr::memchr(b' ', text).map_or((&b"ERR "[..], text), |space| text.split_at(space + 1));
+    while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = message {
+        message = rest;
+    }
+    [code, message].concat()
 }
 
 /// Creates the `os` table, whose only function is `os.clock`. That function returns monotonic time, because the process's CPU
@@ -179,7 +188,7 @@ fn constants(lua: &Lua) -> Result<Table> {
 }
 
 /// Implements `redis.log(level, text ...)`.
-fn log(lua: &Lua, args: &MultiValue) -> Result<Value> {
+fn log(lua: &Lua, args: &MultiValue) -> Result<()> {
     let [level, texts @ ..] = args.as_slices().0 else {
         return failure("redis.log() requires two arguments or more.");
     };
@@ -189,12 +198,12 @@ fn log(lua: &Lua, args: &MultiValue) -> Result<Value> {
     let Some(level) = lua.coerce_number(level.clone())? else {
         return failure("First argument must be a number (log level).");
     };
-    let level = match level as i64 {
+    let level = match builtin::truncate(level) {
         0 => log::Level::Trace,
         1 => log::Level::Debug,
         2 => log::Level::Info,
         3 => log::Level::Warn,
-        _ => return failure("Invalid debug level."),
+        _ => return failure("Invalid log level."),
     };
     if log::log_enabled!(level) {
         let texts: Vec<String> = texts
@@ -204,38 +213,32 @@ fn log(lua: &Lua, args: &MultiValue) -> Result<Value> {
             .collect();
         log::log!(level, "{}", texts.join(" "));
     }
-    Ok(Value::Nil)
+    Ok(())
 }
 
 /// Creates `math.random` and `math.randomseed`. They use Redis's generator, so a seed gives the same numbers as in Redis.
-fn random(lua: &Lua, bridge: &Rc<Bridge>) -> Result<Table> {
+fn random(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     builtin::add(lua, &table, "random", |frame| {
         let state = frame.bridge().ambient.draw(&frame.bridge().random);
         let max = i32::MAX as u64;
         let ratio = ((state >> 17) % max) as f64 / max as f64;
-        let bound =
-            |index| frame.number(index).unwrap_or_else(|| frame.fail("bad argument to 'random' (number expected)"));
-        let between = |lower: f64, upper: f64| match lower <= upper {
-            true => (ratio * (upper - lower + 1.0)).floor() + lower,
+        let bound = |index| frame.integer_argument(index, "random") as i32;
+        let between = |lower: i32, upper: i32| match lower <= upper {
+            true => (ratio * f64::from(upper.wrapping_sub(lower).wrapping_add(1))).floor() + f64::from(lower),
             false => frame.reject(frame.top(), "random", "interval is empty"),
         };
         frame.push_number(match frame.top() {
             0 => ratio,
-            1 => between(1.0, bound(1).trunc()),
-            2 => between(bound(1).trunc(), bound(2).trunc()),
+            1 => between(1, bound(1)),
+            2 => between(bound(1), bound(2)),
             _ => frame.fail("wrong number of arguments"),
         });
         1
     })?;
-    let inner = bridge.clone();
-    add(lua, &table, "randomseed", move |lua, args: MultiValue| {
-        let seed = args.front().cloned().map(|seed| lua.coerce_number(seed)).transpose()?.flatten();
-        let Some(seed) = seed else {
-            return failure("bad argument #1 to 'randomseed' (number expected, got no value)");
-        };
-        inner.seed_random(seed as i64 as u32);
-        Ok(Value::Nil)
+    builtin::add(lua, &table, "randomseed", |frame| {
+        frame.bridge().seed_random(frame.integer_argument(1, "randomseed") as u32);
+        0
     })?;
     Ok(table)
 }

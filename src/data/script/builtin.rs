@@ -4,8 +4,7 @@
 //! [`Output`] therefore gives its bytes to the bridge before Lua allocates. `exploits.rs` checks this.
 
 use crate::bridge::Bridge;
-use crate::convert;
-use crate::stack::{Frame, Stack};
+use crate::stack::{Frame, Kind, Stack};
 use coreslot_base::simulation::Threshold;
 use mlua::{IntoLuaMulti, Lua, Result, Table};
 use std::ffi::c_int;
@@ -41,18 +40,30 @@ pub(crate) fn bridge_of(lua: &Lua) -> Rc<Bridge> {
     })
 }
 
+/// Converts a number as C does on x86-64, where NaN and numbers out of range become `i64::MIN`.
+#[inline]
+pub(crate) fn truncate(number: f64) -> i64 {
+    if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
+}
+
+/// Returns the part of a string that a C function would read.
+#[inline]
+pub(crate) fn until_nul(text: &[u8]) -> &[u8] {
+    &text[..memchr::memchr(0, text).unwrap_or(text.len())]
+}
+
 impl Frame {
-    /// Raises an error reply with the code ERR.
+    /// Raises a string with the caller's position, as Lua's own functions do.
     #[cold]
     #[inline(never)]
     pub(crate) fn fail(&self, message: impl fmt::Display + Copy) -> ! {
         let mut text = self.bridge().buffer();
-        write!(text, "ERR {message}").expect("a vector accepts all writes");
+        write!(text, "{message}").expect("a vector accepts all writes");
         let text = self.bridge().lend(text);
         self.reserve(4);
-        convert::push_field(self, "err", text.bytes);
+        self.push(text.bytes);
         self.bridge().give_back(text);
-        self.raise()
+        self.raise_with_position()
     }
 
     /// Pushes an empty table with the capacity to which `length` appends would grow it. Once it has holes, `#` depends on that.
@@ -62,18 +73,34 @@ impl Frame {
 
     /// Raises the error for an invalid argument of `function`.
     #[cold]
-    pub(crate) fn reject(&self, index: c_int, function: &str, reason: &str) -> ! {
+    pub(crate) fn reject(&self, index: c_int, function: &str, reason: impl fmt::Display + Copy) -> ! {
         self.fail(format_args!("bad argument #{index} to '{function}' ({reason})"))
+    }
+
+    #[cold]
+    fn reject_type(&self, index: c_int, function: &str, expected: &str) -> ! {
+        self.reject(index, function, format_args!("{expected} expected, got {}", self.type_name(index)))
     }
 
     #[inline]
     pub(crate) fn number_argument(&self, index: c_int, function: &str) -> f64 {
-        self.number(index).unwrap_or_else(|| self.reject(index, function, "number expected"))
+        self.number(index).unwrap_or_else(|| self.reject_type(index, function, "number"))
+    }
+
+    #[inline]
+    pub(crate) fn integer_argument(&self, index: c_int, function: &str) -> i64 {
+        truncate(self.number_argument(index, function))
+    }
+
+    /// Returns `None` if the argument is nil or missing.
+    #[inline]
+    pub(crate) fn optional_integer(&self, index: c_int, function: &str) -> Option<i64> {
+        (self.kind(index) != Kind::Nil).then(|| self.integer_argument(index, function))
     }
 
     #[inline]
     pub(crate) fn text_argument(&self, index: c_int, function: &str) -> &[u8] {
-        self.text(index).unwrap_or_else(|| self.reject(index, function, "string expected"))
+        self.text(index).unwrap_or_else(|| self.reject_type(index, function, "string"))
     }
 }
 

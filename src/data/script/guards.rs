@@ -8,7 +8,7 @@ use std::ffi::c_int;
 /// The length up to which a pattern needs no check.
 const SHALLOW_PATTERN: usize = 64;
 /// The most values on the stack of a C function, `LUAI_MAXCSTACK`.
-const MAX_RESULTS: f64 = 8000.0;
+const MAX_RESULTS: u32 = 8000;
 
 /// Adds the wrappers to the table that `prelude.lua` receives.
 pub(crate) fn add_all(lua: &Lua, native: &Table) -> Result<()> {
@@ -34,7 +34,7 @@ pub(crate) fn add_all(lua: &Lua, native: &Table) -> Result<()> {
 /// converts the errors of mlua's functions to tables.
 fn pcall(frame: &Frame) -> c_int {
     if frame.top() == 0 {
-        frame.raise_text(c"bad argument #1 to 'pcall' (value expected)");
+        frame.push_nil();
     }
     frame.push_boolean(true);
     frame.insert(1);
@@ -49,25 +49,31 @@ fn pcall(frame: &Frame) -> c_int {
         frame.insert(2);
         frame.call_from(2);
     }
-    if frame.kind(2) == Kind::Table && frame.field(2, "err") != Kind::Text {
-        frame.truncate(2);
-    }
+    let has_other_field =
+        frame.kind(2) == Kind::Table && !matches!(frame.look_up(2, c"err"), Kind::Text | Kind::Number(_));
+    // As in Redis, a table without a message is followed by its field `err`, which is usually nil.
+    let values = if has_other_field { 2 } else { 1 };
     frame.push_boolean(false);
-    frame.insert(frame.top() - 1);
-    2
+    frame.insert(frame.top() - values);
+    values + 1
 }
 
-/// Lua 5.1 counts the results in an int that can overflow, and then writes beyond its stack (CVE-2025-46817). It also casts both
-/// bounds to int unchecked, so they must already be in range.
+/// Lua 5.1 counts the results in an int that can overflow, and then writes beyond its stack (CVE-2025-46817).
 fn unpack(frame: &Frame) -> c_int {
     if frame.kind(1) == Kind::Table {
-        let first = frame.number(2).unwrap_or(1.0);
-        let last = frame.number(3).unwrap_or_else(|| frame.length(1) as f64);
+        let first = frame.optional_integer(2, "unpack").unwrap_or(1) as i32;
+        let last = frame.optional_integer(3, "unpack").unwrap_or_else(|| frame.length(1) as i64) as i32;
         if first > last {
             return 0;
         }
-        if !(last - first < MAX_RESULTS && first >= i32::MIN.into() && last <= i32::MAX.into()) {
+        if last.abs_diff(first) >= MAX_RESULTS {
             frame.raise_text(c"too many results to unpack");
+        }
+        // Pass on the bounds that were checked, because Lua's own cast of a huge number depends on the architecture.
+        let given = frame.top() as usize - 1;
+        frame.truncate(1);
+        for bound in [first, last].into_iter().take(given) {
+            frame.push_number(bound.into());
         }
     }
     frame.delegate(1)

@@ -1,46 +1,71 @@
 //! The settings of `cjson`, which outlive the script that changes them (`ambient.rs`).
 
-/// The options that scripts can set.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) struct Options {
-    pub encode_depth: usize,
-    pub decode_depth: usize,
-    pub precision: usize,
-    /// The arguments of `encode_sparse_array`: `(convert, ratio, safe)`. An array is excessively sparse if its highest index
-    /// exceeds `max(safe, ratio * elements)`, unless `ratio` is 0. It is then encoded as an object if `convert` is set, and
-    /// rejected otherwise.
-    pub sparse: (bool, f64, f64),
-    pub invalid_numbers: bool,
+use std::ops::{Index, IndexMut};
+
+/// An option that scripts can set. A switch is [`OFF`] or [`ON`].
+#[derive(Clone, Copy)]
+pub(crate) enum Setting {
+    EncodeDepth,
+    DecodeDepth,
+    Precision,
+    /// Whether an excessively sparse array is encoded as an object, or rejected. Its highest index exceeds `SparseSafe`, and
+    /// `SparseRatio` times its number of elements. A ratio of 0 allows any array.
+    ConvertSparse,
+    SparseRatio,
+    SparseSafe,
+    /// Whether NaN and the infinities are encoded. Can also be [`AS_NULL`].
+    EncodeInvalid,
+    /// Whether NaN, the infinities, hex numbers, leading zeros and a plus sign are decoded.
+    DecodeInvalid,
+    /// Has no effect.
+    KeepBuffer,
     /// Whether decoded arrays get a metatable with the field `__is_cjson_array`.
-    pub marks_arrays: bool,
+    MarkArrays,
 }
+
+pub(crate) const OFF: i32 = 0;
+pub(crate) const ON: i32 = 1;
+pub(crate) const AS_NULL: i32 = 2;
+
+/// The value of each [`Setting`].
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Options(pub [i32; Setting::MarkArrays as usize + 1]);
 
 impl Default for Options {
     fn default() -> Options {
-        Options {
-            encode_depth: 1000,
-            decode_depth: 1000,
-            precision: 14,
-            sparse: (false, 2.0, 10.0),
-            invalid_numbers: false,
-            marks_arrays: false,
-        }
+        let mut options = Options([OFF; _]);
+        options[Setting::EncodeDepth] = 1000;
+        options[Setting::DecodeDepth] = 1000;
+        options[Setting::Precision] = 14;
+        options[Setting::SparseRatio] = 2;
+        options[Setting::SparseSafe] = 10;
+        options[Setting::DecodeInvalid] = ON;
+        options[Setting::KeepBuffer] = ON;
+        options
+    }
+}
+
+impl Index<Setting> for Options {
+    type Output = i32;
+
+    fn index(&self, setting: Setting) -> &i32 {
+        &self.0[setting as usize]
+    }
+}
+
+impl IndexMut<Setting> for Options {
+    fn index_mut(&mut self, setting: Setting) -> &mut i32 {
+        &mut self.0[setting as usize]
     }
 }
 
 impl Options {
     /// Takes over the options that a script has changed, and keeps what concurrent scripts did to the others.
     pub(crate) fn merge(&mut self, before: Options, after: Options) {
-        fn pick<T: PartialEq>(current: T, before: T, after: T) -> T {
-            if before == after { current } else { after }
+        for (index, value) in self.0.iter_mut().enumerate() {
+            if before.0[index] != after.0[index] {
+                *value = after.0[index];
+            }
         }
-        *self = Options {
-            encode_depth: pick(self.encode_depth, before.encode_depth, after.encode_depth),
-            decode_depth: pick(self.decode_depth, before.decode_depth, after.decode_depth),
-            precision: pick(self.precision, before.precision, after.precision),
-            sparse: pick(self.sparse, before.sparse, after.sparse),
-            invalid_numbers: pick(self.invalid_numbers, before.invalid_numbers, after.invalid_numbers),
-            marks_arrays: pick(self.marks_arrays, before.marks_arrays, after.marks_arrays),
-        };
     }
 }

@@ -10,7 +10,7 @@ local protect, to_error = native.protect, native.problem
 local setmetatable, getmetatable, next, type = setmetatable, getmetatable, next, type
 local pcall, xpcall, error, setfenv, loadstring, tostring = pcall, xpcall, error, setfenv, loadstring, tostring
 local concat, byte, find, sub, gsub = table.concat, string.byte, string.find, string.sub, string.gsub
-local tonumber, collectgarbage, getfenv = tonumber, collectgarbage, getfenv
+local tonumber, collectgarbage, getfenv, select = tonumber, collectgarbage, getfenv, select
 
 -- ----------------------------------------------------------------------------------------------- wrapped built-ins
 
@@ -21,8 +21,17 @@ local function rethrow_if_killed(ok, ...)
     return false, to_error((...))
 end
 
+-- Raises the error for an argument of the calling function, unless the value has or converts to the expected type.
+local function check_argument(value, index, name, expected)
+    local kind = type(value)
+    if kind == expected or expected == "string" and kind == "number" or expected == "number" and tonumber(value) then return end
+    error("bad argument #" .. index .. " to '" .. name .. "' (" .. expected .. " expected, got " .. kind .. ")", 3)
+end
+
 G.pcall, G.unpack = native.pcall, native.unpack
-function G.xpcall(f, handler)
+function G.xpcall(...)
+    if select("#", ...) < 2 then error("bad argument #2 to 'xpcall' (value expected)", 2) end
+    local f, handler = ...
     return rethrow_if_killed(xpcall(f, function(problem)
         -- The kill is raised inside the hook, where a handler could not be interrupted.
         if native.killed() then return problem end
@@ -37,28 +46,38 @@ local function compile(text, name)
     local zero = find(name, "\0", 1, true)
     if zero then name = sub(name, 1, zero - 1) end
     local f, problem = loadstring(text, name)
-    if f then setfenv(f, name == "@user_function" and library_env or G) end
-    return f, problem
+    if not f then return nil, problem end
+    return setfenv(f, name == "@user_function" and library_env or G)
 end
 function G.loadstring(text, name)
-    text = tostring(text)
+    check_argument(text, 1, "loadstring", "string")
+    if name ~= nil then check_argument(name, 2, "loadstring", "string") end
     return compile(text, name or text)
 end
-function G.load(reader, name)
-    local parts, piece = {}, nil
+local function read_all(reader)
+    local parts = {}
     repeat
-        piece = reader()
-        if piece ~= nil and type(piece) ~= "string" then error("reader function must return a string", 2) end
+        local piece = reader()
+        if piece ~= nil and type(piece) ~= "string" and type(piece) ~= "number" then
+            error("reader function must return a string", 0)
+        end
         parts[#parts + 1] = piece
     until piece == nil or piece == ""
-    return compile(concat(parts), name or "=(load)")
+    return concat(parts)
+end
+function G.load(reader, name)
+    check_argument(reader, 1, "load", "function")
+    if name ~= nil then check_argument(name, 2, "load", "string") end
+    local ok, result = rethrow_if_killed(pcall(read_all, reader))
+    if not ok then return nil, result end
+    return compile(result, name or "=(load)")
 end
 
--- Stopping the collector would outlive the script.
+-- These options are ignored, because their effect would outlive the script.
+local lasting = { stop = true, restart = true, setpause = true, setstepmul = true }
 function G.collectgarbage(what, argument)
-    if what == nil or what == "collect" or what == "count" or what == "step" then
-        return collectgarbage(what, argument)
-    end
+    if not lasting[type(what) == "string" and what:match("^%Z*")] then return collectgarbage(what, argument) end
+    if argument ~= nil then check_argument(argument, 2, "collectgarbage", "number") end
     return 0
 end
 
@@ -149,9 +168,16 @@ for library, functions in next, native.functions do
 end
 -- These recurse over their input. Only a finalizer can re-enter them, and only `newproxy` gives scripts finalizers.
 if G.newproxy then
-    for _, library in next, { libraries.cjson, libraries.cmsgpack } do
-        for name, f in next, library do library[name] = with_stack_check(f) end
+    local function add_stack_checks(library)
+        for name, f in next, library do
+            if type(f) == "function" then library[name] = with_stack_check(f) end
+        end
+        local new = library.new
+        if new then library.new = function() return add_stack_checks(new()) end end
+        return library
     end
+    add_stack_checks(libraries.cjson)
+    add_stack_checks(libraries.cmsgpack)
 end
 for library, values in next, native.values do
     for name, value in next, values do libraries[library][name] = value end

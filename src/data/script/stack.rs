@@ -10,7 +10,7 @@
 use super::bridge::Bridge;
 use mlua::ffi;
 use mlua::{Function, Lua, RegistryKey, Result, Table, Value};
-use std::ffi::{CStr, c_int};
+use std::ffi::{CStr, CString, c_char, c_int};
 use std::ops::Deref;
 use std::slice;
 
@@ -42,6 +42,21 @@ unsafe extern "C-unwind" {
     fn coreslot_reserve(state: *mut ffi::lua_State, slots: c_int) -> c_int;
     fn coreslot_make_readonly(state: *mut ffi::lua_State, stack_index: c_int);
     fn coreslot_set_in_readonly(state: *mut ffi::lua_State, stack_index: c_int);
+}
+
+unsafe extern "C" {
+    fn strtod(text: *const c_char, end: *mut *mut c_char) -> f64;
+}
+
+/// Parses the longest prefix of `text` that C accepts as a number, and returns its length too.
+#[cold]
+pub(crate) fn parse_c_number(text: &[u8]) -> Option<(f64, usize)> {
+    let text = CString::new(text).ok()?;
+    let mut end = std::ptr::null_mut();
+    // SAFETY: the text ends in NUL, and `end` is writable.
+    let number = unsafe { strtod(text.as_ptr(), &raw mut end) };
+    let length = end.addr() - text.as_ptr().addr();
+    (length > 0).then_some((number, length))
 }
 
 impl Stack {
@@ -188,6 +203,13 @@ impl Stack {
         self.get(stack_index)
     }
 
+    /// Like `field`, but calls an `__index` metamethod.
+    pub(crate) fn look_up(&self, stack_index: c_int, name: &CStr) -> Kind {
+        // SAFETY: the state is valid, and callers pass a valid index. Errors are as for `raise`.
+        unsafe { ffi::lua_getfield(self.0, stack_index, name.as_ptr()) };
+        self.kind(-1)
+    }
+
     /// Replaces the key on top with its value in the table at `stack_index`, and returns that value's type.
     pub fn get(&self, stack_index: c_int) -> Kind {
         debug_assert_eq!(self.kind(stack_index), Kind::Table);
@@ -321,6 +343,17 @@ impl Stack {
     pub fn raise(&self) -> ! {
         // SAFETY: the stack is not empty, and no frame between here and the protected call has a pending destructor.
         unsafe { ffi::lua_error(self.0) }
+    }
+
+    /// Like `raise_text`, for the string on top. Needs one stack slot.
+    pub(crate) fn raise_with_position(&self) -> ! {
+        // SAFETY: callers have pushed a string, and reserved the slot.
+        unsafe {
+            ffi::luaL_where(self.0, 1);
+            ffi::lua_insert(self.0, -2);
+            ffi::lua_concat(self.0, 2);
+        }
+        self.raise()
     }
 
     /// Raises a string with the caller's position, as Lua's own functions do.

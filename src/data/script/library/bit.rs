@@ -28,15 +28,11 @@ fn bits(frame: &Frame, index: c_int, name: &str) -> u32 {
     wrap(frame.number_argument(index, name))
 }
 
-/// Converts a number as LuaBitOp does: rounded to the nearest integer, modulo 2^32.
+/// Converts a number as LuaBitOp does: up to ±2^51, it is rounded to the nearest integer, modulo 2^32.
 #[inline]
 fn wrap(number: f64) -> u32 {
-    let integer = number as i64;
-    if integer as f64 == number && integer != i64::MAX {
-        integer as u32
-    } else {
-        number.round_ties_even().rem_euclid(4294967296.0) as u32
-    }
+    // The sum has a fixed exponent, at which the last bit of the mantissa is worth 1.
+    (number + (3_u64 << 51) as f64).to_bits() as u32
 }
 
 #[inline]
@@ -59,7 +55,7 @@ fn shift(frame: &Frame, name: &str, operation: impl Fn(u32, u32) -> u32) -> c_in
 /// Implements `tohex(x [, n])`, which returns the last `n` hex digits of `x` (8 by default). A negative `n` selects uppercase.
 fn tohex(frame: &Frame) -> c_int {
     let value = bits(frame, 1, "tohex");
-    let wanted = frame.number(2).map_or(8, wrap) as i32;
+    let wanted = if frame.top() < 2 { 8 } else { bits(frame, 2, "tohex") as i32 };
     let digits = if wanted < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
     let text: [u8; 8] = std::array::from_fn(|index| digits[(value >> (28 - 4 * index)) as usize & 15]);
     frame.push(&text[8 - wanted.unsigned_abs().min(8) as usize..]);

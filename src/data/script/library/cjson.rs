@@ -5,60 +5,23 @@
 mod decode;
 mod encode;
 
-use crate::json_options::Options;
-use crate::{builtin, native};
-use mlua::{Lua, MultiValue, Result, Table, Value};
-use std::cell::Cell;
-use std::rc::Rc;
+use crate::builtin::{self, add_with};
+use crate::json_options::{AS_NULL, OFF, ON, Options, Setting};
+use crate::stack::{Frame, Kind};
+use mlua::{Lua, Result, Table, Value};
+use std::ffi::c_int;
+use std::ops::RangeInclusive;
 
-/// The metatable field that makes a table encode as an array, even if it is empty. It is upvalue 1 of `encode` and `decode`.
+/// The metatable field that makes a table encode as an array, even if it is empty. It is upvalue 1 of each function.
 const ARRAY_MARK: &str = "__is_cjson_array";
+/// The upvalue that holds the options of a module from `cjson.new`, as an array. It is nil in `cjson` itself.
+const OWN_OPTIONS: c_int = 2;
 
 /// Creates the table of `cjson` functions.
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
-    let options = builtin::bridge_of(lua).json.clone();
-    builtin::add_with(lua, &table, "encode", ARRAY_MARK, encode::encode)?;
-    builtin::add_with(lua, &table, "decode", ARRAY_MARK, decode::decode)?;
-    setting(lua, &table, "encode_max_depth", &options, |options| &mut options.encode_depth, 1, i32::MAX as usize)?;
-    setting(lua, &table, "decode_max_depth", &options, |options| &mut options.decode_depth, 1, i32::MAX as usize)?;
-    setting(lua, &table, "encode_number_precision", &options, |options| &mut options.precision, 1, 14)?;
-    let shared = options.clone();
-    native::add(lua, &table, "encode_sparse_array", move |lua, args: MultiValue| {
-        let mut options = shared.get();
-        if let Some(Value::Boolean(convert)) = args.front() {
-            options.sparse.0 = *convert;
-        }
-        let number = |index: usize| args.get(index).and_then(|value| lua.coerce_number(value.clone()).ok().flatten());
-        options.sparse.1 = number(1).unwrap_or(options.sparse.1).max(0.0);
-        options.sparse.2 = number(2).unwrap_or(options.sparse.2).max(0.0);
-        shared.set(options);
-        Ok(Value::Boolean(options.sparse.0))
-    })?;
-    switch(lua, &table, "encode_invalid_numbers", &options, |options| &mut options.invalid_numbers)?;
-    switch(lua, &table, "decode_array_with_array_mt", &options, |options| &mut options.marks_arrays)?;
-    native::add(lua, &table, "decode_invalid_numbers", |_, _: MultiValue| Ok(Value::Boolean(true)))?;
-    native::add(lua, &table, "encode_keep_buffer", |_, _: MultiValue| Ok(Value::Boolean(true)))?;
+    add_functions(lua, &table, None)?;
     Ok(table)
-}
-
-/// Adds a Lua function that returns a boolean option, after setting the option to its argument if one is given.
-fn switch(
-    lua: &Lua,
-    table: &Table,
-    name: &'static str,
-    options: &Rc<Cell<Options>>,
-    field: fn(&mut Options) -> &mut bool,
-) -> Result<()> {
-    let shared = options.clone();
-    native::add(lua, table, name, move |_, args: MultiValue| {
-        let mut options = shared.get();
-        if let Some(Value::Boolean(on)) = args.front() {
-            *field(&mut options) = *on;
-        }
-        shared.set(options);
-        Ok(Value::Boolean(*field(&mut options)))
-    })
 }
 
 /// Creates the table of `cjson` constants.
@@ -70,29 +33,113 @@ pub fn values(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// Adds a Lua function that returns an integer option, after setting the option to its argument if one is given.
-fn setting(
-    lua: &Lua,
-    table: &Table,
-    name: &'static str,
-    options: &Rc<Cell<Options>>,
-    field: fn(&mut Options) -> &mut usize,
-    min: usize,
-    max: usize,
-) -> Result<()> {
-    let shared = options.clone();
-    native::add(lua, table, name, move |lua, args: MultiValue| {
-        let mut options = shared.get();
-        if let Some(value) = args.front().filter(|value| !value.is_nil()) {
-            let number = lua.coerce_number(value.clone()).ok().flatten().unwrap_or(-1.0);
-            if !(min as f64..=max as f64).contains(&number) {
-                return native::failure(format!(
-                    "bad argument #1 to '{name}' (expected integer between {min} and {max})"
-                ));
-            }
-            *field(&mut options) = number as usize;
-            shared.set(options);
+/// Implements `cjson.new`, which returns a copy of the module with default options of its own.
+fn new(lua: &Lua, (): ()) -> Result<Table> {
+    let table = values(lua)?;
+    add_functions(lua, &table, Some(&lua.create_sequence_from(Options::default().0)?))?;
+    Ok(table)
+}
+
+fn add_functions(lua: &Lua, table: &Table, own_options: Option<&Table>) -> Result<()> {
+    let upvalues = (ARRAY_MARK, own_options);
+    table.set("new", lua.create_function(new)?)?;
+    add_with(lua, table, "encode", upvalues, encode::encode)?;
+    add_with(lua, table, "decode", upvalues, decode::decode)?;
+    macro_rules! add_options {
+        ($($name:literal: $($setting:ident),+;)+) => {
+            $(add_with(lua, table, $name, upvalues, |frame| configure(frame, $name, &[$(Setting::$setting),+]))?;)+
+        };
+    }
+    add_options! {
+        "encode_max_depth": EncodeDepth;
+        "decode_max_depth": DecodeDepth;
+        "encode_number_precision": Precision;
+        "encode_sparse_array": ConvertSparse, SparseRatio, SparseSafe;
+        "encode_invalid_numbers": EncodeInvalid;
+        "decode_invalid_numbers": DecodeInvalid;
+        "encode_keep_buffer": KeepBuffer;
+        "decode_array_with_array_mt": MarkArrays;
+    }
+    Ok(())
+}
+
+/// Returns the options of the module that the running function belongs to.
+#[inline]
+fn options(frame: &Frame) -> Options {
+    let mut options = frame.bridge().json.get();
+    let table = frame.top() + 1;
+    frame.push_upvalue(OWN_OPTIONS);
+    if frame.kind(table) == Kind::Table {
+        for (index, value) in options.0.iter_mut().enumerate() {
+            frame.element(table, index + 1);
+            *value = frame.number(-1).expect("scripts cannot reach the array") as i32;
+            frame.truncate(table);
         }
-        Ok(Value::Number(*field(&mut options) as f64))
-    })
+    }
+    frame.truncate(table - 1);
+    options
+}
+
+fn store(frame: &Frame, setting: Setting, value: i32) {
+    frame.push_upvalue(OWN_OPTIONS);
+    if frame.kind(-1) == Kind::Table {
+        frame.push_number(value.into());
+        frame.set_element(setting as usize + 1);
+    } else {
+        let mut options = frame.bridge().json.get();
+        options[setting] = value;
+        frame.bridge().json.set(options);
+    }
+    frame.truncate(frame.top() - 1);
+}
+
+/// Returns the values that an integer setting can have, or `None` for a switch.
+fn range(setting: Setting) -> Option<RangeInclusive<i32>> {
+    match setting {
+        Setting::EncodeDepth | Setting::DecodeDepth => Some(1..=i32::MAX),
+        Setting::Precision => Some(1..=14),
+        Setting::SparseRatio | Setting::SparseSafe => Some(0..=i32::MAX),
+        _ => None,
+    }
+}
+
+/// Sets each of `settings` to its argument unless that is nil, and returns their values.
+fn configure(frame: &Frame, name: &str, settings: &[Setting]) -> c_int {
+    let count = settings.len() as c_int;
+    if frame.top() > count {
+        frame.reject(count + 1, name, "found too many arguments");
+    }
+    for (index, setting) in (1..).zip(settings) {
+        if frame.kind(index) != Kind::Nil {
+            store(frame, *setting, read_value(frame, index, name, *setting));
+        }
+    }
+    let options = options(frame);
+    for setting in settings {
+        match options[*setting] {
+            value if range(*setting).is_some() => frame.push_number(value.into()),
+            AS_NULL => frame.push(b"null"),
+            value => frame.push_boolean(value == ON),
+        }
+    }
+    count
+}
+
+fn read_value(frame: &Frame, index: c_int, name: &str, setting: Setting) -> i32 {
+    if let Some(range) = range(setting) {
+        let value = frame.integer_argument(index, name) as i32;
+        if !range.contains(&value) {
+            frame.reject(index, name, format_args!("expected integer between {} and {}", range.start(), range.end()));
+        }
+        return value;
+    }
+    if let Kind::Boolean(is_on) = frame.kind(index) {
+        return if is_on { ON } else { OFF };
+    }
+    match builtin::until_nul(frame.text_argument(index, name)) {
+        b"off" => OFF,
+        b"on" => ON,
+        b"null" if matches!(setting, Setting::EncodeInvalid) => AS_NULL,
+        other => frame.reject(index, name, format_args!("invalid option '{}'", other.escape_ascii())),
+    }
 }

@@ -1,7 +1,8 @@
 //! `cmsgpack`: MessagePack, compatible with Redis's lua-cmsgpack 0.4.
 
-use crate::builtin::{Output, add};
+use crate::builtin::{Output, add, truncate};
 use crate::stack::{Frame, Kind};
+use coreslot_base::limits;
 use mlua::{Lua, Result, Table};
 use std::ffi::c_int;
 
@@ -15,10 +16,13 @@ const MAX_RESERVED: u64 = 1024;
 pub fn functions(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     add(lua, &table, "pack", pack_all)?;
-    add(lua, &table, "unpack", |frame| unpack(frame, None))?;
-    add(lua, &table, "unpack_one", |frame| unpack(frame, Some((1.0, frame.number(2).unwrap_or(0.0)))))?;
+    add(lua, &table, "unpack", |frame| unpack(frame, "unpack", 0, 0))?;
+    add(lua, &table, "unpack_one", |frame| {
+        unpack(frame, "unpack_one", 1, frame.optional_integer(2, "unpack_one").unwrap_or(0))
+    })?;
     add(lua, &table, "unpack_limit", |frame| {
-        unpack(frame, Some((frame.number_argument(2, "unpack_limit"), frame.number(3).unwrap_or(0.0))))
+        let name = "unpack_limit";
+        unpack(frame, name, frame.integer_argument(2, name), frame.optional_integer(3, name).unwrap_or(0))
     })?;
     Ok(table)
 }
@@ -72,7 +76,7 @@ fn pack_text(text: &[u8], out: &mut Vec<u8>) {
 }
 
 fn pack_number(number: f64, out: &mut Vec<u8>) {
-    if number as i64 as f64 != number || number.abs() >= 9.2e18 {
+    if truncate(number) as f64 != number {
         if f64::from(number as f32) == number {
             out.push(0xca);
             out.extend((number as f32).to_be_bytes());
@@ -155,27 +159,26 @@ fn pack_length(length: usize, marks: [u8; 3], out: &mut Vec<u8>) {
     }
 }
 
-/// Unpacks the values in the first argument. With a `window`, which is the maximum count and the start offset, the first result is
-/// the next offset, or -1 at the end of the input.
-fn unpack(frame: &Frame, window: Option<(f64, f64)>) -> c_int {
-    let text = frame.text_argument(1, "unpack");
-    let (limit, offset) = window.unwrap_or((0.0, 0.0));
-    if limit < 0.0 || offset < 0.0 {
+/// Unpacks up to `limit` values of the first argument, from `offset`. The first result is the next offset, or -1 at the end of the
+/// input. If both are 0, the results are all values and no offset.
+fn unpack(frame: &Frame, name: &str, limit: i64, offset: i64) -> c_int {
+    let text = frame.text_argument(1, name);
+    let is_whole = limit == 0 && offset == 0;
+    if limit < 0 || offset < 0 {
         frame.fail(format_args!("Invalid request to unpack with offset of {offset} and limit of {}.", text.len()));
     }
-    if offset > text.len() as f64 {
+    if offset as usize > text.len() {
         frame.fail(format_args!("Start offset {offset} greater than input length {}.", text.len()));
     }
-    let limit = if limit == 0.0 { c_int::MAX } else { limit as c_int };
     let mut reader = Reader { frame, rest: &text[offset as usize..] };
     let mut count = 0;
     frame.truncate(1);
-    while !reader.rest.is_empty() && count < limit {
+    while !reader.rest.is_empty() && (is_whole || i64::from(count) < limit) {
         frame.reserve(2);
         reader.value(0);
         count += 1;
     }
-    if window.is_none() {
+    if is_whole {
         return count;
     }
     frame.push_number(if reader.rest.is_empty() { -1.0 } else { (text.len() - reader.rest.len()) as f64 });
@@ -207,8 +210,7 @@ impl<'f> Reader<'f> {
     /// Pushes the next value.
     fn value(&mut self, depth: usize) {
         let frame = self.frame;
-        // Limit the nesting depth to approximately Lua's own recursion limit.
-        if depth > 200 {
+        if depth > limits::SCRIPT_NESTING {
             frame.fail("Bad data format in input.");
         }
         let mark = self.unsigned(1) as u8;
@@ -221,10 +223,11 @@ impl<'f> Reader<'f> {
             0xc2 | 0xc3 => frame.push_boolean(mark == 0xc3),
             0xca => frame.push_number(f64::from(f32::from_bits(self.unsigned(4) as u32))),
             0xcb => frame.push_number(f64::from_bits(self.unsigned(8))),
-            0xcc..=0xcf => frame.push_number(self.unsigned(1 << (mark - 0xcc)) as f64),
+            // As in Redis, an unsigned integer from 2^63 comes out negative.
+            0xcc..=0xcf => frame.push_number(self.unsigned(1 << (mark - 0xcc)) as i64 as f64),
             0xd0..=0xd3 => frame.push_number(self.signed(1 << (mark - 0xd0))),
-            0xc4..=0xc6 | 0xd9..=0xdb => {
-                let length = self.unsigned(1 << (mark - if mark < 0xd9 { 0xc4 } else { 0xd9 }));
+            0xd9..=0xdb => {
+                let length = self.unsigned(1 << (mark - 0xd9));
                 frame.push(self.bytes(length));
             }
             0xdc | 0xdd => {
@@ -275,8 +278,8 @@ impl<'f> Reader<'f> {
             self.value(depth + 1);
             self.value(depth + 1);
             match frame.kind(-2) {
-                Kind::Nil => frame.fail("Bad data format in input."),
-                Kind::Number(key) if key.is_nan() => frame.fail("Bad data format in input."),
+                Kind::Nil => frame.fail("table index is nil"),
+                Kind::Number(key) if key.is_nan() => frame.fail("table index is NaN"),
                 _ => frame.set(-3),
             }
         }

@@ -1,4 +1,4 @@
-//! The additional Lua libraries, compatible with those of Redis 7.0: `cjson`, `cmsgpack`, `struct` and `bit`.
+//! The additional Lua libraries, compatible with those of Redis 7.4 and later: `cjson`, `cmsgpack`, `struct` and `bit`.
 
 pub mod bit;
 pub mod cjson;

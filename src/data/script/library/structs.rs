@@ -1,9 +1,9 @@
 //! `struct`: packs and unpacks binary data, compatible with Roberto Ierusalimschy's library in Redis.
 //!
-//! Formats: `>` `<` `=` byte order, `!n` alignment, `x` a padding byte, `b/B` `h/H` `l/L` `T` `i/In` integers, `f` `d`
+//! Formats: `>` `<` byte order, `!n` alignment, `x` a padding byte, `b/B` `h/H` `l/L` `T` `i/In` integers, `f` `d`
 //! floats, `s` a NUL-terminated string, `cn` n bytes (`c0`: the previous value is the length). Spaces are ignored.
 
-use crate::builtin::{Output, add};
+use crate::builtin::{Output, add, truncate, until_nul};
 use crate::stack::{Frame, Kind};
 use coreslot_base::double;
 use mlua::{Lua, Table};
@@ -80,8 +80,8 @@ struct Format<'f> {
 }
 
 impl<'f> Format<'f> {
-    fn new(rest: &'f [u8]) -> Format<'f> {
-        Format { rest, little: cfg!(target_endian = "little"), align: 1 }
+    fn new(text: &'f [u8]) -> Format<'f> {
+        Format { rest: until_nul(text), little: cfg!(target_endian = "little"), align: 1 }
     }
 
     fn number(&mut self) -> Result<Option<usize>, Invalid> {
@@ -118,10 +118,6 @@ impl<'f> Format<'f> {
                 }
                 b'<' => {
                     self.little = true;
-                    continue;
-                }
-                b'=' => {
-                    self.little = cfg!(target_endian = "little");
                     continue;
                 }
                 b'!' => {
@@ -183,15 +179,14 @@ fn pack_item(frame: &Frame, index: c_int, item: Item, little: bool, out: &mut Ve
     let mut digits = double::Buffer::new();
     let bits = match item {
         Item::Pad => 0,
-        Item::Integer { .. } => {
-            number().map(|number| if number < 0.0 { number as i64 as u64 } else { number as u64 })?
-        }
+        Item::Integer { .. } => unsigned(number()?),
         Item::Float => (number()? as f32).to_bits().into(),
         Item::Double => number()?.to_bits(),
         Item::Text | Item::Bytes(_) => {
             // Lua's own conversion of a number would allocate.
             let text = match frame.kind(index) {
                 Kind::Text => frame.bytes(index),
+                Kind::Number(number) if number.is_nan() && number.is_sign_negative() => b"-nan",
                 Kind::Number(number) => digits.format_with(number, 14),
                 _ => return Err("string expected"),
             };
@@ -213,19 +208,26 @@ fn pack_item(frame: &Frame, index: c_int, item: Item, little: bool, out: &mut Ve
     Ok(())
 }
 
+/// Converts a number as C does on x86-64. A negative one wraps around.
+fn unsigned(number: f64) -> u64 {
+    const HALF: f64 = (1_u64 << 63) as f64;
+    if number >= HALF { truncate(number - HALF) as u64 ^ 1 << 63 } else { truncate(number) as u64 }
+}
+
 fn unpack(frame: &Frame) -> c_int {
     let mut format = Format::new(frame.text_argument(1, "unpack"));
     let data = frame.text_argument(2, "unpack");
     let arguments = frame.top();
-    let start = if arguments > 2 { frame.number_argument(3, "unpack") } else { 1.0 };
-    if !(1.0..=data.len() as f64 + 1.0).contains(&start) {
-        frame.fail("offset must be 1 or greater");
+    let start = frame.optional_integer(3, "unpack").unwrap_or(1);
+    if start < 1 {
+        frame.reject(3, "unpack", "offset must be 1 or greater");
     }
+    let too_short = || frame.reject(2, "unpack", "data string too short");
     let mut at = start as usize - 1;
     while let Some(item) = format.next().unwrap_or_else(|invalid| frame.fail(invalid)) {
         at += format.padding(item, at);
-        let rest = data.get(at..).unwrap_or_default();
-        let first = |length: usize| rest.get(..length).unwrap_or_else(|| frame.fail("data string too short"));
+        let rest = data.get(at..).unwrap_or_else(too_short);
+        let first = |length: usize| rest.get(..length).unwrap_or_else(too_short);
         let bytes = first(item.size());
         at += bytes.len();
         frame.reserve(2);
@@ -239,14 +241,14 @@ fn unpack(frame: &Frame) -> c_int {
                 frame.push(first(length));
                 at += length + 1;
             }
-            Item::Bytes(0) => match frame.kind(-1) {
-                Kind::Number(length) if length >= 0.0 && frame.top() > arguments => {
-                    frame.truncate(frame.top() - 1);
-                    frame.push(first(length as usize));
-                    at += length as usize;
-                }
-                _ => frame.fail("format 'c0' needs a previous size"),
-            },
+            Item::Bytes(0) => {
+                // The size can also be a string of digits.
+                let previous = frame.number(-1).filter(|_| frame.top() > arguments);
+                let length = unsigned(previous.unwrap_or_else(|| frame.fail("format 'c0' needs a previous size")));
+                frame.truncate(frame.top() - 1);
+                frame.push(first(length as usize));
+                at += length as usize;
+            }
             Item::Bytes(_) => frame.push(bytes),
         }
     }
@@ -270,7 +272,12 @@ fn integer(bits: u64, size: usize, signed: bool) -> f64 {
 fn size(frame: &Frame) -> c_int {
     let mut format = Format::new(frame.text_argument(1, "size"));
     let mut size = 0_usize;
-    while let Some(item) = format.next().unwrap_or_else(|invalid| frame.fail(invalid)) {
+    while let Some(item) = format.next().transpose() {
+        let item = match item {
+            // Unlike `pack` and `unpack`, Redis's `size` skips unknown letters and digits.
+            Err(Invalid::Option(option)) if option.is_ascii_alphanumeric() => continue,
+            item => item.unwrap_or_else(|invalid| frame.fail(invalid)),
+        };
         match item {
             Item::Text => frame.fail("variable-size format in struct.size: 's'"),
             Item::Bytes(0) => frame.fail("variable-size format in struct.size: 'c0'"),

@@ -1,7 +1,7 @@
 //! `cjson.decode`.
 
-use crate::builtin::Output;
-use crate::json_options::Options;
+use crate::builtin::{Output, until_nul};
+use crate::json_options::{ON, Options, Setting};
 use crate::stack::Frame;
 use coreslot_base::limits;
 use std::ffi::c_int;
@@ -13,13 +13,14 @@ const COLLECTED: c_int = 32;
 const MAX_COLLECTING_DEPTH: usize = 32;
 
 pub(super) fn decode(frame: &Frame) -> c_int {
-    let Some(text) = frame.text(1).filter(|_| frame.top() == 1) else {
-        frame.reject(1, "decode", "expected 1 argument")
-    };
+    if frame.top() != 1 {
+        frame.reject(1, "decode", "expected 1 argument");
+    }
+    let text = frame.text_argument(1, "decode");
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         frame.fail("JSON parser does not support UTF-16 or UTF-32");
     }
-    let mut decoder = Decoder { frame, text, at: 0, options: frame.bridge().json.get() };
+    let mut decoder = Decoder { frame, text: until_nul(text), at: 0, options: super::options(frame) };
     decoder.value(0);
     if decoder.peek().is_some() {
         decoder.unexpected("the end");
@@ -81,8 +82,9 @@ impl Decoder<'_> {
     }
 
     fn descend(&mut self, depth: usize) {
-        if depth > self.options.decode_depth.min(limits::SCRIPT_NESTING) {
-            self.frame.fail(format_args!("Found too many nested data structures ({depth})"));
+        if depth > (self.options[Setting::DecodeDepth] as usize).min(limits::SCRIPT_NESTING) {
+            self.frame
+                .fail(format_args!("Found too many nested data structures ({depth}) at character {}", self.at + 1));
         }
         self.frame.reserve(COLLECTED + 5);
         self.at += 1;
@@ -132,7 +134,7 @@ impl Decoder<'_> {
             frame.set_element(length);
             has_more = self.has_more(b']', "comma or array end");
         }
-        if self.options.marks_arrays {
+        if self.options[Setting::MarkArrays] == ON {
             frame.push_table(0, 1);
             frame.push_upvalue(1);
             frame.push_boolean(true);
@@ -169,14 +171,16 @@ impl Decoder<'_> {
 
     fn number(&mut self) {
         let rest = &self.text[self.at..];
-        let is_part = |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
-        let text = &rest[..rest.iter().take_while(is_part).count()];
-        let has_valid_start = matches!(text, [b'0'..=b'9' | b'-' | b'n' | b'N' | b'i' | b'I', ..]);
-        let Some(number) = parse_number(text).filter(|_| has_valid_start) else {
-            let found = if has_valid_start && text.len() > 1 { "invalid number" } else { "invalid token" };
+        let parsed = match rest {
+            _ if self.options[Setting::DecodeInvalid] != ON && is_invalid_number(rest) => None,
+            [b'0'..=b'9' | b'-' | b'+' | b'n' | b'N' | b'i' | b'I', ..] => parse_number(rest),
+            _ => None,
+        };
+        let Some((number, length)) = parsed else {
+            let found = if matches!(rest, [b'0'..=b'9' | b'-', ..]) { "invalid number" } else { "invalid token" };
             self.frame.fail(Unexpected(self.at, "value", found))
         };
-        self.at += text.len();
+        self.at += length;
         self.frame.push_number(number);
     }
 
@@ -201,16 +205,22 @@ impl Decoder<'_> {
     }
 }
 
-fn parse_number(text: &[u8]) -> Option<f64> {
+/// Returns whether `text` begins with one of the forms that only `decode_invalid_numbers` allows.
+fn is_invalid_number(text: &[u8]) -> bool {
+    let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+    matches!(unsigned, [b'+' | b'i' | b'I' | b'n' | b'N', ..] | [b'0', b'0'..=b'9' | b'x' | b'X', ..])
+}
+
+/// Parses the number at the start of `text` as C does, and returns its length too.
+fn parse_number(text: &[u8]) -> Option<(f64, usize)> {
+    let is_part = |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.' | b'(' | b')' | b'_');
+    let text = &text[..text.iter().take_while(is_part).count()];
     if (1..16).contains(&text.len()) && text.iter().all(u8::is_ascii_digit) {
-        return Some(text.iter().fold(0, |number, digit| 10 * number + i64::from(digit - b'0')) as f64);
+        return Some((text.iter().fold(0, |number, digit| 10 * number + i64::from(digit - b'0')) as f64, text.len()));
     }
-    let text = std::str::from_utf8(text).ok()?;
-    match text.trim_start_matches('-').strip_prefix("0x") {
-        Some(digits) => {
-            Some(u64::from_str_radix(digits, 16).ok()? as f64 * if text.starts_with('-') { -1.0 } else { 1.0 })
-        }
-        None => text.parse().ok(),
+    match std::str::from_utf8(text).ok()?.parse() {
+        Ok(number) => Some((number, text.len())),
+        Err(_) => crate::stack::parse_c_number(text),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `cjson.encode`.
 
 use crate::builtin::Output;
-use crate::json_options::Options;
+use crate::json_options::{AS_NULL, OFF, Options, Setting};
 use crate::stack::{Frame, Kind};
 use coreslot_base::{double, limits};
 use std::ffi::c_int;
@@ -13,7 +13,7 @@ pub(super) fn encode(frame: &Frame) -> c_int {
     if frame.top() != 1 {
         frame.reject(1, "encode", "expected 1 argument");
     }
-    let mut encoder = Encoder { frame, out: Output::new(frame), options: frame.bridge().json.get() };
+    let mut encoder = Encoder { frame, out: Output::new(frame), options: super::options(frame) };
     encoder.value(1, 0);
     encoder.out.finish();
     1
@@ -44,8 +44,8 @@ impl Encoder<'_> {
     }
 
     fn table(&mut self, table: c_int, depth: usize) {
-        if depth > self.options.encode_depth.min(limits::SCRIPT_NESTING) {
-            self.out.fail(format_args!("Cannot serialise, excessive depth ({depth})"));
+        if depth > (self.options[Setting::EncodeDepth] as usize).min(limits::SCRIPT_NESTING) {
+            self.out.fail(format_args!("Cannot serialise, excessive nesting ({depth})"));
         }
         self.out.reserve_slots(3);
         let is_marked = self.is_marked(table);
@@ -108,9 +108,14 @@ impl Encoder<'_> {
     fn array_length(&mut self, table: c_int) -> usize {
         let Some((count, longest)) = crate::library::indexes(self.frame, table) else { return 0 };
         let count = count as f64;
-        let (convert, ratio, safe) = self.options.sparse;
+        // A key that is too large for an index, such as a time in milliseconds, does not make an array sparse.
+        if longest > i32::MAX.into() {
+            return 0;
+        }
+        let ratio = f64::from(self.options[Setting::SparseRatio]);
+        let safe = f64::from(self.options[Setting::SparseSafe]);
         if ratio > 0.0 && longest > count * ratio && longest > safe || longest - count > MAX_HOLES {
-            if !convert {
+            if self.options[Setting::ConvertSparse] == OFF {
                 self.out.fail("Cannot serialise table: excessively sparse array");
             }
             return 0;
@@ -119,10 +124,15 @@ impl Encoder<'_> {
     }
 
     fn number(&mut self, number: f64) {
-        if !number.is_finite() && !self.options.invalid_numbers {
-            self.out.fail("Cannot serialise number: must not be NaN or Inf");
+        if !number.is_finite() {
+            match self.options[Setting::EncodeInvalid] {
+                OFF => self.out.fail("Cannot serialise number: must not be NaN or Inf"),
+                AS_NULL => return self.out.extend_from_slice(b"null"),
+                _ => {}
+            }
         }
-        self.out.extend_from_slice(double::Buffer::new().format_with(number, self.options.precision as u32));
+        let precision = self.options[Setting::Precision] as u32;
+        self.out.extend_from_slice(double::Buffer::new().format_with(number, precision));
     }
 
     fn string(&mut self, mut text: &[u8]) {
