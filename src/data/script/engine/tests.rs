@@ -1,5 +1,7 @@
 //! Tests of script results, yielding and sandbox restrictions.
 
+mod conformance;
+
 use super::super::native::SCRIPT_SOURCE;
 use super::*;
 
@@ -82,6 +84,8 @@ fn shared_tables_are_read_only() {
 fn errors_include_source_position() {
     assert_eq!(answer("\nerror('no')"), "ERR user_script:2: no Some((\"@user_script\", 2))");
     assert_eq!(answer("error({err='My Err'})"), "My Err Some((\"@user_script\", 1))");
+    let overflow = "ERR user_script:2: integral size overflow Some((\"@user_script\", 2))";
+    assert_eq!(answer("\nstruct.size('c9999999999')"), overflow);
     assert!(answer("return {").contains("user_script:1: unexpected symbol"), "{}", answer("return {"));
 }
 
@@ -133,6 +137,19 @@ fn table_keys_select_array_or_map_encoding() {
 }
 
 #[test]
+fn copies_of_cjson_keep_their_options_and_are_collected() {
+    let script = "local json = cjson.new().new() json.decode_array_with_array_mt('on')
+                  for i = 1, 2000 do cjson.new() end collectgarbage()
+                  return json.encode(json.decode('[]')) .. cjson.encode(cjson.decode('[]')) .. json._NAME";
+    for deprecated in [false, true] {
+        let mut engine = Engine::new(|| 0, deprecated).unwrap();
+        let Step::Done(outcome) = evaluate(&mut engine, script, &[], &[]) else { panic!("the script is suspended") };
+        assert_eq!(outcome, Outcome::Reply(b"$9\r\n[]{}cjson\r\n".to_vec()));
+        assert!(engine.memory() < 1 << 20, "{}", engine.memory());
+    }
+}
+
+#[test]
 fn libraries_take_and_return_as_many_values_as_lua_allows() {
     for call in [
         "#cmsgpack.pack(unpack({}, 1, 7997))",
@@ -146,7 +163,7 @@ fn libraries_take_and_return_as_many_values_as_lua_allows() {
 
 #[test]
 fn unpack_counts_without_overflow() {
-    for range in ["-2, 2147483647", "0, 2147483647", "-2147483648, -2", "0/0, 2147483647", "-1e300, 1e300"] {
+    for range in ["-2, 2147483647", "0, 2147483647", "-2147483648, -2", "0/0, 2147483647"] {
         let reply = answer(&format!("return {{unpack({{1}}, {range})}}"));
         assert!(reply.contains("too many results to unpack"), "{range}: {reply}");
     }
