@@ -5,5 +5,5 @@ that it removed. The log therefore gives each key's versions in order, and each 
 read and wrote. No check has to search for an order.
 
 Recording: `round` runs `clients` that send `workloads`, between `disturbances`, against `servers`. The result is a `history`.
-Checking: `log`, `serial`, `pushes` and `replay`.
+Checking: `refusals`, `log`, `serial`, `pushes` and `replay`.
 """

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from random import Random
+from typing import Any
 
 from lib.link import Error, Link
 from lib.node import Node
+from lib.order import refusals
 from lib.order.history import Operation, Outcome, Violations
 
 TAGS = 12
@@ -23,11 +27,21 @@ class Scene:
         self.operations: list[Operation] = []
         self.links: list[Link] = []
         self.running = True
-        # The error codes that a disturbance has made possible so far.
-        self.refusals: set[str] = set()
+        # The time until which the primary is in each state that has begun.
+        self.states: dict[refusals.State, float] = {}
         self.loops_per_ms = 0
         # Requests are sent at even times. Replies get the odd time before the next request.
         self.clock = 0
+
+    @contextmanager
+    def primary_may_be(self, state: refusals.State) -> Iterator[None]:
+        self.states[state] = math.inf
+        yield
+        self.states[state] = self.clock
+
+    def states_during(self, operation: Operation) -> set[refusals.State]:
+        """Returns the states in which an operation may have found its node. Call it when the reply arrives."""
+        return {state for state, until in self.states.items() if operation.node == "primary" and operation.sent <= until}
 
     def all_keys(self, family: str) -> list[str]:
         return [f"{tag}{family}:{index}" for tag in self.tags for index in range(KEYS_PER_TAG)]
@@ -55,6 +69,7 @@ class Client:
         self.own: dict[str, str] = {}
         self.on_reply: Callable[[Operation], None] = lambda _: None
         self._count = 0
+        self._previous: Operation | None = None
 
     def tags(self, count: int, declared: bool = True) -> list[str]:
         """Picks the hash tags for one operation. In a cluster, only undeclared keys can be in different slots."""
@@ -91,13 +106,16 @@ class Client:
                 raise RuntimeError(f"{error!r} at {operation}") from None
             operation.reply = replies[-1]
             operation.received = self.scene.clock + 1
+            previous, self._previous = self._previous, operation
             if isinstance(operation.reply, Error):
                 operation.outcome = Outcome.REFUSED
-                self.expect(any(code in str(replies) for code in self.scene.refusals), "error", operation)
+                states = self.scene.states_during(operation)
+                self.expect(refusals.are_explained(operation, replies, states, previous), "error", operation, replies)
                 continue
             operation.outcome = Outcome.DONE
-            if isinstance(operation.reply, list) and any(isinstance(part, Error) for part in operation.reply):
-                self.expect(False, "error", operation)
+            parts: list[Any] = operation.reply if isinstance(operation.reply, list) else []
+            if any(isinstance(part, Error) for part in replies + parts):
+                self.expect(False, "error", operation, replies)
             elif operation.interpret:
                 operation.interpret(operation.reply)
             operation.interpret = None

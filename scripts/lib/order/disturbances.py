@@ -14,8 +14,6 @@ from lib.order.history import Effect, Outcome
 from lib.order.log import FILLER
 from lib.order.servers import BUSY_THRESHOLD
 
-# RENAME fails like this after the SET before it was refused.
-NO_SOURCE = "ERR no such key"
 ADMINISTRATOR_SECONDS = 15
 
 
@@ -120,11 +118,11 @@ async def long_script(admin: Client) -> None:
 
 @asynccontextmanager
 async def _low_busy_threshold(admin: Client) -> AsyncIterator[None]:
-    admin.scene.refusals |= {"BUSY", NO_SOURCE, "Script killed"}
-    await admin.link.call("CONFIG", "SET", "busy-reply-threshold", 50)
-    yield
-    await admin.link.wait_for("'OK'", "CONFIG", "SET", "busy-reply-threshold", BUSY_THRESHOLD)
-    await admin.link.wait_for("[1]", "EVAL", "redis.call(ARGV[1]) return 1", 0, "DBSIZE")
+    with admin.scene.primary_may_be("busy"):
+        await admin.link.call("CONFIG", "SET", "busy-reply-threshold", 50)
+        yield
+        await admin.link.wait_for("'OK'", "CONFIG", "SET", "busy-reply-threshold", BUSY_THRESHOLD)
+        await admin.link.wait_for("[1]", "EVAL", "redis.call(ARGV[1]) return 1", 0, "DBSIZE")
 
 
 async def busy(admin: Client) -> None:
@@ -143,18 +141,20 @@ async def busy(admin: Client) -> None:
 
 async def evict(admin: Client) -> None:
     """Adds keys with a TTL, and sets `maxmemory` so that about half of them must go."""
-    admin.scene.refusals |= {"OOM", NO_SOURCE}
     size = 100_000
     keys = admin.scene.all_keys(FILLER)
     fill = [command for key in keys for command in workloads.multi(("SETRANGE", key, size, "x"), ("EXPIRE", key, 86400))]
     await admin.link.pipeline(fill)
     info = await admin.link.info("memory")
     used = int(info["used_memory"]) - int(info["mem_not_counted_for_evict"])
-    await admin.link.call("CONFIG", "SET", "maxmemory", used - size * len(keys) // 2)
-    for _ in range(4):
-        await admin.link.pipeline(fill)
-        await asyncio.sleep(0.03)
-    await admin.link.call("CONFIG", "SET", "maxmemory", 0)
+    with admin.scene.primary_may_be("full"):
+        await admin.link.call("CONFIG", "SET", "maxmemory", used - size * len(keys) // 2)
+        for _ in range(4):
+            await admin.link.pipeline(fill)
+            await asyncio.sleep(0.03)
+        await admin.link.call("CONFIG", "SET", "maxmemory", 0)
+        # A key whose partner was evicted stays until it expires.
+        await asyncio.sleep(2 * max(workloads.TTLS_MS) / 1000)
 
 
 async def endless_script(admin: Client) -> None:
@@ -190,5 +190,5 @@ async def endless_script(admin: Client) -> None:
 
 Disturbance = Callable[[Client], Awaitable[None]]
 REPEATED: dict[str, Disturbance] = {"lag": lag, "disconnect": disconnect, "pause": pause, "abandon": abandon, "chain": chain}
-# These run once, late in a round, because they stop the load or make the checks accept errors.
+# These run once, late in a round, because they stop the load or cause errors.
 ONCE: dict[str, Disturbance] = {"long": long_script, "busy": busy, "eviction": evict}

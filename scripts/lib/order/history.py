@@ -32,6 +32,7 @@ KINDS = {
     "message-count": "a published message was lost or repeated",
     "invalidation-late": "a reply showed a later write before the invalidation of an earlier one",
     "invalidation-lost": "a cached key changed without an invalidation",
+    "invalidation-flush": "the whole cache was invalidated, although no script had been busy",
     "data": "the data differs from the primary's",
     "error": "an unexpected error reply",
     "no-reply": "an administrator got no reply during an endless script",

@@ -4,17 +4,19 @@ A *unit* is a MULTI block or a command outside one. It may hold several whole op
 common keys, which `serial` checks. Concurrent writes of different clients can be logged in any order.
 """
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
 from functools import partial
 
 from lib.link import parse
 from lib.order.history import Effect, Operation, Outcome, Violations, family
 
-# No reply tells which value these keys lost: they expire, are evicted, or are deleted by any client.
+# No reply tells which value these keys lost: they expire, are evicted, or are deleted by any client. Replies do tell how often
+# a group was deleted.
 DELETED_ANONYMOUSLY = ("volatile", "group")
 # Only `replay` checks the keys that fill the memory.
 FILLER = "filler"
+FILLER_COMMANDS = ("SETRANGE", "PEXPIREAT")
 GROUP_SIZE = 3
 
 
@@ -73,7 +75,7 @@ class Store:
             case ["LMOVE", source, target, _, _]:
                 popped = self.apply(["LPOP", source])
                 return popped + self.apply(["RPUSH", target, popped[0].value])
-            case [name, *arguments] if name in ("SELECT", "PUBLISH") or (arguments and family(arguments[0]) == FILLER):
+            case [name, key, *_] if command == ["SELECT", "0"] or (name in FILLER_COMMANDS and family(key) == FILLER):
                 return []
         raise ValueError(f"unexpected command {command}")
 
@@ -105,6 +107,7 @@ class Log:
         for effect, unit in self.unit.items():
             if effect not in self.author and not (effect.verb == "del" and family(effect.key) in DELETED_ANONYMOUSLY):
                 self.report("log-extra", f"unit {unit}: {effect}")
+        self._check_group_deletions()
         self._check_client_order(places)
         self._check_real_time(places)
         return True
@@ -145,6 +148,17 @@ class Log:
         elif len(found) > 1 or len(logged) < len(operation.writes):
             self.report("log-torn", operation, *(f"unit {self.unit.get(effect)}: {effect}" for effect in operation.writes))
         return found
+
+    def _check_group_deletions(self) -> None:
+        logged = Counter(effect.key for effect in self.unit if effect.verb == "del" and family(effect.key) == "group")
+        reported: Counter[str] = Counter()
+        for operation in self.operations:
+            name, *keys = operation.commands[0]
+            if name in ("DEL", "UNLINK") and operation.outcome is Outcome.DONE and operation.reply:
+                reported.update(key for key in map(str, keys) if family(key) == "group")
+        for kind, keys_over in (("log-extra", logged - reported), ("log-missing", reported - logged)):
+            for key in keys_over:
+                self.report(kind, f"{key} has {logged[key]} deletions in the log, and {reported[key]} in replies")
 
     def _check_client_order(self, places: dict[Operation, list[int]]) -> None:
         latest: dict[str, Operation] = {}

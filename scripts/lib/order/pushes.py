@@ -1,9 +1,9 @@
 """Checks keyspace events, published messages and invalidations against a node's log."""
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
-from lib.order.history import Operation, Outcome, family
+from lib.order.history import Effect, Operation, Outcome, family
 from lib.order.log import FILLER, Log
 
 CHANNEL = "messages"
@@ -11,17 +11,17 @@ CHANNEL = "messages"
 Trace = list[Operation | str]
 
 
-def check_events(log: Log, messages: Sequence[tuple[str, str]]) -> None:
+def check_events(log: Log, messages: Sequence[tuple[str, str]], cluster: bool) -> None:
     """Checks the channels and payloads that a subscriber to everything received."""
     published = {op.name: op for op in log.operations if op.commands[0][0] == "PUBLISH" and op.outcome is Outcome.DONE}
     counts = Counter(payload for channel, payload in messages if channel == CHANNEL)
-    # In a cluster, messages reach the replica over the bus, independently of the log.
-    on_primary = log.node == "primary"
+    # In a cluster, messages reach the replica over the bus. They need not be in order with the log, or have arrived yet.
+    by_bus = cluster and log.node == "replica"
     for name, operation in published.items():
-        if on_primary and counts[name] != 1:
+        if counts[name] > 1 or (counts[name] == 0 and not by_bus):
             log.report("message-count", operation, f"received {counts[name]} times")
     causes = _match_events(log, messages)
-    if on_primary:
+    if not by_bus:
         causes |= {index: published[payload] for index, (_, payload) in enumerate(messages) if payload in published}
     latest: dict[str, tuple[int, Operation]] = {}
     for index, operation in sorted(causes.items()):
@@ -31,24 +31,38 @@ def check_events(log: Log, messages: Sequence[tuple[str, str]]) -> None:
             log.report("event-client-order", f"{messages[before]} of {previous}", f"{messages[index]} of {operation}")
 
 
+def _events_of(effects: Sequence[Effect]) -> Iterator[tuple[Effect, str]]:
+    """Yields the events of one key's effects. Setting a TTL and emptying a list cause a second event."""
+    length = 0
+    for effect in effects:
+        yield effect, effect.verb
+        length += {"rpush": 1, "lpop": -1}.get(effect.verb, 0)
+        if effect.verb == "lpop" and length == 0:
+            yield effect, "del"
+        elif effect.verb == "set" and family(effect.key) == "volatile":
+            yield effect, "expire"
+
+
 def _match_events(log: Log, messages: Sequence[tuple[str, str]]) -> dict[int, Operation]:
     """Compares each key's events with its effects. Returns the operation behind each event of the keys that match."""
     events = defaultdict(list)
     for index, (channel, event) in enumerate(messages):
         key = channel.partition(":")[2]
-        # Setting a TTL and removing an empty list are not effects of their own.
-        if key and family(key) != FILLER and event != "expire" and (family(key), event) != ("list", "del"):
-            events[key].append((index, "del" if event in ("expired", "evicted") else event))
+        if key and family(key) != FILLER:
+            # The log has a DEL for these, and a replica reports that.
+            is_logged_as_del = event in ("expired", "evicted") and family(key) == "volatile" and log.node == "primary"
+            events[key].append((index, "del" if is_logged_as_del else event))
     causes = {}
     for key in events.keys() | log.by_key.keys():
-        effects = log.by_key.get(key, [])
+        expected = list(_events_of(log.by_key.get(key, [])))
+        effects = [effect for effect, _ in expected]
         seen = [event for _, event in events[key]]
-        logged = [effect.verb for effect in effects]
+        logged = [event for _, event in expected]
         if seen == logged:
             causes.update({i: log.author[e] for (i, _), e in zip(events[key], effects, strict=True) if e in log.author})
             continue
         at = next(i for i in range(len(seen) + 1) if seen[i : i + 1] != logged[i : i + 1])
-        summary = f"{key} has {len(seen)} events and {len(logged)} writes; from number {at}, events {seen[at : at + 3]} for"
+        summary = f"{key} has {len(seen)} events instead of {len(logged)}; from number {at}, events {seen[at : at + 3]} for"
         log.report("event-key-order", summary, *(f"{e.verb} by {log.author.get(e, 'anyone')}" for e in effects[at : at + 3]))
     return causes
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import cycle
 from random import Random
 
-from lib.link import Deadline, Link
+from lib.link import Deadline, Link, Push
 from lib.order import disturbances, lua, pushes, replay, serial, servers, workloads
 from lib.order.clients import Client, Scene
 from lib.order.log import Log
@@ -77,8 +77,14 @@ class Round:
     async def _tracker(self, node: str, broadcast: bool) -> Client:
         client = await self.scene.client("bcast" if broadcast else "tracker", node)
         trace: pushes.Trace = []
+
+        def invalidate(push: Push) -> None:
+            may_flush = node == "primary" and "busy" in self.scene.states
+            client.expect(push[1] is not None or may_flush, "invalidation-flush", client.name)
+            trace.extend(push[1] or pushes.cache_after(trace))
+
         client.on_reply = trace.append
-        client.link.on_push = lambda push: trace.extend(push[1] or pushes.cache_after(trace))
+        client.link.on_push = invalidate
         await client.link.call("HELLO", 3)
         await client.link.call("CLIENT", "TRACKING", "ON", *["BCAST"] * broadcast)
         self._trackers.append((client, broadcast, trace))
@@ -156,7 +162,8 @@ class Round:
                 continue
             serial.check(log)
             if name in self._subscribers:
-                pushes.check_events(log, [(message[2], message[3]) for message in self._subscribers[name].received])
+                messages = [(message[2], message[3]) for message in self._subscribers[name].received]
+                pushes.check_events(log, messages, scene.cluster)
             for client, broadcast, trace in self._trackers:
                 if client.node == name and not broadcast:
                     pushes.check_invalidations(log, trace)

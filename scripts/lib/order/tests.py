@@ -3,8 +3,8 @@
 import unittest
 from collections.abc import Sequence
 
-from lib.link import encode
-from lib.order import pushes, serial
+from lib.link import Error, encode
+from lib.order import pushes, refusals, serial
 from lib.order.history import Effect, Operation, Outcome, Violations
 from lib.order.log import Log
 
@@ -25,7 +25,7 @@ def kinds(text: str, *operations: Operation, events: str = "", trace: Sequence[O
         serial.check(log)
         pushes.check_invalidations(log, list(trace))
         if events:
-            pushes.check_events(log, [(f"__keyspace@0__:{pair[0]}", pair[2:]) for pair in events.split()])
+            pushes.check_events(log, [(f"__keyspace@0__:{pair[0]}", pair[2:]) for pair in events.split()], cluster=False)
     return " ".join(sorted(name.partition(":")[2] for name in violations.counts))
 
 
@@ -36,7 +36,7 @@ class LogTests(unittest.TestCase):
         self.assertEqual(kinds("SET w b1, MULTI, SET x a1, SET z a2, SET y a1, EXEC", *operations), "")
 
     def test_malformed(self) -> None:
-        for text in ("MULTI", "EXEC", "MULTI, MULTI, EXEC", "FLUSHALL"):
+        for text in ("MULTI", "EXEC", "MULTI, MULTI, EXEC", "FLUSHALL", "SELECT 1", "PUBLISH messages x"):
             self.assertEqual(kinds(text), "log-syntax")
         self.assertEqual(kinds("SET x a1", cut=1), "log-syntax")
 
@@ -48,8 +48,11 @@ class LogTests(unittest.TestCase):
     def test_torn_deletion(self) -> None:
         x, y, z = (f"{{1}}group:{index}" for index in range(3))
         created, writer = f"MSET {x} a1 {y} a1 {z} a1", op("a1", f"{x} {y} {z}")
-        self.assertEqual(kinds(f"{created}, DEL {x} {y} {z} absent", writer), "")
-        self.assertEqual(kinds(f"{created}, DEL {x} {y}, DEL {z}", writer), "log-torn")
+        deleter = Operation("b", 1, [("DEL", x, y, z)], outcome=Outcome.DONE, reply=3)
+        self.assertEqual(kinds(f"{created}, DEL {x} {y} {z} absent", writer, deleter), "")
+        self.assertEqual(kinds(f"{created}, DEL {x} {y}, DEL {z}", writer, deleter), "log-torn")
+        self.assertEqual(kinds(f"{created}, DEL {x} {y} {z}", writer), "log-extra")
+        self.assertEqual(kinds(created, writer, deleter), "log-missing")
 
     def test_interleaved_within_one_multi(self) -> None:
         text = "MULTI, SET x a1, SET x b1, SET y b1, SET y a1, EXEC"
@@ -93,9 +96,46 @@ class ObserverTests(unittest.TestCase):
         self.assertEqual(kinds(*self.history, events="x=set y=set x=set y=set"), "")
         self.assertEqual(kinds(*self.history, events="x=set x=set y=set y=set"), "event-client-order")
         self.assertEqual(kinds(*self.history, events="x=set y=set x=set"), "event-key-order")
+        self.assertEqual(kinds(*self.history, events="x=set x=expire y=set x=set y=set"), "event-key-order")
+
+    def test_only_the_last_pop_deletes_a_list(self) -> None:
+        both = op("a1")
+        both.writes = [Effect(verb, "x", value) for verb in ("rpush", "lpop") for value in "12"]
+        text = "MULTI, RPUSH x 1, RPUSH x 2, LPOP x, LPOP x, EXEC"
+        self.assertEqual(kinds(text, both, events="x=rpush x=rpush x=lpop x=lpop x=del"), "")
+        self.assertEqual(kinds(text, both, events="x=rpush x=rpush x=lpop x=del x=lpop"), "event-key-order")
+
+    def test_a_standalone_replica_gets_every_message(self) -> None:
+        message = Operation("a", 1, [("PUBLISH", pushes.CHANNEL, "a.1")], outcome=Outcome.DONE)
+        for cluster, expected in ((False, ["replica:message-count"]), (True, [])):
+            violations = Violations()
+            pushes.check_events(Log("replica", [message], violations), [], cluster)
+            self.assertEqual(list(violations.counts), expected)
 
     def test_invalidations(self) -> None:
         old, new, pending = op("b1", sees="x=a1"), op("b2", sees="y=a2"), op("b3", sees="x=a2")
         self.assertEqual(kinds(*self.history, trace=[old, "x", new]), "")
         self.assertEqual(kinds(*self.history, trace=[old, new, pending, "x"]), "")
         self.assertEqual(kinds(*self.history, trace=[old, new, "x"]), "invalidation-late")
+
+
+class RefusalTests(unittest.TestCase):
+    @staticmethod
+    def explains(state: refusals.State | None, names: str, *errors: str, previous: Outcome = Outcome.DONE) -> bool:
+        operation = Operation("a", 2, [(name,) for name in names.split()])
+        replies = [Error(text) if text else "OK" for text in errors]
+        return refusals.are_explained(operation, replies, [state] if state else [], op("a1", outcome=previous))
+
+    def test_each_error_needs_its_state_and_command(self) -> None:
+        self.assertTrue(self.explains("busy", "GET", "BUSY script"))
+        self.assertFalse(self.explains("full", "GET", "BUSY script"))
+        self.assertTrue(self.explains("full", "SET", "OOM memory"))
+        self.assertFalse(self.explains("full", "GET", "OOM memory"))
+        self.assertFalse(self.explains("busy", "GET", "ERR Script killed by user"))
+
+    def test_consequences_need_a_refusal(self) -> None:
+        aborted = "EXECABORT Transaction discarded because of previous errors."
+        self.assertTrue(self.explains("busy", "MULTI GET EXEC", "", "BUSY script", aborted))
+        self.assertFalse(self.explains("busy", "MULTI GET EXEC", "", "", aborted))
+        self.assertTrue(self.explains(None, "RENAME", "ERR no such key", previous=Outcome.REFUSED))
+        self.assertFalse(self.explains("busy", "RENAME", "ERR no such key"))

@@ -23,6 +23,7 @@ from lib.order.pushes import CHANNEL
 
 Maker = Callable[[Client], list[Operation]]
 BLOCK_SECONDS = 0.005
+TTLS_MS = (1, 3, 20)
 
 
 def multi(*commands: Command) -> list[Command]:
@@ -226,7 +227,7 @@ def toggle(client: Client, slow: bool = False) -> list[Operation]:
 def write_volatile(client: Client) -> list[Operation]:
     op = client.begin()
     keys = _fixed_keys(client, "volatile", 2)
-    milliseconds = client.random.choice((1, 3, 20))
+    milliseconds = client.random.choice(TTLS_MS)
     op.commands = multi(*(("SET", key, op.name, "PX", milliseconds) for key in keys))
     op.writes = [Effect("set", key, op.name) for key in keys]
     return [op]
@@ -242,7 +243,7 @@ def read_volatile(client: Client) -> list[Operation]:
 
     def interpret(values: list[str | None]) -> None:
         op.reads = [(key, value) for key, value in zip(keys, values, strict=True) if value]
-        one_may_be_evicted = keys[0] != keys[1] and "OOM" in client.scene.refusals
+        one_may_be_evicted = keys[0] != keys[1] and "full" in client.scene.states_during(op)
         client.expect(len(op.reads) != 1 or one_may_be_evicted, "expiry-atomicity", op, "(one transaction set the same TTL)")
 
     op.interpret = interpret
