@@ -1,1 +1,5 @@
-"""The check behind scripts/check/paths: `table` lists the commands and paths, and `probe` records what a server reports."""
+"""The check behind scripts/check/paths.
+
+`cases` lists the commands, and `table` the paths that they take. `probe` records what a server reports, and `allowances` lists
+the intended differences from Valkey.
+"""
