@@ -56,6 +56,18 @@ impl Chain {
         self.is_cut
     }
 
+    /// Returns the sum of [`Parcel::referenced_bytes`]. For a very long chain, it is extrapolated from the first buffers.
+    pub fn referenced_bytes(&self) -> usize {
+        const MAX_EXAMINED: usize = 1024;
+        let examined = || self.parcels.iter().take(MAX_EXAMINED);
+        let referenced: usize = examined().map(Parcel::referenced_bytes).sum();
+        if self.parcels.len() <= MAX_EXAMINED {
+            return referenced;
+        }
+        let length: usize = examined().map(|parcel| parcel.len()).sum();
+        (referenced as u128 * (self.len - self.tail.len()) as u128 / length as u128) as usize
+    }
+
     /// Frees the bytes if there are more than `limit`.
     pub fn cut_above(&mut self, limit: usize) {
         if self.len > limit {

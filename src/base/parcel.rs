@@ -2,11 +2,13 @@
 
 use super::limits;
 use std::ops::{Deref, Range};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// A slice of a shared buffer. Its address is stable for the lifetime of the parcel.
 #[derive(Clone, Debug, Default)]
 pub struct Parcel {
+    /// Set if the buffer may have other holders. Only parcels have weak references, so those count the parcels among its holders.
+    mark: Option<Weak<Vec<u8>>>,
     bytes: Arc<Vec<u8>>,
     range: Range<usize>,
 }
@@ -15,19 +17,30 @@ impl Parcel {
     /// Splits off up to `max_len` bytes from the front.
     pub fn take_front(&mut self, max_len: usize) -> Parcel {
         let end = self.range.start + max_len.min(self.range.len());
-        Parcel { bytes: self.bytes.clone(), range: std::mem::replace(&mut self.range.start, end)..end }
+        Parcel { range: std::mem::replace(&mut self.range.start, end)..end, ..self.clone() }
+    }
+
+    /// Returns how much of its length takes no memory on its account: all while a store holds the buffer, and otherwise all but its
+    /// equal share of the buffer.
+    #[doc(hidden)]
+    pub fn referenced_bytes(&self) -> usize {
+        match self.mark.as_ref().map(Weak::weak_count) {
+            None => 0,
+            Some(parcels) if Arc::strong_count(&self.bytes) > parcels => self.len(),
+            Some(parcels) => self.len().saturating_sub(self.bytes.len() / parcels),
+        }
     }
 }
 
 impl From<Arc<Vec<u8>>> for Parcel {
     fn from(bytes: Arc<Vec<u8>>) -> Parcel {
-        Parcel { range: 0..bytes.len(), bytes }
+        Parcel { mark: Some(Arc::downgrade(&bytes)), range: 0..bytes.len(), bytes }
     }
 }
 
 impl From<Vec<u8>> for Parcel {
     fn from(bytes: Vec<u8>) -> Parcel {
-        Arc::new(bytes).into()
+        Parcel { mark: None, range: 0..bytes.len(), bytes: Arc::new(bytes) }
     }
 }
 
@@ -59,6 +72,20 @@ pub fn interleave(bytes: &[u8], strings: impl Iterator<Item = (usize, Parcel)>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_buffer_counts_once_and_only_while_nothing_else_holds_it() {
+        let value = Arc::new(vec![0; 1200]);
+        let mut parcels = vec![Parcel::from(value.clone()); 4];
+        let memory = |parcels: &[Parcel]| parcels.iter().map(|it| it.len() - it.referenced_bytes()).sum::<usize>();
+        assert_eq!(memory(&parcels), 0);
+        drop(value);
+        while !parcels.is_empty() {
+            assert_eq!(memory(&parcels), 1200);
+            parcels.pop();
+        }
+        assert_eq!(Parcel::from(vec![0; 1200]).take_front(10).referenced_bytes(), 0);
+    }
 
     #[test]
     fn interleave_copies_only_short_strings() {

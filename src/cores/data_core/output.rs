@@ -254,7 +254,7 @@ impl DataCore {
             let rest = client.backlog.unsent.split_off(MAX_SEND.min(client.backlog.unsent.len()));
             std::mem::replace(&mut client.backlog.unsent, rest).into()
         };
-        client.backlog.in_flight = bytes.len();
+        client.begin_send(&bytes);
         client.session.activity.active = self.plane.now.unix_ms;
         self.sockets.send_owned(&mut self.ring, socket, bytes);
         self.plane.enforce_output_limit(client_of(socket).index, 0);

@@ -299,7 +299,7 @@ impl Plane {
         if self.cron.is_scraped {
             self.stats.take_census(&self.clients);
         }
-        self.update_peak_memory(self.memory.clients.total());
+        self.update_peak_memory(self.memory.clients.allocated());
         self.evict_clients();
     }
 }

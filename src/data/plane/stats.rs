@@ -415,7 +415,7 @@ impl Stats {
                 blocked: u64::from(client.stall == Some(StallReason::Pause) || client.waiting.is_some()),
                 subscribed: u64::from(client.session.subscriptions.is_some()),
                 watching: u64::from(!client.session.watches.is_empty()),
-                bytes: client.memory() as u64,
+                bytes: client.memory().saturating_sub(client.referenced_bytes()) as u64,
                 longest_input: client.input_bytes() as u64,
                 longest_output: client.output_bytes() as u64,
             });

@@ -62,6 +62,11 @@ impl Backlog {
         self.parcels.as_ref().map_or(0, |parcels| parcels.queued_bytes)
     }
 
+    pub(super) fn referenced_bytes(&self) -> usize {
+        let chains = self.parcels.iter().flat_map(|parcels| parcels.queued.values().chain([&parcels.ready]));
+        chains.map(Chain::referenced_bytes).sum()
+    }
+
     pub(crate) fn enqueue(&mut self, number: u32, chain: Chain) {
         let parcels = self.parcels.get_or_insert_default();
         parcels.queued_bytes += chain.len();

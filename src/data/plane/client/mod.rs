@@ -27,6 +27,7 @@ use crate::recorder::Wait;
 use crate::request::StallReason;
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId};
 use coreslot_base::limits;
+use coreslot_base::parcel::Parcel;
 use coreslot_command::acl::User;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::parse::{ParseState, Span};
@@ -136,6 +137,8 @@ pub(crate) struct ReplyFlags {
     pub has_left_in_pause: bool,
     /// The size of its replies that wait for a commit.
     pub gated_bytes: usize,
+    /// The [referenced bytes](Client::referenced_bytes) of the last send.
+    pub referenced_in_flight: u32,
 }
 
 impl Hops {
@@ -352,6 +355,21 @@ impl Client {
             + prefixes
     }
 
+    /// Returns the part of [`memory`](Self::memory) that only refers to a stored value, or to a message that other clients share. It
+    /// counts toward the client's limits, but not toward the node's memory.
+    pub(crate) fn referenced_bytes(&self) -> usize {
+        self.backlog.in_flight.min(self.hops.flags.referenced_in_flight as usize)
+            + self.backlog.referenced_bytes()
+            + self.withheld.as_ref().map_or(0, |withheld| withheld.referenced_bytes())
+    }
+
+    /// Records that `bytes` are being sent.
+    #[doc(hidden)]
+    pub fn begin_send(&mut self, bytes: &Parcel) {
+        self.backlog.in_flight = bytes.len();
+        self.hops.flags.referenced_in_flight = bytes.referenced_bytes().try_into().unwrap_or(u32::MAX);
+    }
+
     /// Returns the size of the replies waiting for the socket, for earlier replies or for confirmation.
     pub fn output_bytes(&self) -> usize {
         let queued: usize =
@@ -484,6 +502,8 @@ pub(crate) fn reply_limit(settings: &Settings, is_listening: bool, no_evict: boo
 pub struct MeasuredMemory {
     /// The usage in bytes.
     pub bytes: u64,
+    /// The part of `bytes` that takes no memory on its account.
+    pub(crate) referenced: u64,
     /// Whether the client may be evicted.
     pub(crate) evictable: bool,
 }

@@ -82,6 +82,10 @@ impl Withheld {
         self.sealed_bytes + self.open.bytes.len()
     }
 
+    pub(super) fn referenced_bytes(&self) -> usize {
+        self.sealed.iter().chain([&self.open]).map(|group| group.bytes.referenced_bytes()).sum()
+    }
+
     /// Returns whether there are no withheld replies and no guards for future replies.
     pub fn is_empty(&self) -> bool {
         self.bytes() == 0 && self.open.guards.is_empty() && self.gaps.is_empty() && self.queued_asks.is_empty()

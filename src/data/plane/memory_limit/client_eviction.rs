@@ -21,6 +21,8 @@ pub struct ClientMemory {
     is_enabled: bool,
     /// Total bytes at the last measurement.
     total: u64,
+    /// The part of `total` that counts toward `maxmemory-clients`, but not toward `maxmemory`.
+    referenced: u64,
     /// The number of evictable clients in each size [`class`].
     classes: Classes,
     /// Clients to measure again.
@@ -49,6 +51,7 @@ impl ClientMemory {
     /// Replaces a client's measurement.
     pub(crate) fn replace(&mut self, before: MeasuredMemory, now: MeasuredMemory) {
         self.total = (self.total + now.bytes).saturating_sub(before.bytes);
+        self.referenced = (self.referenced + now.referenced).saturating_sub(before.referenced);
         if before.evictable {
             self.classes.0[class(before.bytes) as usize] -= 1;
         }
@@ -72,6 +75,12 @@ impl ClientMemory {
         self.total
     }
 
+    /// Returns the part of the total that counts toward `maxmemory`.
+    #[inline]
+    pub(crate) fn allocated(&self) -> u64 {
+        self.total.saturating_sub(self.referenced)
+    }
+
     /// Schedules a client to be measured again.
     #[inline]
     pub fn mark_changed(&mut self, client: ClientRef) {
@@ -88,7 +97,11 @@ impl ClientMemory {
             // cause other clients to be evicted.
             let weight = match client.session.closing && client.session.reply_mode == ReplyMode::Discard {
                 true => MeasuredMemory::default(),
-                false => MeasuredMemory { bytes: client.memory() as u64, evictable: !client.session.no_evict },
+                false => MeasuredMemory {
+                    bytes: client.memory() as u64,
+                    referenced: client.referenced_bytes() as u64,
+                    evictable: !client.session.no_evict,
+                },
             };
             self.replace(std::mem::replace(&mut client.weight, weight), weight);
         }
@@ -128,8 +141,8 @@ impl Plane {
         if limit == 0 {
             return;
         }
-        let others = self.memory.usage.look();
-        if self.memory.clients.total() + others.clients <= limit {
+        let others = self.memory.usage.look().clients + self.memory.usage.referenced_by_others();
+        if self.memory.clients.total() + others <= limit {
             return;
         }
         let evictable = self.clients.iter().filter(|client| client.weight.evictable && !client.session.closing);
@@ -138,13 +151,13 @@ impl Plane {
         sizes.sort_unstable();
         let largest_elsewhere =
             |usage: &NodeUsage| usage.of_others().map(|(core, used)| (used.largest_client, core)).max();
-        while let (true, Some((bytes, at))) = (self.memory.clients.total() + others.clients > limit, sizes.pop()) {
+        while let (true, Some((bytes, at))) = (self.memory.clients.total() + others > limit, sizes.pop()) {
             if largest_elsewhere(&self.memory.usage) > Some((class(bytes), self.core())) {
                 break;
             }
             self.evict_client(at);
         }
-        if self.memory.clients.total() + others.clients > limit
+        if self.memory.clients.total() + others > limit
             && let Some(first @ (1.., core)) = largest_elsewhere(&self.memory.usage)
             && first > (self.memory.clients.largest(), self.core())
         {
@@ -165,8 +178,10 @@ mod tests {
     #[test]
     fn tracks_largest_evictable_client() {
         let mut accounting = ClientMemory::default();
-        let (small, large) =
-            (MeasuredMemory { bytes: 10, evictable: true }, MeasuredMemory { bytes: 1000, evictable: true });
+        let (small, large) = (
+            MeasuredMemory { bytes: 10, referenced: 0, evictable: true },
+            MeasuredMemory { bytes: 1000, referenced: 0, evictable: true },
+        );
         let exempt = MeasuredMemory { evictable: false, ..large };
         accounting.replace(MeasuredMemory::default(), small);
         accounting.replace(MeasuredMemory::default(), large);

@@ -41,7 +41,7 @@ impl Plane {
 
     #[inline(always)]
     fn evictor(&mut self) -> (&mut Evictor, Memory<'_>) {
-        let (usage, clients, now) = (&mut self.memory.usage, self.memory.clients.total(), self.now.unix_ms);
+        let (usage, clients, now) = (&mut self.memory.usage, self.memory.clients.allocated(), self.now.unix_ms);
         (&mut self.memory.evictor, Memory { stores: &mut self.stores, usage, settings: &self.settings, clients, now })
     }
 
@@ -119,7 +119,7 @@ impl Plane {
         let (store, now) = (self.stores.home_mut(), self.now.mono_ns);
         if defragmenter.is_check_due(now) {
             let node = NodeSize {
-                bytes: usage.publish_size(store.used_bytes() as u64 + clients.total()),
+                bytes: usage.publish_size(store.used_bytes() as u64 + clients.allocated()),
                 cores: usage.cores as u64,
             };
             defragmenter.check(store, &self.settings, node, now);

@@ -130,7 +130,7 @@ impl SharedState {
     }
 }
 
-const FIELDS: usize = 5;
+const FIELDS: usize = 6;
 
 /// Up to this many cores read each other's usage in every turn that writes.
 const FEW_CORES: usize = 8;
@@ -147,7 +147,7 @@ const EVICTABLE: u64 = 1 << 63;
 pub struct Usage {
     /// Bytes used by the core's store.
     pub keys: u64,
-    /// Bytes used by the core's clients.
+    /// Bytes used by the core's clients, without the stored values that their replies refer to.
     pub clients: u64,
     /// The size [`class`](crate::memory_limit::client_eviction::class) of its largest evictable client.
     pub largest_client: u64,
@@ -184,6 +184,8 @@ pub struct NodeUsage {
     /// The number of data cores.
     pub(crate) cores: usize,
     published: Usage,
+    /// The bytes that count toward `maxmemory-clients` in addition to `published.clients`.
+    referenced: u64,
     /// This core's store and client memory in bytes, as last passed to `publish_size`. Used to compute the peak usage and to
     /// schedule defragmentation.
     size: u64,
@@ -208,6 +210,7 @@ impl NodeUsage {
             core,
             cores,
             published: Usage::default(),
+            referenced: 0,
             size: 0,
             total_size: common.total_size.clone(),
             peak: 0,
@@ -220,7 +223,7 @@ impl NodeUsage {
 
     /// Returns the usage published by `core`.
     pub fn of(&self, core: CoreId) -> Usage {
-        let [keys, clients, largest_client, warmth, turnover] = self.board.see(core.index());
+        let [keys, clients, largest_client, warmth, turnover, _] = self.board.see(core.index());
         let (keys, evictable) = (keys & !EVICTABLE, keys & EVICTABLE);
         Usage { keys, clients, largest_client, coldest: (evictable > 0).then_some((Rank { warmth, turnover }, core)) }
     }
@@ -228,6 +231,18 @@ impl NodeUsage {
     /// Returns the other cores and their usage.
     pub fn of_others(&self) -> impl Iterator<Item = (CoreId, Usage)> {
         self.cores_except(self.core).map(|core| (core, self.of(core)))
+    }
+
+    /// Returns the bytes that the other cores' clients only refer to.
+    pub(super) fn referenced_by_others(&self) -> u64 {
+        self.cores_except(self.core).map(|core| self.board.see(core.index())[FIELDS - 1]).sum()
+    }
+
+    #[inline]
+    fn set_referenced(&mut self, bytes: u64) {
+        if std::mem::replace(&mut self.referenced, bytes) != bytes {
+            self.publish();
+        }
     }
 
     /// Returns all data cores except `core`.
@@ -293,7 +308,8 @@ impl NodeUsage {
     fn publish(&self) {
         let Usage { keys, clients, largest_client, coldest } = self.published;
         let Rank { warmth, turnover } = coldest.map(|(rank, _)| rank).unwrap_or_default();
-        let report = [keys | coldest.map_or(0, |_| EVICTABLE), clients, largest_client, warmth, turnover];
+        let report =
+            [keys | coldest.map_or(0, |_| EVICTABLE), clients, largest_client, warmth, turnover, self.referenced];
         self.board.show(self.core.index(), report);
     }
 
@@ -310,7 +326,8 @@ impl Plane {
         if self.memory.clients.is_enabled() {
             self.memory.has_measured_clients = false;
             let (core, policy) = (self.core(), self.settings.maxmemory_policy);
-            let clients = self.memory.clients.total();
+            let clients = self.memory.clients.allocated();
+            self.memory.usage.set_referenced(self.memory.clients.total() - clients);
             let largest_client = self.memory.clients.largest();
             // While this core's store is granted to another core, publish its last known size.
             let Usage { keys, coldest, .. } = self.memory.usage.published;

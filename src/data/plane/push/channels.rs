@@ -69,7 +69,9 @@ fn broadcast(
         let proto = client.session.proto;
         let index = usize::from(proto == Proto::Resp3);
         match is_shared {
-            true => out.share_message(client, shared[index].get_or_insert_with(|| Parcel::from(encode(proto)))),
+            true => {
+                out.share_message(client, shared[index].get_or_insert_with(|| Parcel::from(Arc::new(encode(proto)))))
+            }
             false => out.push_message(client, copied[index].get_or_insert_with(|| encode(proto))),
         }
     }
@@ -185,7 +187,7 @@ impl PubSub {
             let payload = (has_several && messages[0].len() >= Threshold::AttachedFrom.get()).then(|| {
                 let mut bytes = Vec::with_capacity(messages[0].len() + 32);
                 Reply::new(&mut bytes, Proto::Resp2).bulk(messages[0]);
-                Parcel::from(bytes)
+                Parcel::from(Arc::new(bytes))
             });
             let mut send = |subscribers, head: &[&[u8]]| match &payload {
                 Some(payload) => broadcast_payload(subscribers, clients, out, head, payload),
