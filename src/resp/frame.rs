@@ -28,14 +28,7 @@ impl Framer {
     pub fn length(&mut self, bytes: &[u8]) -> Result<Option<usize>, NoReply> {
         while self.missing > 0 {
             let Some((kind, line, rest)) = split_line(&bytes[self.at..]) else { return Ok(None) };
-            let (body, values) = match (kind, line) {
-                (b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(', _) | (b'$' | b'*', b"-1") => (0, 0),
-                (b'$' | b'=' | b'!', _) => (count(line)? + 2, 0),
-                (b'*' | b'~' | b'>', _) => (0, count(line)?),
-                (b'%', _) => (0, 2 * count(line)?),
-                (b'|', _) => (0, 2 * count(line)? + 1),
-                _ => return Err(NoReply),
-            };
+            let (body, values) = contents(kind, line)?;
             if rest.len() < body {
                 return Ok(None);
             }
@@ -48,6 +41,34 @@ impl Framer {
 /// Returns the length of the first reply, or `bytes.len()` if it is incomplete or malformed.
 pub fn first_length(bytes: &[u8]) -> usize {
     Framer::default().length(bytes).ok().flatten().unwrap_or(bytes.len())
+}
+
+/// Returns the end of the value at offset `at` of output that is divided among buffers, though never within a line. `read` returns
+/// the rest of the buffer that contains an offset. Malformed output ends with its buffer.
+#[doc(hidden)]
+pub fn end_of_value<'a>(read: &mut impl FnMut(usize) -> &'a [u8], mut at: usize) -> usize {
+    let mut missing = 1;
+    while missing > 0 {
+        let bytes = read(at);
+        let header = split_line(bytes).and_then(|(kind, line, rest)| Some((contents(kind, line).ok()?, rest)));
+        let Some(((body, values), rest)) = header else { return at + bytes.len() };
+        at += bytes.len() - rest.len() + body;
+        missing = missing - 1 + values;
+    }
+    at
+}
+
+/// Returns the number of bytes and of values that follow a value's first line.
+#[inline(always)]
+fn contents(kind: u8, line: &[u8]) -> Result<(usize, usize), NoReply> {
+    Ok(match (kind, line) {
+        (b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(', _) | (b'$' | b'*', b"-1") => (0, 0),
+        (b'$' | b'=' | b'!', _) => (count(line)? + 2, 0),
+        (b'*' | b'~' | b'>', _) => (0, count(line)?),
+        (b'%', _) => (0, 2 * count(line)?),
+        (b'|', _) => (0, 2 * count(line)? + 1),
+        _ => return Err(NoReply),
+    })
 }
 
 /// Returns the values of an array, set, map or push.

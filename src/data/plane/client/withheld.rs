@@ -4,7 +4,7 @@
 use super::gaps::Gaps;
 use coreslot_base::chain::Chain;
 use coreslot_contract::ack_policy::{AckPolicy, Shortfall};
-use coreslot_resp::frame::first_length;
+use coreslot_resp::frame::{end_of_value, first_length};
 use coreslot_resp::{Error, Proto, Reply};
 use std::collections::VecDeque;
 
@@ -197,8 +197,9 @@ impl Withheld {
         let mut reached = 0;
         guards.retain_mut(|mark| {
             mark.at = reached.max(mark.at);
-            while let message @ [b'>', ..] = read(mark.at) {
-                mark.at += first_length(message);
+            // Push messages may have overtaken the reply.
+            while read(mark.at).starts_with(b">") {
+                mark.at = end_of_value(&mut read, mark.at);
             }
             reached = mark.at;
             if mark.at >= bytes.len() {
