@@ -187,7 +187,7 @@ impl DataCore {
         // Handle mesh messages before client input, so that a command sees every change that its client observed before sending
         // it. Input received during a mid-turn flush may depend on newer messages, so it waits for the next turn.
         let completed = self.completions.len();
-        if self.take_messages(started)? {
+        if self.take_messages()? {
             if self.plane.replication.confirmations.has_confirmed() && completed > 1 {
                 // Send the replies whose `ack-policy` is now met. Otherwise they would also wait for this turn's writes.
                 self.plane.replication.confirmations.postpone();
@@ -386,7 +386,7 @@ impl DataCore {
     /// Handles a bounded number of messages. Returns whether this turn may go on to client input, which must wait while older
     /// messages remain.
     #[inline(never)]
-    fn take_messages(&mut self, started: u64) -> io::Result<bool> {
+    fn take_messages(&mut self) -> io::Result<bool> {
         self.port.look();
         let mut cut = None;
         for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
@@ -408,8 +408,8 @@ impl DataCore {
                 self.note_batch(&batch);
                 self.note_revealed();
                 self.plane.hop_returned(from, batch, &self.bump);
-            } else if let Some(may_read) = self.take_other(from, started)? {
-                return Ok(may_read);
+            } else if !self.take_other(from)? {
+                return Ok(false);
             }
             self.flush_large_output()?;
         }
@@ -424,10 +424,10 @@ impl DataCore {
         }
     }
 
-    /// Handles a message that is not a hop. If it must be the last of this turn, returns the result of `take_messages`.
+    /// Handles a message that is not a hop. Returns false if it must be the last of this turn.
     #[inline(never)]
-    fn take_other(&mut self, from: ThreadId, started: u64) -> io::Result<Option<bool>> {
-        let Some(message) = self.port.current().take() else { return Ok(None) };
+    fn take_other(&mut self, from: ThreadId) -> io::Result<bool> {
+        let Some(message) = self.port.current().take() else { return Ok(true) };
         self.plane.stats.count_deferred(&mut self.plane.now);
         self.note_revealed();
         if matches!(message, Message::Reassign(_)) {
@@ -445,20 +445,12 @@ impl DataCore {
             Message::Attach(link, ring) => {
                 self.port.attach(*link);
                 self.rings.push(ring);
-                return Ok(Some(false));
+                return Ok(false);
             }
             Message::Listen(share) => self.acceptor.replace(share),
             Message::Notice(Notice::Stop) => self.stopping = true,
             Message::Notice(Notice::Written(number)) => self.reply_gate.written(number),
             Message::Notice(Notice::HoldWrites(full)) => self.plane.set_aof_backpressure(full),
-            Message::Apply(batch) => {
-                self.plane.message(from, Message::Apply(batch), &self.bump);
-                if clock::monotonic_ns().saturating_sub(started) > Threshold::ApplyNs.get() as u64 {
-                    // This turn's time budget for replicated writes is exhausted. Serve clients now, because they need not
-                    // wait for the rest of the replication stream.
-                    return Ok(Some(true));
-                }
-            }
             Message::Notice(batch @ (Notice::Publish(_) | Notice::Published(_))) => {
                 // Many subscribers multiply the batch's size.
                 let mut messages = batch.messages(self.plane.core());
@@ -468,7 +460,7 @@ impl DataCore {
             }
             message => self.plane.message(from, message, &self.bump),
         }
-        Ok(None)
+        Ok(true)
     }
 
     /// Flushes mid-turn if the output exceeds its limit.
