@@ -389,15 +389,22 @@ impl Plane {
     /// Prefetches the keys of the leading commands that run on this core, and returns how many such commands there are. The
     /// caller tries to forward the commands after them to other cores or, for a proxied client, to other nodes.
     #[inline(always)]
-    fn prefetch_local(&self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
-        let hops =
-            |request: &Request<'_>| request.key.is_some_and(|key| self.routes.owners().of(key.slot) != self.core());
-        let local = match self.options.cores {
+    fn prefetch_local(&mut self, at: ClientSlot, requests: &[Request<'_>]) -> usize {
+        let (owners, here) = (self.routes.owners(), self.core());
+        let hops = |request: &Request<'_>| request.key.is_some_and(|key| owners.of(key.slot) != here);
+        let mut local = match self.options.cores {
             _ if self.clients[at].session.ends.is_proxied => 0,
             1 => requests.len(),
             _ if self.clients[at].has_hops() => 0,
             _ => requests.iter().position(hops).unwrap_or(requests.len()),
         };
+        if self.options.cores > 1 {
+            let is_local = |request: &Request<'_>| request.key.is_some() && !hops(request);
+            let (leading, later) = requests.split_at(local);
+            let returns_here = local > 0 && later.iter().any(is_local) && leading.iter().any(is_local);
+            self.clients[at].hops.returns_here = returns_here;
+            local = if returns_here { 0 } else { local };
+        }
         if local > 1 && !self.cross_core.lock.is_locked() {
             self.prefetch(self.clients[at].session.db, &requests[..local]);
         }

@@ -122,6 +122,9 @@ pub struct Hops {
     pub turn: u64,
     /// Whether one of them is a transaction.
     pub(crate) has_exec: bool,
+    /// Whether the pipeline that is being run will return to this core's keys after a hop. Its earlier commands on them then hop
+    /// too, so that no other client's command runs in between.
+    pub(crate) returns_here: bool,
     /// Not reset by a hop. They are here because [`Client`] is exhaustive, and cannot gain fields.
     pub(crate) flags: ReplyFlags,
 }
@@ -184,7 +187,14 @@ impl Client {
             queue: VecDeque::new(),
             front: 0,
             withheld: None,
-            hops: Hops { last: u32::MAX, core: None, turn: 0, has_exec: false, flags: ReplyFlags::default() },
+            hops: Hops {
+                last: u32::MAX,
+                core: None,
+                turn: 0,
+                has_exec: false,
+                returns_here: false,
+                flags: ReplyFlags::default(),
+            },
             affinity: Affinity::default(),
             stall: None,
             waiting: None,
@@ -284,6 +294,12 @@ impl Client {
     #[inline(always)]
     pub fn has_hops(&self) -> bool {
         !self.queue.is_empty() && (self.hops.last.wrapping_sub(self.front) as usize) < self.queue.len()
+    }
+
+    /// Returns whether even a command on this core's keys has to be a hop.
+    #[inline(always)]
+    pub(crate) fn must_hop(&self) -> bool {
+        self.hops.returns_here || self.has_hops()
     }
 
     /// Returns whether the client's next keyed command is a hop that needs no checks, whichever core has its key.
