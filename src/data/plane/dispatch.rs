@@ -4,7 +4,7 @@ use super::Plane;
 use super::client::session::ReplyMode;
 use super::push::pubsub::admit_subscriber;
 use crate::admission::Candidate;
-use crate::client::Client;
+use crate::client::{Client, SCRIPT_CLIENT};
 use crate::completion::{Issuer, Measures};
 use crate::cross_core::split::Plan;
 use crate::holds::Reason;
@@ -257,6 +257,10 @@ impl Plane {
     fn dispatch_admitted(&mut self, at: ClientSlot, request: &Request<'_>, command: &'static Command) -> Flow {
         let shown = self.push.monitors.is_on() && command.spec.full_name() != "exec";
         if shown {
+            // A forwarded script shows its calls when it runs them, and those come before this command.
+            if self.clients[at].has_hops() && self.clients[at].hops.is_sealed() {
+                return Flow::Retry(StallReason::Drain);
+            }
             self.push.monitors.record_client(
                 (self.options.wall_clock)(),
                 &self.clients[at].session,
@@ -398,7 +402,13 @@ impl Plane {
             if bytes > limits::FLUSH_OUTPUT {
                 self.bound_output(at);
             }
-            self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
+            if at != SCRIPT_CLIENT {
+                self.stats.stop_timer(self.clients.at_mut(at), bytes, self.now);
+            } else if let Some(timer) = self.clients[at].session.activity.timer.take() {
+                let elapsed = (self.options.clock)().saturating_sub(timer.began_ns);
+                self.stats.count(timer.command.id(), 1, elapsed, false);
+                self.log_call(timer.command.id(), elapsed / 1000, bytes);
+            }
         }
         flow
     }

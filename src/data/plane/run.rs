@@ -176,7 +176,7 @@ impl Plane {
             && let Some(block) = self.effects.block.take()
         {
             request.outcome.set(Outcome::Blocked);
-            return self.block_locally(at, request, block);
+            return self.block_locally(at, request, modes, block);
         }
         self.serve_ready(request.bump);
         Flow::Done

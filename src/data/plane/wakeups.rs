@@ -7,7 +7,7 @@ use coreslot_base::ids::{CoreId, Db};
 use coreslot_command::spec::{Spec, flag};
 use coreslot_storage::key::{Key, KeyHasher};
 use coreslot_storage::store::Stores;
-use coreslot_storage::waiter::Waiter;
+use coreslot_storage::waiter::{Waiter, WaiterModes};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -118,12 +118,17 @@ impl Position {
 
 /// Adds a command to the queues of its keys.
 pub fn enqueue(stores: &mut Stores, waiter: Waiter) {
+    enqueue_in(WaiterModes::default(), stores, waiter);
+}
+
+/// Like [`enqueue`], for a client with these modes.
+pub(crate) fn enqueue_in(modes: WaiterModes, stores: &mut Stores, waiter: Waiter) {
     let (waiter, owners) = (Arc::new(waiter), stores.owners().clone());
     for core in &waiter.cores {
         stores
             .at(*core)
             .expect("a command holds its shards when it blocks")
-            .add_waiter(&waiter, |key| owners.of(key.slot) == *core);
+            .add_waiter_in(modes, &waiter, |key| owners.of(key.slot) == *core);
     }
 }
 

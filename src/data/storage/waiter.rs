@@ -28,6 +28,16 @@ pub struct Grant {
     pub db: DbContext,
 }
 
+/// The settings of a blocked command's client that affect its retry.
+#[derive(Clone, Copy, Default)]
+#[doc(hidden)]
+pub struct WaiterModes {
+    /// CLIENT TRACKING.
+    pub tracks: bool,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+}
+
 /// A blocked command.
 #[derive(Clone)]
 pub struct Waiter {

@@ -152,6 +152,10 @@ impl Hops {
     pub fn seal(&mut self) {
         (self.core, self.turn) = (None, Hops::NEVER);
     }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.core.is_none() && self.turn == Hops::NEVER
+    }
 }
 
 /// The core that owns most of a client's recently used keys.

@@ -49,6 +49,9 @@ impl BlockedClients {
     pub fn disarm<'c>(&mut self, client: &'c mut Client) -> Option<&'c Waiting> {
         let waiting = client.waiting.as_deref_mut()?;
         waiting.deadline.take().inspect(|deadline| _ = self.timeouts.remove(&(*deadline, client.reference)));
+        if let Some(overtaken) = &mut waiting.overtaken {
+            overtaken.is_due = true;
+        }
         Some(waiting)
     }
 
@@ -117,8 +120,15 @@ mod tests {
         let [late, early] = [Some(20), Some(10)].map(|deadline| {
             let (client, cores) = (clients.connect(), vec![CoreId(0), CoreId(1)]);
             let number = clients[client.index].reserve_reply();
-            let waiting =
-                Waiting { number, cores, slots: vec![], deadline, timeout_reply: TimeoutReply::NullArray, bytes: 0 };
+            let waiting = Waiting {
+                number,
+                cores,
+                slots: vec![],
+                deadline,
+                timeout_reply: TimeoutReply::NullArray,
+                bytes: 0,
+                overtaken: None,
+            };
             blocked.insert(&mut clients[client.index], waiting);
             client
         });

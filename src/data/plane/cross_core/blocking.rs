@@ -49,7 +49,7 @@ use coreslot_command::spec::flag;
 use coreslot_resp::{Error, Proto};
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
-use coreslot_storage::waiter::{Grant, Waiter, WaiterId};
+use coreslot_storage::waiter::{Grant, Waiter, WaiterId, WaiterModes};
 use std::sync::Arc;
 
 impl Plane {
@@ -61,7 +61,7 @@ impl Plane {
         &mut self,
         id: WaiterId,
         (command, args): CommandLine<'_>,
-        (db, proto, grant): (Db, Proto, Grant),
+        (db, proto, grant, modes): (Db, Proto, Grant, Modes),
         block: Block,
     ) -> Waiting {
         let slots: Vec<Slot> = command.spec.keys_in(args).into_iter().map(Slot::of_key).collect();
@@ -69,13 +69,21 @@ impl Plane {
         let (cores, is_timed) = (self.routes.owners().of_all(&slots), retry_at.is_some());
         debug_assert!(!cores.is_empty(), "a command blocks on keys");
         let bytes = Waiter::bytes(args, &keys);
-        let waiting =
-            Waiting { number: id.number, cores: cores.clone(), slots: slots.clone(), deadline, timeout_reply, bytes };
+        let overtaken = (modes.tracks && command.spec.is(flag::READONLY)).then(Box::default);
+        let waiting = Waiting {
+            number: id.number,
+            cores: cores.clone(),
+            slots: slots.clone(),
+            deadline,
+            timeout_reply,
+            bytes,
+            overtaken,
+        };
         let args = again.unwrap_or_else(|| args.iter().map(|arg| Box::from(*arg)).collect());
         let (place, command) = (self.options.common.waiters.take(), command.id());
         let waiter =
             Waiter { id, place, slots, command, db, proto, args, cores, keys, on_deletion, is_timed, cohort, grant };
-        wakeups::enqueue(&mut self.stores, waiter);
+        wakeups::enqueue_in(WaiterModes { tracks: modes.tracks, no_touch: modes.no_touch }, &mut self.stores, waiter);
         waiting
     }
 
@@ -182,6 +190,7 @@ impl Plane {
         }
         let mut out = Vec::new();
         let proto = waiter.proto;
+        let WaiterModes { tracks, no_touch } = self.stores.of(key.slot).waiter_modes(&waiter.id);
         let call = Call {
             command,
             args,
@@ -191,7 +200,7 @@ impl Plane {
             proto,
             client: Some((waiter.id.home, &waiter.id.client)),
             path: Path::Woken,
-            modes: Modes::default(),
+            modes: Modes { tracks, no_touch, ..Modes::default() },
             bump,
         };
         let cost = self.execute_into(&call, &mut out).cost;
@@ -225,11 +234,11 @@ impl Plane {
     // Home core: the client and its reply.
 
     /// Blocks the client on the command that just ran locally.
-    pub(crate) fn block_locally(&mut self, at: ClientSlot, request: &Request<'_>, block: Block) -> Flow {
+    pub(crate) fn block_locally(&mut self, at: ClientSlot, request: &Request<'_>, modes: Modes, block: Block) -> Flow {
         debug_assert!(!self.transacting(at), "commands in a transaction do not block");
         let client = &mut self.clients[at];
         let id = WaiterId { home: self.options.core, client: client.reference, number: client.reserve_reply() };
-        let session = (client.session.db, client.session.proto, self.access.grant(&client.session));
+        let session = (client.session.db, client.session.proto, self.access.grant(&client.session), modes);
         let waiting = self.enqueue_waiter(id, (request.admitted(), request.args), session, block);
         self.cross_core.blocked.insert(&mut self.clients[at], waiting);
         Flow::Blocked

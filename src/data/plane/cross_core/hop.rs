@@ -361,7 +361,8 @@ impl Plane {
                     if !PLAIN && let Some(block) = self.effects.block.take() {
                         let id = WaiterId { home, client: entry.client, number: entry.number };
                         let keyed = work.keyed(index);
-                        let session = (entry.db, entry.proto, keyed.grant.expect("a command that may block has one"));
+                        let session =
+                            (entry.db, entry.proto, keyed.grant.expect("a command that may block has one"), modes);
                         keyed.waiting =
                             Some(self.enqueue_waiter(id, (self.registry.by_id(entry.command), args), session, block));
                     }

@@ -61,11 +61,20 @@ impl Plane {
     /// Continues MIGRATE command `number` once its shards are locked. Returns the command's flow, and whether to keep the locks.
     pub(crate) fn migration_has_stores(&mut self, at: ClientSlot, number: u64, cores: &[CoreId]) -> (Flow, bool) {
         let now = self.now.unix_ms;
-        let exists = |db, key: &[u8]| {
+        let exists = |db, key: &[u8], is_first: bool| {
             let key = self.options.hasher.key(key);
-            self.stores.of(key.slot).find(db, &key, now).is_some()
+            let store = self.stores.of(key.slot);
+            // The command looks again after it has connected, which is no further hit or miss.
+            let is_there = if is_first { store.find(db, &key, now) } else { store.peek(db, &key, now) }.is_some();
+            if is_first && !is_there && self.settings.notify.contains(Class::KEY_MISS) {
+                self.effects.events.push(Event::new("keymiss", db, key.bytes.into()));
+            }
+            is_there
         };
-        match self.cross_core.migrations.locked(number, cores, exists, now) {
+        let locked = self.cross_core.migrations.locked(number, cores, exists, now);
+        self.propagate_removed();
+        self.deliver_notices(None);
+        match locked {
             Locked::Sending => return (Flow::Wait, true),
             Locked::Connecting => {}
             Locked::Resolve(target) => self.outbox.send(ThreadId::BUS, Message::Resolve(number, Box::new(target))),

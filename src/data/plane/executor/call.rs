@@ -20,7 +20,7 @@ pub(crate) struct Call<'c> {
     pub proto: Proto,
     /// The client, if any, and its core.
     pub client: Option<(CoreId, &'c ClientRef)>,
-    pub path: Path<'c>,
+    pub path: Path,
     pub modes: Modes,
     pub bump: &'c Bump,
 }
@@ -34,7 +34,7 @@ impl Call<'_> {
 
 /// How a command has reached the executor.
 #[derive(Clone, Copy)]
-pub(crate) enum Path<'c> {
+pub(crate) enum Path {
     /// From a client of this core.
     Local { may_block: bool },
     /// In a hop, alone or in a transaction.
@@ -43,13 +43,13 @@ pub(crate) enum Path<'c> {
     Step,
     /// From a wait queue.
     Woken,
-    /// From a script. Tracked reads also track its declared keys, as in Redis 7.0. The debugger may undo its writes.
-    Script { declared: &'c [Box<[u8]>], is_undone: bool },
+    /// From a script. The debugger may undo its writes.
+    Script { is_undone: bool },
     /// From the primary, the AOF or a slot import, which has no keyspace events.
     Stream { is_step: bool, is_import: bool },
 }
 
-impl Path<'_> {
+impl Path {
     #[inline(always)]
     pub(super) fn may_overflow(self) -> bool {
         matches!(self, Path::Local { .. } | Path::Forwarded { .. } | Path::Step)

@@ -154,7 +154,7 @@ impl Executor<'_> {
         &mut self,
         (command, args): CommandLine<'_>,
         key: Option<&Key<'_>>,
-        path: Path<'_>,
+        path: Path,
         outcome: Outcome,
         reply_bytes: usize,
     ) -> Cost {
@@ -218,7 +218,7 @@ impl Executor<'_> {
     fn record_effects(&mut self, call: &Call<'_>) -> bool {
         let Call { command, args, db, path, modes, .. } = *call;
         match path {
-            Path::Script { is_undone: true, .. } => {
+            Path::Script { is_undone: true } => {
                 self.effects.changed = 0;
                 self.effects.events.clear();
                 self.effects.implied_expiry = None;
@@ -234,9 +234,7 @@ impl Executor<'_> {
             && command.spec.is(flag::READONLY)
             && let Some(reader) = call.origin()
         {
-            let declared = if let Path::Script { declared, .. } = path { declared } else { &[] };
-            self.reborrow()
-                .remember_reader(reader, declared.iter().map(|key| &**key).chain(command.spec.keys_in(args)));
+            self.reborrow().remember_reader(reader, command.spec.keys_in(args).into_iter());
         }
         has_notices
     }

@@ -323,6 +323,20 @@ pub struct Waiting {
     pub(crate) timeout_reply: TimeoutReply,
     /// The approximate memory in bytes used by the command's arguments and by its entries in the keys' wait queues.
     pub(crate) bytes: usize,
+    /// Set if its client caches the reply.
+    pub(crate) overtaken: Option<Box<Overtaken>>,
+}
+
+/// The invalidations that have overtaken the reply to a blocked read.
+///
+/// **Invariant:** one that may be newer than the reply is sent again after it. Only the first is certainly older: that of the write
+/// which wakes the command.
+#[derive(Default)]
+pub(crate) struct Overtaken {
+    /// Whether the reply may be on its way.
+    pub is_due: bool,
+    /// The encoded messages, each once.
+    pub messages: std::collections::BTreeSet<Vec<u8>>,
 }
 
 /// The ACL identity of a script. Omitted for unrestricted users.

@@ -25,6 +25,7 @@ use coreslot_base::ids::{ClientRef, CoreId};
 use coreslot_base::limits;
 use coreslot_base::simulation::RarePath;
 use coreslot_resp::{Proto, Reply};
+use coreslot_slot::Slot;
 use coreslot_storage::origin::Origin;
 use coreslot_storage::store::{Cause, Change, Prefixes, Stores};
 use std::collections::{BTreeMap, BTreeSet};
@@ -367,7 +368,15 @@ impl Invalidations {
             return self.held.push((target, keys, is_redirected));
         }
         RarePath::InvalidationSent.reached();
+        let slot = keys.as_ref().and_then(|keys| keys.first()).filter(|_| overtakes).map(|key| Slot::of_key(key));
         let message = encode(client.session.proto, head, keys);
+        if let Some(waiting) = client.waiting.as_deref_mut().filter(|_| overtakes && !is_redirected)
+            && let Some(overtaken) = &mut waiting.overtaken
+            && slot.is_none_or(|slot| waiting.slots.contains(&slot))
+            && std::mem::replace(&mut overtaken.is_due, true)
+        {
+            overtaken.messages.insert(message.clone());
+        }
         if is_caching(client) && (overtakes || client.takes_messages_at_once()) {
             *self.written.entry(target).or_default() += message.len();
         }

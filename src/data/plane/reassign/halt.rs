@@ -175,12 +175,13 @@ impl Halted {
                 .extend(still_waiting.filter(|waiter| waiter.slots.iter().any(|slot| self.moved.has(*slot))).cloned());
         }
         for waiter in &mut waiters {
+            let modes = self.shards[waiter.cores[0].index()].store.waiter_modes(&waiter.id);
             for core in &waiter.cores {
                 self.shards[core.index()].store.remove_waiter(&waiter.id);
             }
             Arc::make_mut(waiter).cores = self.owners.of_all(&waiter.slots);
             for core in &waiter.cores {
-                self.shards[core.index()].store.add_waiter(waiter, |key| self.owners.of(key.slot) == *core);
+                self.shards[core.index()].store.add_waiter_in(modes, waiter, |key| self.owners.of(key.slot) == *core);
             }
         }
         waiters

@@ -122,7 +122,6 @@ impl Plane {
         if is_undone {
             self.scripts.job_mut().save_keys(&mut self.stores, self.options.hasher, (command, request.args));
         }
-        let tracked = self.scripts.job_mut().tracked.take();
         let job = self.scripts.job();
         let origin = job.origin;
         let call = Call {
@@ -133,9 +132,9 @@ impl Plane {
             now: job.began_ms,
             proto,
             client: Some((origin.core, &origin.client)),
-            path: Path::Script { declared: tracked.as_deref().unwrap_or_default(), is_undone },
+            path: Path::Script { is_undone },
             modes: Modes {
-                tracks: tracked.is_some(),
+                tracks: job.tracks,
                 reply_limit: None,
                 no_touch: job.slot_access.no_touch,
                 sees_expired: job.caller.client().is_some_and(|client| self.is_import_source(client.index)),
@@ -146,7 +145,6 @@ impl Plane {
         if let Some(cost) = self.with_audience(audience, |plane| plane.execute_into(&call, &mut reply).cost) {
             self.log_call(command.id(), cost.microseconds, cost.reply_bytes);
         }
-        self.scripts.job_mut().tracked = tracked;
         reply
     }
 

@@ -153,8 +153,8 @@ pub(crate) struct Job {
     pub(crate) progress: Progress,
     /// The calling client.
     pub(crate) origin: Origin,
-    /// The declared keys, if the caller's reads are tracked for client-side caching.
-    pub(crate) tracked: Option<Vec<Box<[u8]>>>,
+    /// Whether the caller's reads are tracked for client-side caching.
+    pub(crate) tracks: bool,
     /// The slot of its declared keys, if they have one. Without keys, in cluster mode: the first slot that it accessed.
     pub(crate) slot: Option<Slot>,
     /// The ID of the command that started the script, such as EVAL.

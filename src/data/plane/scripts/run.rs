@@ -251,7 +251,7 @@ impl Plane {
 
     /// Logs the command that the running script has just called, if it was slow or has a large reply.
     #[inline]
-    pub(super) fn log_call(&mut self, command: u16, microseconds: u64, reply_bytes: usize) {
+    pub(crate) fn log_call(&mut self, command: u16, microseconds: u64, reply_bytes: usize) {
         if self.stats.is_logged(Measures::new(Some(microseconds), reply_bytes))
             && let Some((client, call)) = self.scripts.note_call(command, microseconds, reply_bytes)
         {
@@ -305,7 +305,7 @@ impl Plane {
             script: Running { name, is_function, read_only, flags, is_confined, declares_keys, in_transaction },
             progress: Progress { reach, ..Progress::default() },
             origin,
-            tracked: tracks.then(|| keys.iter().map(|key| Box::from(*key)).collect()),
+            tracks,
             slot,
             command: call.command.id(),
             began_ns,

@@ -51,8 +51,12 @@ impl Completion<'_> {
             let measures = Measures::new(Some(microseconds), reply.len());
             self.stats.complete(Issuer::Client(Some(client)), (command, &args), measures, self.now);
         }
-        if client.waiting.as_ref().is_some_and(|waiting| waiting.number == number) {
-            self.blocked.remove(client);
+        if client.waiting.as_ref().is_some_and(|waiting| waiting.number == number)
+            && let Some(overtaken) = self.blocked.remove(client).and_then(|waiting| waiting.overtaken)
+        {
+            for message in &overtaken.messages {
+                self.out.push_message(client, message);
+            }
         }
         self.blocked.resume_later(to);
     }

@@ -223,12 +223,13 @@ impl Migrations {
         &mut self,
         number: u64,
         cores: &[CoreId],
-        mut exists: impl FnMut(Db, &[u8]) -> bool,
+        mut exists: impl FnMut(Db, &[u8], bool) -> bool,
         now: u64,
     ) -> Locked {
         let migration = self.pending.get_mut(&number).expect("no event ends a command that waits for locks");
         migration.found_at = now;
-        migration.args.keys.retain(|key| exists(migration.issuer.db, key));
+        let is_first = migration.connection.is_none();
+        migration.args.keys.retain(|key| exists(migration.issuer.db, key, is_first));
         if migration.args.keys.is_empty() {
             self.finish(number, None, now);
             return Locked::NoKey;
@@ -401,7 +402,7 @@ mod tests {
             Issuer { client: Clients::default().connect(), db: Db(0), is_in_atomic_work: true, on_replica: false };
         let args = MigrateArgs::parse(&[b"migrate", host, b"7000", b"key", db, b"100"]).unwrap();
         let number = migrations.start(issuer, args).unwrap();
-        (number, migrations.locked(number, &[], |_, _| true, 0))
+        (number, migrations.locked(number, &[], |_, _, _| true, 0))
     }
 
     /// Simulates the target's reply to SELECT.

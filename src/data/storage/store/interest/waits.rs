@@ -10,7 +10,7 @@ use crate::store::change::{Flush, Outcome, Removal};
 use crate::store::contents::Contents;
 use crate::store::observer::{Interest, Observer, Target};
 use crate::types::value::Kind;
-use crate::waiter::{Waiter, WaiterId};
+use crate::waiter::{Waiter, WaiterId, WaiterModes};
 use coreslot_base::hash::HashMap;
 use coreslot_base::heap;
 use coreslot_base::ids::Db;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub struct Waits {
     keys: HashTable<AwaitedKey>,
-    waiters: HashMap<WaiterId, Arc<Waiter>>,
+    waiters: HashMap<WaiterId, (Arc<Waiter>, WaiterModes)>,
     /// The number of waiters that need the stores of several cores.
     multi_core: usize,
     /// For each core, how many of those need its store.
@@ -285,7 +285,13 @@ impl Store {
 
     /// Queues a command on each of its keys for which `is_local` returns true.
     pub fn add_waiter(&mut self, waiter: &Arc<Waiter>, is_local: impl Fn(&Key<'_>) -> bool) {
-        self.observers.waits.waiters.insert(waiter.id, waiter.clone());
+        self.add_waiter_in(WaiterModes::default(), waiter, is_local);
+    }
+
+    /// Like `add_waiter`, for a client with these modes.
+    #[doc(hidden)]
+    pub fn add_waiter_in(&mut self, modes: WaiterModes, waiter: &Arc<Waiter>, is_local: impl Fn(&Key<'_>) -> bool) {
+        self.observers.waits.waiters.insert(waiter.id, (waiter.clone(), modes));
         self.observers.refresh();
         self.observers.waits.count(waiter, 1);
         for bytes in &waiter.keys {
@@ -303,7 +309,7 @@ impl Store {
 
     /// Removes a command from all queues. Returns `None` if it is no longer waiting in this store.
     pub fn remove_waiter(&mut self, id: &WaiterId) -> Option<Arc<Waiter>> {
-        let waiter = self.observers.waits.waiters.remove(id)?;
+        let (waiter, _) = self.observers.waits.waiters.remove(id)?;
         self.observers.refresh();
         self.observers.waits.count(&waiter, -1);
         for bytes in &waiter.keys {
@@ -317,7 +323,13 @@ impl Store {
 
     /// Returns the commands that are blocked in this store.
     pub fn waiters(&self) -> impl Iterator<Item = &Arc<Waiter>> {
-        self.observers.waits.waiters.values()
+        self.observers.waits.waiters.values().map(|(waiter, _)| waiter)
+    }
+
+    /// Returns the modes of a command that is blocked in this store.
+    #[doc(hidden)]
+    pub fn waiter_modes(&self, id: &WaiterId) -> WaiterModes {
+        self.observers.waits.waiters.get(id).map(|(_, modes)| *modes).unwrap_or_default()
     }
 
     /// Returns whether the command with this ID is blocked in this store.
