@@ -166,9 +166,7 @@ impl Admission<'_> {
                 self.check_keys(service, db, &keys)?;
                 keys.clear();
                 db = parse_i64(args[1]).and_then(|index| Db::named(index, self.settings.databases)).unwrap_or(db);
-            } else if command.spec.has_keys()
-                && (!matches!(command.run, Run::Node(_)) || command.spec.full_name() == "watch")
-            {
+            } else if command.spec.has_keys() && !matches!(command.run, Run::Node(_)) {
                 check_other_database(self.settings, command, args)?;
                 keys.extend(command.spec.keys_in(args));
             }

@@ -295,13 +295,6 @@ impl Plane {
                 self.script(at, request, command)
             }
             Run::Session(handler) => self.session(at, request, *handler),
-            Run::Node(_)
-                if self.options.cores > 1
-                    && command.spec.full_name() == "watch"
-                    && let Some(flow) = self.forward_watch(at, request) =>
-            {
-                flow
-            }
             Run::Node(_) if !self.clients[at].queue.is_empty() => Flow::Retry(StallReason::Drain),
             Run::Node(handler) => self.session(at, request, *handler),
         };

@@ -92,12 +92,7 @@ impl Plane {
     }
 
     /// If the slot of `keys` is migrating or importing and belongs to another core, returns that core and the check to run there.
-    pub(crate) fn remote_key_check(
-        &self,
-        at: ClientSlot,
-        command: &Command,
-        keys: &[&[u8]],
-    ) -> Option<(ThreadId, KeyCheck)> {
+    fn remote_key_check(&self, at: ClientSlot, command: &Command, keys: &[&[u8]]) -> Option<(ThreadId, KeyCheck)> {
         let slot = Slot::of_key(keys.first()?);
         let owner = self.routes.owners().of(slot);
         if !self.settings.cluster_enabled || owner == self.core() || self.routes.core(slot).is_some() {

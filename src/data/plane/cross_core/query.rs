@@ -14,13 +14,11 @@ use crate::message::{Message, ThreadId};
 use crate::request::{Done, Flow, StallReason};
 use crate::shard::{Shard, key_count};
 use bumpalo::Bump;
-use coreslot_base::ids::{ClientRef, ClientSlot, CoreId, Db, QueryId};
+use coreslot_base::ids::{ClientRef, ClientSlot, CoreId, QueryId};
 use coreslot_slot::Slot;
 use coreslot_storage::store::Store;
 use std::collections::HashMap;
 use std::sync::Arc;
-
-type Keys = Arc<[Box<[u8]>]>;
 
 type Continuation = dyn FnOnce(&mut Plane, Vec<Answer>) -> Done;
 
@@ -29,8 +27,6 @@ struct Pending {
     asked: Vec<ThreadId>,
     answers: Vec<Option<Answer>>,
     next: Box<Continuation>,
-    /// For WATCH: the database and the keys, so that they can be unwatched if the client disconnects before the query completes.
-    watched: Option<(Db, Keys)>,
 }
 
 /// Queries in flight, by ID.
@@ -166,8 +162,7 @@ impl Plane {
         if answers.iter().all(Option::is_some) {
             return next(self, answers.into_iter().flatten().collect());
         }
-        let watched = if let Query::Store(StoreQuery::Watch(db, keys)) = query { Some((db, keys)) } else { None };
-        self.cross_core.queries.pending.insert(number, Pending { client, asked, answers, next, watched });
+        self.cross_core.queries.pending.insert(number, Pending { client, asked, answers, next });
         Ok(Flow::Wait)
     }
 
@@ -238,9 +233,6 @@ impl Plane {
     pub(crate) fn answered(&mut self, from: ThreadId, number: QueryId, answer: Answer, bump: &Bump) {
         let Some(pending) = self.cross_core.queries.record(from, number, answer) else { return };
         if self.clients.get(pending.client).is_none() {
-            if let Some((db, keys)) = pending.watched {
-                self.completion().unwatch(keys.iter().map(|key| (db, key.clone())));
-            }
             return;
         }
         let at = pending.client.index;

@@ -10,23 +10,18 @@ use super::locking::holds_stores;
 use crate::Plane;
 use crate::admission::Candidate;
 use crate::client::transaction::{Watch, aborted};
-use crate::message::ThreadId;
-use crate::message::query::{Answer, Query, StoreQuery};
-use crate::request::{Command, Done, Flow, Request, Run, SessionHandler};
+use crate::request::{Command, Done, Flow, Request, Run, SessionHandler, StallReason};
 use crate::scripts::job::LockedShards;
 use crate::shard_lock::Purpose;
 use arrayvec::ArrayVec;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientSlot, CoreId};
-use coreslot_base::limits;
 use coreslot_base::long_arguments::LongArguments;
 use coreslot_base::simulation::RarePath;
 use coreslot_command::spec::flag;
 use coreslot_resp::Error;
 use coreslot_slot::Slot;
 use coreslot_storage::origin::Origin;
-use indexmap::IndexSet;
-use std::sync::Arc;
 
 pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
 
@@ -35,10 +30,11 @@ pub(crate) const WATCH_INSIDE_MULTI: &str = "ERR WATCH inside MULTI is not allow
 const MAX_TIMED_TOGETHER: usize = 16;
 
 /// Handlers that run immediately on the client's core.
-pub const HANDLERS: &[(&str, SessionHandler)] = &[("multi", multi), ("discard", discard), ("unwatch", unwatch)];
+pub const HANDLERS: &[(&str, SessionHandler)] =
+    &[("multi", multi), ("discard", discard), ("watch", watch), ("unwatch", unwatch)];
 
 /// Handlers that wait for all earlier replies of their client.
-pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("exec", exec), ("watch", watch)];
+pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[("exec", exec)];
 
 fn multi(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     let client = &mut plane.clients[at];
@@ -67,47 +63,7 @@ fn watch(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if plane.clients[at].session.multi.is_some() {
         return Err(Error::new(WATCH_INSIDE_MULTI));
     }
-    let (command, named) = (request.admitted(), &request.args[1..]);
-    let service = plane.routes.one_slot(named, plane.clients[at].session.slot_access_for(command), &plane.topology)?;
-    let db = plane.clients[at].session.db;
-    plane.admission().check_keys(service, db, named)?;
-    let keys: Vec<Box<[u8]>> = named.iter().map(|key| Box::from(*key)).collect();
-    let Some((owner, check)) = plane.remote_key_check(at, command, named) else {
-        return watch_keys(plane, at, keys);
-    };
-    plane.on_shards(at, [owner], check, move |plane, mut results| {
-        results.pop().transpose()?;
-        watch_keys(plane, at, keys)
-    })
-}
-
-fn watch_keys(plane: &mut Plane, at: ClientSlot, named: Vec<Box<[u8]>>) -> Done {
-    let session = &plane.clients[at].session;
-    let db = session.db;
-    let named = IndexSet::<_>::from_iter(named).into_iter().map(|key| Watch { db, key, version: 0 });
-    let is_new = |new: &Watch| session.watches.range(new..).next().is_none_or(|old| old.db != db || old.key != new.key);
-    let keys = Vec::from_iter(named.filter(is_new).map(|watch| watch.key));
-    if session.watches.len() + keys.len() > limits::MAX_WATCHES {
-        return Err(Error::new("ERR too many watched keys"));
-    }
-    let keys: Arc<[Box<[u8]>]> = keys.into();
-    let asked = keys.clone();
-    let cores = plane.routes.owners().of_all(&Vec::from_iter(keys.iter().map(|key| Slot::of_key(key))));
-    plane.ask(
-        at,
-        cores.into_iter().map(ThreadId::from),
-        Query::Store(StoreQuery::Watch(db, keys)),
-        move |plane, answers| {
-            for answer in answers {
-                let Answer::Counts(versions) = answer else { continue };
-                // A core answers 0 for a key that is not its own; versions start at 1.
-                for (key, version) in asked.iter().zip(versions).filter(|(_, version)| *version > 0) {
-                    plane.clients[at].session.watches.insert(Watch { db, key: key.clone(), version });
-                }
-            }
-            plane.ok(at)
-        },
-    )
+    plane.watch(at, request)
 }
 
 fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -115,6 +71,9 @@ fn exec(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         plane.monitor_exec(at, request.args[0]);
         return Err(Error::new("ERR EXEC without MULTI"));
     };
+    if plane.clients[at].session.watches.iter().any(Watch::is_pending) {
+        return Ok(Flow::Retry(StallReason::Drain));
+    }
     if transaction.broken {
         plane.discard_transaction(at);
         plane.monitor_exec(at, request.args[0]);
@@ -221,7 +180,7 @@ impl Plane {
         let now = self.lock_time(cores);
         let changed = self.clients[at].session.watches.iter().any(|watch| {
             let key = self.options.hasher.key(&watch.key);
-            self.stores.of(key.slot).watch_version(watch.db, &key, now) + 1 != watch.version
+            !watch.has_watcher() || self.stores.of(key.slot).watch_version(watch.db, &key, now) + 1 != watch.version
         });
         self.forget_watches(at);
         let flags = self.clients[at].transaction().flags;
@@ -384,7 +343,7 @@ impl Plane {
         let watches = std::mem::take(&mut self.clients[at].session.watches);
         if !watches.is_empty() {
             self.completion()
-                .unwatch(watches.into_iter().filter(|watch| !watch.is_pending()).map(|watch| (watch.db, watch.key)));
+                .unwatch(watches.into_iter().filter(Watch::has_watcher).map(|watch| (watch.db, watch.key)));
         }
     }
 }

@@ -129,4 +129,14 @@ impl Watch {
     pub(crate) fn is_pending(&self) -> bool {
         self.version & PENDING != 0
     }
+
+    /// Returns the number of the reply that a pending watch waits for.
+    pub(crate) fn reply_number(&self) -> Option<u32> {
+        self.is_pending().then_some(self.version as u32)
+    }
+
+    /// Returns whether the key's store has a watcher for it. Otherwise it is pending, or has failed and aborts the transaction.
+    pub(crate) fn has_watcher(&self) -> bool {
+        self.version != 0 && !self.is_pending()
+    }
 }

@@ -191,6 +191,9 @@ impl Plane {
             self.outbox.notify(from, Notice::BusyScript(BusyStatus::Acked));
         } else if matches!(status, BusyStatus::Busy(_)) {
             self.refuse_deferred(bump);
+            for client in self.clients.references() {
+                self.completion().answer_watches(client.index);
+            }
             self.release_held(bump);
         }
     }

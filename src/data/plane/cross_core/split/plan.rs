@@ -135,7 +135,7 @@ impl<'a> Plan<'a> {
         let is_local = self.cores() == 0 || self.cores() == 1 << plane.core().0 && !client.must_hop();
         !is_local
             && client.session.watches.iter().all(|watch| self.cores() == 1 << owners.of(Slot::of_key(&watch.key)).0)
-            && !client.session.watches.iter().any(Watch::is_pending)
+            && client.session.watches.iter().all(Watch::has_watcher)
             && !client.session.ends.is_proxied
             && !plane.push.monitors.is_on()
             && self.is_allowed(plane, at)
