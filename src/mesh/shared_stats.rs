@@ -71,6 +71,13 @@ impl Counts {
         self.0[index].fetch_add(change as u64, Ordering::Relaxed);
     }
 
+    /// Replaces a counter's value with what `change` returns, unless that is `None`. Returns the new value. The caller then also sees
+    /// all that preceded the earlier updates.
+    #[doc(hidden)]
+    pub fn update(&self, index: usize, change: impl Fn(u64) -> Option<u64>) -> Option<u64> {
+        self.0[index].fetch_update(Ordering::AcqRel, Ordering::Acquire, &change).ok().and_then(change)
+    }
+
     /// Returns a counter's value.
     #[inline]
     pub fn get(&self, index: usize) -> u64 {

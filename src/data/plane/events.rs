@@ -215,7 +215,7 @@ impl Plane {
     /// Returns whether end-of-turn work is pending.
     pub fn has_end_of_turn_work(&self) -> bool {
         let unblocked = self.cross_core.blocked.has_answered() || self.cross_core.wakeups.has_parked();
-        let locks = self.cross_core.requests.awaits_cut();
+        let locks = self.cross_core.requests.awaits_cut() || self.scripts.may_restart(&self.options.common.rounds);
         self.has_ready() || unblocked || locks || self.has_runnable_waiters() || self.is_drained()
     }
 
@@ -230,6 +230,11 @@ impl Plane {
             self.resume_if_drained(client, bump);
         }
         self.after_unlock(bump);
+        if self.scripts.may_restart(&self.options.common.rounds) {
+            for (request, _no_rounds) in std::mem::take(&mut self.scripts.behind_rounds) {
+                self.restart_request(request, bump);
+            }
+        }
         self.answer_if_drained(bump);
     }
 

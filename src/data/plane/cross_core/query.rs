@@ -27,6 +27,8 @@ struct Pending {
     asked: Vec<ThreadId>,
     answers: Vec<Option<Answer>>,
     next: Box<Continuation>,
+    /// For a query of several stores: the query, and the count of late locks when it was sent.
+    ordered: Option<(Query, u64)>,
 }
 
 /// Queries in flight, by ID.
@@ -162,7 +164,8 @@ impl Plane {
         if answers.iter().all(Option::is_some) {
             return next(self, answers.into_iter().flatten().collect());
         }
-        self.cross_core.queries.pending.insert(number, Pending { client, asked, answers, next });
+        let ordered = is_ordered.then(|| (query, self.options.common.late_locks.peek()));
+        self.cross_core.queries.pending.insert(number, Pending { client, asked, answers, next, ordered });
         Ok(Flow::Wait)
     }
 
@@ -231,8 +234,20 @@ impl Plane {
 
     /// Records an answer, and completes the query if it was the last.
     pub(crate) fn answered(&mut self, from: ThreadId, number: QueryId, answer: Answer, bump: &Bump) {
-        let Some(pending) = self.cross_core.queries.record(from, number, answer) else { return };
+        let Some(mut pending) = self.cross_core.queries.record(from, number, answer) else { return };
         if self.clients.get(pending.client).is_none() {
+            return;
+        }
+        let late_locks = self.options.common.late_locks.peek();
+        if let Some((query, seen)) = pending.ordered.as_mut().filter(|(_, seen)| *seen != late_locks) {
+            // A script has locked stores out of order, so only some of the answers may show its writes.
+            *seen = late_locks;
+            for (peer, answer) in pending.asked.iter().zip(&mut pending.answers) {
+                self.outbox.send(*peer, Message::Ask(number, query.clone()));
+                *answer = None;
+            }
+            self.cross_core.queries.needs_order = true;
+            self.cross_core.queries.pending.insert(number, pending);
             return;
         }
         let at = pending.client.index;

@@ -23,13 +23,14 @@
 //! result, the write can wait for shard locks without delaying any round.
 
 use crate::client::{Client, Hops};
-use crate::message::hop::HopBatch;
+use crate::message::hop::{ConfinedBy, HopBatch};
 use crate::message::push::{Listeners, RoundId};
+use crate::message::query::Query;
 use crate::message::{Message, Notice, ThreadId};
 use crate::outbox::Outbox;
 use crate::round_lock::RoundLock;
 use crate::subscribers::cores_in;
-use coreslot_base::ids::CoreId;
+use coreslot_base::ids::{CoreId, QueryId};
 use coreslot_command::spec::flag;
 use coreslot_contract::log::Share;
 
@@ -44,8 +45,10 @@ pub struct Round {
     /// The earlier rounds that are still in flight, at most one per client. Each entry holds the round's turn, its number of
     /// unfinished batches, and the threads to notify when it ends.
     in_flight: Vec<(u64, usize, Listeners)>,
-    /// Only a cluster has scripts that exclude rounds. It is shared from the first hop of a round until none is in flight.
+    /// Only a cluster has scripts that exclude rounds. It is shared from the first hop of a round until `sharing` is 0.
     lock: Option<RoundLock>,
+    /// The number of unfinished batches that need `lock`.
+    sharing: usize,
 }
 
 impl Round {
@@ -54,7 +57,7 @@ impl Round {
     }
 
     fn is_idle(&self) -> bool {
-        !self.is_needed && self.in_flight.is_empty()
+        !self.is_needed && self.sharing == 0
     }
 
     /// Initializes `hops` for a hop to `core`, when the client has no other hops in flight.
@@ -123,6 +126,10 @@ impl Round {
             for batch in new_batches(outbox) {
                 debug_assert!(batch.envelope.round.is_none(), "a batch belongs to one round");
                 batch.envelope.round = Some(RoundId::of_turn(sender, round));
+                // A script that may wait for rounds is its client's only hop, so it needs no place in this one.
+                let may_wait = batch.work.script().is_some_and(|script| script.confined_by == ConfinedBy::Nothing);
+                batch.excludes_scripts = self.lock.is_some() && !may_wait;
+                self.sharing += usize::from(batch.excludes_scripts);
                 batch.envelope.share = shares.as_mut().and_then(Iterator::next);
             }
         }
@@ -143,11 +150,14 @@ impl Round {
         *outstanding -= usize::from(batch.is_done());
         if *outstanding == 0 {
             let (.., Listeners { cores, bus }) = self.in_flight.remove(index);
-            if self.is_idle() {
-                self.lock.iter().for_each(RoundLock::unshare);
-            }
             let threads = cores_in(cores).map(ThreadId::from).chain(bus.then_some(ThreadId::BUS));
             threads.for_each(|thread| outbox.notify(thread, Notice::RoundEnded(round)));
+        }
+        if batch.excludes_scripts && batch.is_done() {
+            self.sharing -= 1;
+            if let Some(lock) = self.lock.as_ref().filter(|_| self.is_idle()) {
+                lock.unshare(|core| outbox.send(core, Message::Ask(QueryId::UNANSWERED, Query::Ping)));
+            }
         }
     }
 
@@ -155,6 +165,7 @@ impl Round {
     pub(crate) fn check_invariants(&self, outbox: &Outbox) {
         assert!(self.in_flight.is_sorted_by(|one, next| one.0 < next.0));
         assert!(self.in_flight.iter().all(|(turn, outstanding, _)| *turn < self.turn && *outstanding > 0));
+        assert!(self.sharing <= self.in_flight.iter().map(|(_, outstanding, _)| outstanding).sum());
         assert!(self.in_flight.is_empty() || outbox.has_hops(), "a round has outlived its batches");
     }
 }

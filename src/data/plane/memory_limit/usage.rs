@@ -76,6 +76,8 @@ pub struct SharedState {
     pub(crate) scripts: Texts,
     pub(crate) splits: SharedSplits,
     pub(crate) rounds: RoundLock,
+    /// Counts the late locks that were granted.
+    pub(crate) late_locks: Sequence,
     pub(crate) fences: Counts,
     pub(super) trackers: Connected,
     /// Memory usage per core.
@@ -104,6 +106,7 @@ impl Default for SharedState {
             recorder: Recorder::default(),
             splits: SharedSplits::default(),
             rounds: RoundLock::default(),
+            late_locks: Sequence::default(),
             fences: Counts::new(FENCE_COUNTS),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),

@@ -152,6 +152,8 @@ pub struct HopBatch {
     pub(crate) steps: Steps,
     /// Whether this batch has already returned to its sender once, and now holds only the commands that have not run.
     pub(crate) is_remainder: bool,
+    /// Whether its sender shares the round lock until it is done.
+    pub(crate) excludes_scripts: bool,
     /// A token that counts this batch as work in flight on the sending core.
     pub(crate) pass: Option<Pass>,
     /// The threads to which the batch's commands have sent pub/sub messages during the round.

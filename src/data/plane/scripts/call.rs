@@ -9,12 +9,11 @@ use crate::client::{Client, PendingReply, SCRIPT_CLIENT};
 use crate::executor::{Call, Modes, Path};
 use crate::request::{Command, Flow, Outcome, Request, Run, borrowed};
 use crate::scripts::call_rules::{CallRules, NOT_FROM_SCRIPT};
-use crate::scripts::job::Job;
+use crate::scripts::job::{Job, has_side_effects};
 use crate::scripts::late_lock::restart_reply;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientId, ClientRef, CoreId};
 use coreslot_command::acl::User;
-use coreslot_command::spec::flag;
 use coreslot_contract::log::Audience;
 use coreslot_resp::{Error, Proto};
 use coreslot_script::reach::concerns_all_keys;
@@ -69,7 +68,7 @@ impl Plane {
         if self.options.cores > 1 && !self.acquire_for_call(&request, command, waited) {
             return None;
         }
-        self.scripts.job_mut().progress.has_side_effects |= !command.spec.is(flag::READONLY);
+        self.scripts.job_mut().progress.has_side_effects |= has_side_effects(command);
         if self.push.monitors.is_on() {
             self.push.monitors.record((self.options.wall_clock)(), self.scripts.job().db, "lua", (command, args));
         }

@@ -107,14 +107,16 @@ pub(crate) struct Running {
 pub(crate) struct Progress {
     /// Whether it has written, or is about to.
     pub(crate) wrote: bool,
-    /// Whether it has called a command that is not read-only. After that, it cannot be restarted.
+    /// Whether it has called a command with [side effects](has_side_effects). After that, it cannot be restarted.
     pub(crate) has_side_effects: bool,
     /// Tracks whether the script has accessed only its declared keys.
     pub(crate) reach: Reach,
     /// Whether it has made a call that `cluster-confine-scripts` rejects, or would reject.
     pub(crate) left_slot: bool,
-    /// Whether it is aborting to restart with all shards locked.
+    /// Whether it is aborting to restart.
     pub(crate) restarts: bool,
+    /// Set if it restarts when the rounds in flight have ended, instead of with all shards locked.
+    pub(crate) awaits_rounds: Option<NoRounds>,
     /// Whether the call that triggered the restart still needs its error reply.
     pub(crate) is_aborting_call: bool,
     /// Whether it has run for longer than `busy-reply-threshold`.
@@ -276,6 +278,11 @@ impl Job {
         !self.progress.has_side_effects && !self.script.in_transaction && !matches!(self.caller, Caller::Primary)
     }
 
+    /// Returns whether the script runs at the position of a round.
+    pub(crate) fn is_in_round(&self) -> bool {
+        self.cores.is_empty() && matches!(&self.caller, Caller::Batch(_, batch) if batch.envelope.round.is_some())
+    }
+
     /// Returns the description that other cores receive when the script becomes busy.
     pub(crate) fn describe(&self) -> SlowScript {
         let Running { name, is_function, .. } = &self.script;
@@ -288,7 +295,7 @@ impl Job {
     pub(crate) fn needs_permit(&self, command: &Command) -> bool {
         let is_known =
             self.progress.reach == Reach::Known || self.progress.has_side_effects || self.script.in_transaction;
-        !is_known && !command.spec.is(flag::READONLY)
+        !is_known && has_side_effects(command)
     }
 
     /// Updates `progress.reach` if the command accesses an undeclared key.
@@ -326,6 +333,12 @@ impl Job {
         self.progress.wrote |= spec.is(flag::WRITE);
         Ok(())
     }
+}
+
+/// Returns whether a script that has called `command` can no longer restart unnoticed.
+pub(crate) fn has_side_effects(command: &Command) -> bool {
+    !command.spec.is(flag::READONLY)
+        && (command.spec.has_keys() || !matches!(command.spec.full_name(), "time" | "echo" | "ping" | "select"))
 }
 
 /// The state of a debugging session.

@@ -22,12 +22,13 @@
 //!   another shard.
 //! - Any other script takes the node's single *permit* before its first write. This needs no messages, and delays only
 //!   other scripts that need the permit. If the permit stays unavailable, the script restarts with all shards locked, because
-//!   the permit's holder may be waiting for this script's shard. It does the same while rounds are in flight (`round_lock.rs`).
+//!   the permit's holder may be waiting for this script's shard. It also waits for the rounds in flight (`round_lock.rs`).
 //!
 //! There is no deadlock: a late lock waits only for running work or another late lock. If a request would complete a cycle of
 //! waiting scripts, its recall reaches a script that is itself waiting, and one of those two scripts yields.
 
 use crate::Plane;
+use crate::message::hop::ConfinedBy;
 use crate::message::script::LateLock;
 use crate::message::{Message, Notice};
 use crate::request::{Command, Request, Run, slots_of};
@@ -56,19 +57,29 @@ impl Plane {
         }
         let job = self.scripts.job_mut();
         if job.needs_permit(command) && !job.holds_all(self.options.cores) {
-            let permit = self.options.common.script_permit.try_take();
-            // Waiting for rounds would not help, because they may be waiting for this script's shard.
-            let may_wait = permit.is_none() && waited < Threshold::PermitTurns.get() as u32;
-            let permit = permit.filter(|_| self.settings.cluster_enabled);
-            job.progress.permit = permit.and_then(|permit| Some((self.options.common.rounds.try_exclude()?, permit)));
-            if job.progress.permit.is_none() {
-                if may_wait {
+            // On a replica, the primary's writes are rounds that cannot be excluded.
+            if !self.settings.cluster_enabled || self.role.state().replica {
+                self.acquire_all();
+                return false;
+            }
+            let Some(permit) = self.options.common.script_permit.try_take() else {
+                if waited < Threshold::PermitTurns.get() as u32 {
                     job.progress.permit_waits = waited + 1
                 } else {
                     self.acquire_all()
                 }
                 return false;
-            }
+            };
+            let rounds = &self.options.common.rounds;
+            let Some(no_rounds) = (!job.is_in_round()).then(|| rounds.try_exclude()).flatten() else {
+                // The round of a script that its sender took for confined waits for it.
+                if job.caller.confined_by() == ConfinedBy::Nothing {
+                    job.progress.awaits_rounds = Some(rounds.exclude_new(self.options.core));
+                }
+                self.acquire_all();
+                return false;
+            };
+            job.progress.permit = Some((no_rounds, permit));
         }
         job.note_keys(command, request.args);
         true
@@ -87,7 +98,7 @@ impl Plane {
             && command.spec.has_keys()
     }
 
-    /// Restarts the script with all shards if it has had no side effects. Otherwise requests the missing shards.
+    /// Restarts the script if it has had no side effects. Otherwise requests the missing shards.
     fn acquire_all(&mut self) {
         let job = self.scripts.job_mut();
         if job.may_restart() {
@@ -144,6 +155,7 @@ impl Plane {
 
     /// Resumes the script with its newly locked shards.
     pub(crate) fn late_lock_granted(&mut self, cores: &[CoreId], bump: &Bump) {
+        self.options.common.late_locks.take();
         let job = self.scripts.job_mut();
         job.progress.late_lock = None;
         job.hold(cores);

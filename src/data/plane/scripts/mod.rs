@@ -32,11 +32,12 @@ use crate::message::query::Query;
 use crate::message::script::Change;
 use crate::outbox::Outbox;
 use crate::request::{CommandLine, Run};
+use crate::round_lock::{NoRounds, RoundLock};
 use crate::scripts::job::{Job, Reach};
 use crate::scripts::proofs::{Proof, Proofs};
 use crate::scripts::runtime::Attempt;
 use bumpalo::Bump;
-use coreslot_base::ids::{ClientRef, QueryId};
+use coreslot_base::ids::{BorrowId, ClientRef, QueryId};
 use coreslot_base::limits;
 use coreslot_command::route::SlotAccess;
 use coreslot_contract::settings::Settings;
@@ -62,6 +63,8 @@ pub struct Scripts {
     /// SCRIPT KILL and FUNCTION KILL requests, at most one per client. They wait until the script has either exceeded
     /// `busy-reply-threshold` or finished.
     pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
+    /// The unsent lock requests of the scripts that restart when no round is in flight.
+    pub(crate) behind_rounds: Vec<(BorrowId, NoRounds)>,
     /// Scratch memory of the command that a script calls.
     bump: Bump,
     /// The number of scripts started.
@@ -83,6 +86,7 @@ impl Scripts {
             job,
             last_remote_change,
             early_kills,
+            behind_rounds: Vec::new(),
             bump,
             begun: 0,
             allows_noscript: false,
@@ -111,6 +115,12 @@ impl Scripts {
     /// Returns whether a script has run for so long that split writes should not wait for it.
     pub(crate) fn has_run_long(&self, now_ns: u64) -> bool {
         self.job.as_ref().is_some_and(|job| now_ns.saturating_sub(job.began_ns) > LONG_SCRIPT_NS)
+    }
+
+    /// Returns whether scripts have waited for rounds that have now ended.
+    #[inline]
+    pub(crate) fn may_restart(&self, rounds: &RoundLock) -> bool {
+        !self.behind_rounds.is_empty() && rounds.is_unshared()
     }
 
     /// Returns the running script.

@@ -458,7 +458,13 @@ impl Plane {
                 Caller::Batch(from, batch) => Purpose::ScriptBatch(from, batch),
                 Caller::Primary => return,
             };
-            self.relock_all((purpose, job.pass), bump);
+            match job.progress.awaits_rounds {
+                Some(no_rounds) => {
+                    let request = self.cross_core.requests.start(vec![self.core()], (purpose, job.pass));
+                    self.scripts.behind_rounds.push((request, no_rounds));
+                }
+                None => _ = self.relock_all((purpose, job.pass), bump),
+            }
             return;
         }
         let client = job.caller.client().filter(|client| self.clients.get(*client).is_some());
