@@ -216,13 +216,21 @@ impl Plane {
     pub fn has_end_of_turn_work(&self) -> bool {
         let unblocked = self.cross_core.blocked.has_answered() || self.cross_core.wakeups.has_parked();
         let locks = self.cross_core.requests.awaits_cut() || self.scripts.may_restart(&self.options.common.rounds);
-        self.has_ready() || unblocked || locks || self.has_runnable_waiters() || self.is_drained()
+        self.has_ready()
+            || unblocked
+            || locks
+            || self.has_runnable_waiters()
+            || self.is_drained()
+            || self.push.inbox.may_deliver(&self.clients, &self.settings, |_| 0)
     }
 
     /// Serves the blocked commands whose keys became ready outside a client command. Then resumes the unblocked clients and the
     /// work that was waiting for the shard lock.
     pub fn run_end_of_turn_work(&mut self, bump: &Bump) {
         self.serve_ready(bump);
+        if self.push.inbox.may_deliver(&self.clients, &self.settings, |client| self.output.replies.bytes_of(client)) {
+            self.deliver_released();
+        }
         for key in self.cross_core.wakeups.take_parked() {
             self.lock_shards(self.options.all_cores(), Purpose::Wake(key), bump);
         }

@@ -3,6 +3,7 @@
 use super::order::{MAX_BYTES, MessageOrder};
 use crate::Plane;
 use crate::client::Client;
+use crate::client::table::Clients;
 use crate::message::Notice;
 use crate::message::push::{RoundId, Source};
 use coreslot_base::ids::{ClientRef, CoreId};
@@ -29,7 +30,7 @@ pub(super) enum Item {
 #[derive(Default)]
 pub(crate) struct Inbox {
     order: MessageOrder<Item>,
-    /// Items in their final order, which were too many to deliver at once, and the bytes to deliver per tick.
+    /// Items in their final order, which were too many to deliver at once, and the least bytes to deliver per step.
     released: VecDeque<Item>,
     step_bytes: usize,
     /// The clients whose `Item::Barrier` was released in this turn. They may change their subscriptions without waiting again.
@@ -72,6 +73,21 @@ impl Inbox {
         self.step_bytes += items.iter().map(Item::bytes).sum::<usize>() / MAX_BURST_TICKS;
         self.released.extend(items);
         was_idle
+    }
+
+    /// Returns whether items are released, and the subscribers have room for more. `unsent` counts output that is still in `Out`.
+    #[inline]
+    pub(crate) fn may_deliver(
+        &self,
+        clients: &Clients,
+        settings: &Settings,
+        unsent: impl Fn(&Client) -> usize,
+    ) -> bool {
+        let has_room = |client: &Client| {
+            client.session.subscriptions.is_none()
+                || client.output_bytes() + client.hops.flags.gated_bytes + unsent(client) <= max_held_bytes(settings)
+        };
+        !self.released.is_empty() && clients.iter().all(has_room)
     }
 
     /// Returns whether so many messages wait that publishers have to wait too.
@@ -148,7 +164,8 @@ impl Plane {
         }
     }
 
-    /// Delivers as many released items as a subscriber can take at once. Also called on every tick.
+    /// Delivers as many released items as a subscriber can take at once. Called whenever the subscribers have read
+    /// the last ones, and on every tick, so that a slow one cannot delay the others for long.
     pub(crate) fn deliver_released(&mut self) {
         let mut room = max_held_bytes(&self.settings).max(self.push.inbox.step_bytes).max(1);
         while room > 0
