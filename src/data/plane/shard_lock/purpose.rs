@@ -15,7 +15,7 @@ pub(crate) struct GroupMember {
     pub pipelined: usize,
     /// The shards that it has requested, as a bit set.
     pub cores: u128,
-    /// Whether the command is a script. One that is suspended keeps all of its group's shards, so it must need them all.
+    /// Whether the command is a script. It is given only `cores`.
     pub is_script: bool,
 }
 

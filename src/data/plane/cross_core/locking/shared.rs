@@ -1,6 +1,7 @@
 //! Lets the clients of one core share a lock request as a *group*, because locking costs far more than a command.
 //!
-//! A member's next commands also run under the group's locks, if they need no others.
+//! A member's next commands also run under the group's locks, if they need no others. A script is given only the shards that it
+//! needs, because it keeps them if it suspends.
 //!
 //! **Invariant:** every command of a group was received before its shards caught up. A later one may be a reaction to a write that
 //! they have yet to execute. The simulator's linearizability check would report that as a stale read.
@@ -38,12 +39,10 @@ pub(super) fn note_pipelines(purpose: &mut Purpose, clients: &Clients) {
     }
 }
 
-/// Moves the members of `other` to `host`, if both are groups and no script would hold shards that it does not need. Returns whether they were moved.
+/// Moves the members of `other` to `host`, if both are groups and there is room. Returns whether they were moved.
 pub(super) fn merge(host: &mut Purpose, other: &mut Purpose) -> bool {
     let (Purpose::Group(host), Purpose::Group(other)) = (host, other) else { return false };
-    let members = || host.iter().chain(other.iter());
-    let cores = members().fold(0, |cores, member| cores | member.cores);
-    let fits = host.len() + other.len() <= MAX_GROUP && members().all(|it| !it.is_script || it.cores == cores);
+    let fits = host.len() + other.len() <= MAX_GROUP;
     if fits {
         host.append(other);
     }
@@ -72,18 +71,18 @@ impl Plane {
         Flow::Wait
     }
 
-    /// Serves the members in order. A script that suspends takes over the locks, and the later members request them again.
+    /// Serves the members in order. A script that suspends takes over its locks, and the later members request theirs again.
     pub(super) fn run_group(&mut self, group: Vec<GroupMember>, cores: &[CoreId], pass: Pass, bump: &Bump) {
         let mut served = Vec::with_capacity(group.len());
         let mut group = group.into_iter().peekable();
-        let shards = LockedShards { cores: cores.to_vec(), pass: Some(pass.clone()) };
         let mut is_suspended = false;
         self.cross_core.quiesce.set_running_group(true);
         self.read_clocks();
         let deadline_ns = self.now.mono_ns + BUDGET_NS;
+        // Each script may take a whole time slice, so none begins after the deadline.
         while !is_suspended
-            && let Some(GroupMember { client, command, pipelined, .. }) =
-                group.next_if(|next| served.is_empty() || !self.is_late_script(next, deadline_ns))
+            && let Some(GroupMember { client, command, pipelined, cores: wanted, is_script }) =
+                group.next_if(|next| served.is_empty() || !next.is_script || self.now.mono_ns < deadline_ns)
         {
             if self.clients.get(client).is_none() {
                 continue;
@@ -91,11 +90,19 @@ impl Plane {
             self.serve_held(cores, bump);
             self.cross_core.wakeups.begin_command(&mut self.stores);
             let mut flow = match command {
-                Some(args) => self.execute_with_stores(client.index, &args, shards.clone(), bump),
+                Some(args) => {
+                    let cores = if is_script { self.options.cores_among(wanted) } else { cores.to_vec() };
+                    self.execute_with_stores(
+                        client.index,
+                        &args,
+                        LockedShards { cores, pass: Some(pass.clone()) },
+                        bump,
+                    )
+                }
                 None => self.begin_transaction(client.index, cores, false, bump),
             };
             if flow == Flow::Done && pipelined > 0 {
-                flow = self.run_pipeline(client, pipelined, &shards, deadline_ns, bump);
+                flow = self.run_pipeline(client, pipelined, (cores, &pass), deadline_ns, bump);
             }
             is_suspended = flow == Flow::Wait;
             served.push((client, flow));
@@ -103,13 +110,15 @@ impl Plane {
         self.cross_core.quiesce.set_running_group(false);
         debug_assert!(!is_suspended || self.scripts.job.is_some(), "only a script continues in a later turn");
         if group.peek().is_some() {
-            let id = self.cross_core.requests.start(
-                cores.to_vec(),
-                (Purpose::Group(group.map(|it| GroupMember { cores: bits_of(cores), ..it }).collect()), pass),
-            );
+            let rest = Vec::from_iter(group);
+            let wanted = self.options.cores_among(rest.iter().fold(0, |bits, member| bits | member.cores));
+            let id = self.cross_core.requests.start(wanted, (Purpose::Group(rest), pass));
             self.cross_core.requests.send_later(id, true);
         }
-        if !is_suspended {
+        if is_suspended {
+            let unneeded = self.options.cores_among(bits_of(cores) & !self.scripts.job().held);
+            self.unlock_shards(&unneeded);
+        } else {
             self.now.unix_ms = self.stats.unix_time_at((self.options.clock)(), self.now);
             self.unlock_shards(cores);
             self.apply_deferred_changes();
@@ -118,24 +127,19 @@ impl Plane {
         served.into_iter().for_each(|(client, flow)| self.resume_after_locks(client, flow, bump));
     }
 
-    /// Returns whether a member is a script for which the group has no time left. Each may take a whole time slice.
-    fn is_late_script(&self, member: &GroupMember, deadline_ns: u64) -> bool {
-        member.is_script && (self.options.clock)() >= deadline_ns
-    }
-
     /// Executes the commands in the first `bytes` of a member's input, until one needs the general path. Returns [`Flow::Wait`] if
     /// the last is a suspended script.
     fn run_pipeline(
         &mut self,
         client: ClientRef,
         bytes: usize,
-        shards: &LockedShards,
+        (cores, pass): (&[CoreId], &Pass),
         deadline_ns: u64,
         bump: &Bump,
     ) -> Flow {
         let mut flow = Flow::Done;
         let Some(input) = self.clients.get_mut(client).map(|it| std::mem::take(&mut it.input)) else { return flow };
-        let cores = &shards.cores;
+        let held = bits_of(cores);
         let limits = Limits::new(self.settings.proto_max_bulk_len, true);
         let mut rest = &input[..bytes.min(input.len())];
         let mut spans = Args::new();
@@ -147,13 +151,19 @@ impl Plane {
         {
             let args: &[&[u8]] = bump.alloc_slice_fill_iter(spans.iter().map(|span| span.of(rest)));
             let request = self.resolve(args, bump);
-            if !self.fits_locks(client.index, &request, bits_of(cores)) {
+            let Some(needed) = self.shards_for(client.index, &request, held).filter(|needed| needed & !held == 0)
+            else {
                 break;
-            }
+            };
+            let cores_of_command = if needed == held { cores.to_vec() } else { self.options.cores_among(needed) };
             self.clients[client.index].session.activity.last = request.command.map(|command| command.spec);
             self.stats.log_large_requests(self.clients.at(client.index), std::slice::from_ref(&request), self.now);
             self.cross_core.wakeups.begin_command(&mut self.stores);
-            flow = self.execute_locked(client.index, request, shards.clone());
+            flow = self.execute_locked(
+                client.index,
+                request,
+                LockedShards { cores: cores_of_command, pass: Some(pass.clone()) },
+            );
             used += consumed;
             if flow == Flow::Wait {
                 break;
@@ -181,31 +191,33 @@ impl Plane {
             && self.clients.get(client).is_some_and(is_plain)
     }
 
-    /// Returns whether a command can complete with the shards in the bit set `held`.
-    fn fits_locks(&mut self, at: ClientSlot, request: &Request<'_>, held: u128) -> bool {
-        let Some(command) = request.command.filter(|it| it.spec.arity_fits(request.args.len())) else { return false };
+    /// Returns the bit set of the shards that a pipelined command is given, or `None` if it needs the general path. A keyed command
+    /// gets all that are `held`, because it may evict keys from any.
+    fn shards_for(&mut self, at: ClientSlot, request: &Request<'_>, held: u128) -> Option<u128> {
+        let command = request.command.filter(|it| it.spec.arity_fits(request.args.len()))?;
         let spec = command.spec;
         match command.run {
-            Run::Keyed(_) => {
+            Run::Keyed(_) if !spec.is(flag::BLOCKING) => {
                 let db = self.clients[at].session.db;
                 let needed = self.options.cores_for(spec, request.args);
                 let woken = cores_to_wake(&mut self.stores, self.options.hasher, db, spec, request.args);
-                !spec.is(flag::BLOCKING) && needed != 0 && (needed | woken) & !held == 0
+                (needed != 0).then_some(needed | woken | held)
             }
-            // A script may run for long, so it gets only the locks that it needs.
             Run::Script if self.clients[at].debugging().is_none() => {
-                let call = (command, request.args);
+                let (call, all) = ((command, request.args), u128::MAX >> (u128::BITS as usize - self.options.cores));
+                if self.scripts.needs_all_shards(call, &self.settings) {
+                    return Some(all);
+                }
                 let mut slots = slots_of(request, command);
                 let undeclared = self.scripts.undeclared_keys(call, &self.settings, request.bump);
                 slots.extend(undeclared.iter().map(|key| Slot::of_key(key)));
-                let may_wake = slots.iter().any(|slot| self.options.common.awaited.may_have(Some(*slot)));
-                if may_wake || self.scripts.needs_all_shards(call, &self.settings) {
-                    return held.count_ones() as usize == self.options.cores;
+                if slots.iter().any(|slot| self.options.common.awaited.may_have(Some(*slot))) {
+                    return Some(all);
                 }
-                let needed = bits_of(&self.routes.owners().of_all(&slots));
-                needed.count_ones() > 1 && needed | 1 << self.core().0 == held
+                // The script runs in this core's interpreter, which requires this core's shard.
+                Some(slots.iter().fold(1 << self.core().0, |bits, slot| bits | 1 << self.routes.owners().of(*slot).0))
             }
-            _ => false,
+            _ => None,
         }
     }
 }
