@@ -42,7 +42,8 @@ pub fn pfdebug(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
                 exec.reply.int(i64::from(encoding == Encoding::Sparse));
             }
             if encoding == Encoding::Sparse {
-                exec.store(key.slot).set_string_owned(db, &key, bytes, Deadline::Keep, now);
+                // The registers are the same, so WATCH and client tracking ignore the conversion.
+                exec.store(key.slot).quietly(|store| store.set_string_owned(db, &key, bytes, Deadline::Keep, now));
                 exec.changed(1);
             }
         }

@@ -2,7 +2,8 @@
 
 use super::pending::group_of;
 use super::{
-    Claimed, Done, args, consumer_created, edit, no_group, pending_changed, replicate_group, write_entries, write_id,
+    Claimed, Done, args, consumer_created, edit_metadata, no_group, pending_changed, replicate_group, write_entries,
+    write_id,
 };
 use crate::exec::Exec;
 use coreslot_base::number::parse_i64;
@@ -70,7 +71,7 @@ fn number(text: &[u8], error_message: &'static str) -> Result<i64, Error> {
 /// [JUSTID] [LASTID lastid]`
 pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (key, now) = (exec.key(args[1]), exec.unix_ms());
-    let found = edit(exec, &key, |stream, _| (group_of(stream, args).map(|_| ()), false))?;
+    let found = edit_metadata(exec, &key, |stream, _| (group_of(stream, args).map(|_| ()), false))?;
     found.unwrap_or_else(|| Err(no_group(args[1], args[2])))?;
     let min_idle = number(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?.max(0) as u64;
     let count = args[5..].iter().take_while(|text| args::id(text, 0).is_ok()).count();
@@ -113,7 +114,7 @@ pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 /// Creates the claiming consumer if the group exists. The consumer is created even if the command claims no entries.
 fn ensure_consumer(exec: &mut Exec<'_>, key: &Key<'_>, args: &[&[u8]]) -> Done {
     let now = exec.unix_ms();
-    let created = edit(exec, key, |stream, _| {
+    let created = edit_metadata(exec, key, |stream, _| {
         let created = stream.groups.get_mut(args[2]).is_some_and(|group| group.consumer_named(args[3], now).1);
         (created, created)
     })?;
@@ -142,7 +143,7 @@ fn claim_all(
     // Older servers replicate XREADGROUP only as one XCLAIM per entry, with LASTID equal to that entry's ID. A
     // replicated command of that form must therefore also advance the group's read counter.
     let is_replicated = exec.is_applying();
-    let all = edit(exec, &key, |stream, _| {
+    let all = edit_metadata(exec, &key, |stream, _| {
         let mut moved = None;
         if let Some(last) = last_id
             && let Some(mut group) = stream.groups.remove(args[2])
@@ -198,7 +199,7 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (key, now, proto) = (exec.key(args[1]), exec.unix_ms(), exec.reply.proto());
     let claim = Claim { consumer: args[3], min_idle, delivered: now, retries: None, force: false, just_id };
     ensure_consumer(exec, &key, args)?;
-    let all = edit(exec, &key, |stream, _| {
+    let all = edit_metadata(exec, &key, |stream, _| {
         let group = match group_of(stream, args) {
             Ok(group) => group,
             Err(error) => return (Err(error), false),

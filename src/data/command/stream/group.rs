@@ -1,6 +1,6 @@
 //! XGROUP: groups and their consumers.
 
-use super::{Done, args, edit, replicate_group};
+use super::{Done, args, edit_metadata, replicate_group};
 use crate::collection::edit_or_create;
 use crate::exec::Exec;
 use crate::help::{self as usage, syntax_error};
@@ -47,19 +47,24 @@ fn id_or_last(text: &[u8]) -> Result<Option<Id>, Error> {
 pub fn create(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (mkstream, read) = options(args, true)?;
     let key = exec.key(args[2]);
-    let exists = edit(exec, &key, |_, _| ((), false))?.is_some();
+    let exists = edit_metadata(exec, &key, |_, _| ((), false))?.is_some();
     if !exists && !mkstream {
         return Err(Error::new(NO_KEY));
     }
     let id = if args[4] == b"$" { None } else { Some(args::id(args[4], 0)?) };
-    let created = edit_or_create(exec, &key, |stream: &mut Stream| {
+    let add_group = |stream: &mut Stream| {
         if stream.groups.contains_key(args[3]) {
             return (None, false);
         }
         let (id, read) = (id.unwrap_or(stream.last_id), read.map(|read| read.min(stream.entries_added)));
         stream.groups.insert(args[3].to_vec(), Group::new(id, read));
         (Some((id, read)), true)
-    })?;
+    };
+    let created = if exists {
+        edit_metadata(exec, &key, |stream, _| add_group(stream))?.flatten()
+    } else {
+        edit_or_create(exec, &key, add_group)?
+    };
     let position = created.ok_or_else(|| Error::new("BUSYGROUP Consumer Group name already exists"))?;
     replicate_limited(exec, args, read, position);
     exec.reply.ok();
@@ -72,7 +77,7 @@ pub fn create(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 pub fn set_id(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (_, read) = options(args, false)?;
     let key = exec.key(args[2]);
-    let set = edit(exec, &key, |stream, _| {
+    let set = edit_metadata(exec, &key, |stream, _| {
         let last = stream.last_id;
         let Some(group) = stream.groups.get_mut(args[3]) else {
             return (Err(no_group(args[3], args[2])), false);
@@ -104,7 +109,7 @@ fn replicate_limited(exec: &mut Exec<'_>, args: &[&[u8]], requested: Option<u64>
 /// `XGROUP DESTROY key group`
 pub fn destroy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[2]);
-    let destroyed = edit(exec, &key, |stream, _| {
+    let destroyed = edit_metadata(exec, &key, |stream, _| {
         let destroyed = stream.groups.remove(args[3]).is_some();
         (destroyed, destroyed)
     })?;
@@ -123,7 +128,7 @@ pub fn destroy(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 pub fn create_consumer(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[2]);
     let now = exec.unix_ms();
-    let created = edit(exec, &key, |stream, _| {
+    let created = edit_metadata(exec, &key, |stream, _| {
         let Some(group) = stream.groups.get_mut(args[3]) else {
             return (Err(no_group(args[3], args[2])), false);
         };
@@ -145,7 +150,7 @@ pub fn create_consumer(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 /// `XGROUP DELCONSUMER key group consumer`
 pub fn delete_consumer(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[2]);
-    let deleted = edit(exec, &key, |stream, _| {
+    let deleted = edit_metadata(exec, &key, |stream, _| {
         let Some(group) = stream.groups.get_mut(args[3]) else {
             return (Err(no_group(args[3], args[2])), false);
         };

@@ -4,7 +4,7 @@
 //! with a different clock or different settings never drops the entry as a duplicate.
 
 use super::args::{self, NewId};
-use super::{Done, edit, write_id};
+use super::{Done, edit, edit_metadata, write_id};
 use crate::exec::Exec;
 use coreslot_base::bytes::to_lower;
 use coreslot_base::number::parse_i64;
@@ -63,7 +63,7 @@ pub(super) fn reply_if_duplicate(
 /// Records `id` as the stream entry for `token`, and replicates the mapping as XIDMPRECORD.
 pub(super) fn record(exec: &mut Exec<'_>, key: &Key<'_>, token: &Token<'_>, id: Id) -> Done {
     let limits = exec.settings.encodings.stream_idempotency;
-    let is_first = edit(exec, key, |stream, _| {
+    let is_first = edit_metadata(exec, key, |stream, _| {
         let is_first = stream.idempotency.is_none();
         stream.idempotency.get_or_insert_with(|| Idempotency::new(limits)).record(token.producer, &token.iid, id);
         (is_first, true)
@@ -112,7 +112,7 @@ pub fn xcfgset(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let old = limits_of(exec, &key)?;
     let limits = parse_limits(&args[2..], old.unwrap_or(exec.settings.encodings.stream_idempotency))?;
     if old != Some(limits) {
-        let discarded = edit(exec, &key, |stream, _| {
+        let discarded = edit_metadata(exec, &key, |stream, _| {
             let mut state = Idempotency::new(limits);
             if let Some(old) = &stream.idempotency {
                 (state.added, state.duplicates) = (old.added, old.duplicates);

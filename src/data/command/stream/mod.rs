@@ -69,6 +69,17 @@ fn edit<R>(
     Ok(exec.stores.of(key.slot).edit(db, key, now, |stream: &mut Stream| edit(stream, reply))?)
 }
 
+/// Like [`edit`], for a change that leaves the entries alone, such as one to a consumer group. As in Redis, WATCH and client
+/// tracking ignore it.
+fn edit_metadata<R>(
+    exec: &mut Exec<'_>,
+    key: &Key<'_>,
+    edit: impl FnOnce(&mut Stream, &mut Reply<'_>) -> (R, bool),
+) -> Result<Option<R>, Error> {
+    let (db, now, reply) = (exec.db, exec.now, &mut exec.reply);
+    Ok(exec.stores.of(key.slot).quietly(|store| store.edit(db, key, now, |stream: &mut Stream| edit(stream, reply)))?)
+}
+
 /// Writes an ID as a bulk string.
 fn write_id(reply: &mut Reply<'_>, id: Id) {
     reply.bulk(id.text().as_bytes());

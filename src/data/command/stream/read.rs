@@ -1,8 +1,8 @@
 //! XREAD and XREADGROUP: read new stream entries, optionally blocking until they arrive.
 
 use super::{
-    Claimed, Done, args, consumer_created, edit, pending_changed, replicate_group, write_array, write_contents,
-    write_entry, write_id,
+    Claimed, Done, args, consumer_created, edit_metadata, pending_changed, replicate_group, write_array,
+    write_contents, write_entry, write_id,
 };
 use crate::exec::{Block, Exec, TimeoutReply};
 use crate::spec::options::{Parsed, XreadOption};
@@ -243,7 +243,7 @@ fn serve_group(
     start: From,
 ) -> Result<GroupRead, Error> {
     let (key, now, woken) = (exec.key(bytes), exec.unix_ms(), exec.woken.is_some());
-    let read = edit(exec, &key, |stream, reply| {
+    let read = edit_metadata(exec, &key, |stream, reply| {
         // Move the groups out, so that one can be modified while the stream is borrowed.
         let mut groups = std::mem::take(&mut stream.groups);
         let read = groups.get_mut(name).map(|group| {

@@ -2,7 +2,7 @@
 //! are replicated as XTRIM, XDEL and XACK, which older servers also support.
 
 use super::args::{self, Trim};
-use super::{Done, edit};
+use super::{Done, edit, edit_metadata};
 use crate::exec::Exec;
 use coreslot_base::notify::Class;
 use coreslot_base::number::parse_i64;
@@ -168,7 +168,8 @@ fn delete(
         let mut deleted = Deleted::default();
         let outcomes: Vec<Outcome> = ids.iter().map(|id| each(stream, &mut deleted, *id)).collect();
         let changed = deleted.entries.len() + deleted.pending.iter().map(|(_, ids)| ids.len()).sum::<usize>();
-        ((outcomes, deleted, changed), changed > 0)
+        let has_deleted = !deleted.entries.is_empty();
+        ((outcomes, deleted, changed), has_deleted)
     })?;
     let (outcomes, deleted, changed) =
         done.unwrap_or_else(|| (vec![Outcome::Absent; ids.len()], Deleted::default(), 0));
@@ -176,7 +177,10 @@ fn delete(
     outcomes.iter().for_each(|outcome| exec.reply.int(*outcome as i64));
     if changed > 0 {
         exec.changed(changed as u64);
-        if !deleted.entries.is_empty() {
+        if deleted.entries.is_empty() {
+            // Only pending lists have changed, which still counts as a write for LRM eviction.
+            edit_metadata(exec, &key, |_, _| ((), true))?;
+        } else {
             exec.notify(Class::STREAM, "xdel", &key);
         }
         deleted.replicate(exec, &key, 0);

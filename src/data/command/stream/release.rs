@@ -1,7 +1,7 @@
 //! XNACK: releases pending entries, so that another consumer can claim them immediately.
 
 use super::pending::group_of;
-use super::{Claimed, Done, args, edit, no_group, pending_changed};
+use super::{Claimed, Done, args, edit_metadata, no_group, pending_changed};
 use crate::exec::Exec;
 use coreslot_base::bytes::to_lower;
 use coreslot_base::number::parse_i64;
@@ -20,7 +20,7 @@ struct Release {
 /// `XNACK key group SILENT | FAIL | FATAL IDS count id [id ...] [RETRYCOUNT count] [FORCE]`
 pub fn xnack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[1]);
-    let released = edit(exec, &key, |stream, _| {
+    let released = edit_metadata(exec, &key, |stream, _| {
         let release = group_of(stream, args).and_then(|_| Release::parse(args[3], &args[4..]));
         let released: Result<Vec<Claimed>, Error> = release
             .map(|release| release.ids.iter().filter_map(|id| release.release_entry(stream, args[2], *id)).collect());

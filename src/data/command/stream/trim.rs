@@ -77,7 +77,7 @@ pub fn xsetid(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
         }
     }
     let key = exec.key(args[1]);
-    let set = super::edit(exec, &key, |stream, _| {
+    let set = super::edit_metadata(exec, &key, |stream, _| {
         if stream.last_entry_id().is_some_and(|last| id < last) {
             let text = "ERR The ID specified in XSETID is smaller than the target stream top item";
             return (Err(Error::new(text)), false);

@@ -23,6 +23,8 @@ use coreslot_slot::Slot;
 pub struct Observers {
     /// Selects which changes are reported. It is at least the highest level that any observer needs; `refresh` recomputes it.
     interest: Interest,
+    /// Whether [`Store::quietly`] is running.
+    is_quiet: bool,
     pub watches: Watches,
     pub tracking: Tracking,
     pub waits: Waits,
@@ -56,6 +58,7 @@ impl Observers {
     pub fn new(hasher: KeyHasher) -> Observers {
         Observers {
             interest: Interest::default(),
+            is_quiet: false,
             watches: Watches::default(),
             tracking: Tracking::default(),
             waits: Waits::default(),
@@ -94,6 +97,17 @@ impl Observers {
 }
 
 impl Store {
+    /// Runs `write` without aborting transactions or invalidating tracked keys, unless it creates or removes a key. The other
+    /// observers see its changes as usual. It must not change the type of a key.
+    #[doc(hidden)]
+    #[inline]
+    pub fn quietly<R>(&mut self, write: impl FnOnce(&mut Store) -> R) -> R {
+        let was_quiet = std::mem::replace(&mut self.observers.is_quiet, true);
+        let result = write(self);
+        self.observers.is_quiet = was_quiet;
+        result
+    }
+
     /// Returns read-only access to the entries.
     #[inline(always)]
     pub(super) fn contents(&self) -> Contents<'_> {
@@ -173,6 +187,7 @@ impl Store {
     #[cold]
     fn notify_after_write(&mut self, at: Location, outcome: Outcome) {
         let (contents, observers) = self.split();
+        let outcome = if observers.is_quiet && outcome != Outcome::Created { Outcome::Unchanged } else { outcome };
         notify!(observers => |it| it.after_write(&Target { contents, at }, outcome));
     }
 
