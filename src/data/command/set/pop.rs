@@ -46,6 +46,8 @@ pub fn spop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     exec.notify(Class::SET, "spop", &key);
     // Replicate the effect, because a replica would pick different members.
     if is_empty && count.is_some() {
+        // Redis replies with the whole set through SUNION, which counts a hit.
+        exec.store(key.slot).stats.hits += 1;
         exec.replicate_as(&[if exec.settings.lazyfree_server_del { b"UNLINK" } else { b"DEL" }, args[1]]);
     } else {
         members.iter().for_each(|member| exec.replicate_as(&[b"SREM", args[1], member]));

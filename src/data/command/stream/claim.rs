@@ -2,8 +2,8 @@
 
 use super::pending::group_of;
 use super::{
-    Claimed, Done, args, consumer_created, edit_metadata, no_group, pending_changed, replicate_group, write_entries,
-    write_id,
+    Claimed, Done, args, consumer_created, count_lookup, edit_metadata, no_group, pending_changed, replicate_group,
+    write_entries, write_id,
 };
 use crate::exec::Exec;
 use coreslot_base::number::parse_i64;
@@ -71,6 +71,7 @@ fn number(text: &[u8], error_message: &'static str) -> Result<i64, Error> {
 /// [JUSTID] [LASTID lastid]`
 pub fn xclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let (key, now) = (exec.key(args[1]), exec.unix_ms());
+    count_lookup(exec, &key);
     let found = edit_metadata(exec, &key, |stream, _| (group_of(stream, args).map(|_| ()), false))?;
     found.unwrap_or_else(|| Err(no_group(args[1], args[2])))?;
     let min_idle = number(args[4], "ERR Invalid min-idle-time argument for XCLAIM")?.max(0) as u64;
@@ -179,6 +180,8 @@ fn claim_all(
 pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     /// The command examines at most `COUNT * ATTEMPTS_FACTOR` pending entries.
     const ATTEMPTS_FACTOR: usize = 10;
+    let key = exec.key(args[1]);
+    count_lookup(exec, &key);
     let min_idle = number(args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?.max(0) as u64;
     let start = args::start(args[5])?;
     let (mut count, mut just_id) = (100, false);
@@ -196,7 +199,7 @@ pub fn xautoclaim(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             return Err(Error::Syntax);
         }
     }
-    let (key, now, proto) = (exec.key(args[1]), exec.unix_ms(), exec.reply.proto());
+    let (now, proto) = (exec.unix_ms(), exec.reply.proto());
     let claim = Claim { consumer: args[3], min_idle, delivered: now, retries: None, force: false, just_id };
     ensure_consumer(exec, &key, args)?;
     let all = edit_metadata(exec, &key, |stream, _| {

@@ -80,6 +80,17 @@ fn edit_metadata<R>(
     Ok(exec.stores.of(key.slot).quietly(|store| store.edit(db, key, now, |stream: &mut Stream| edit(stream, reply)))?)
 }
 
+/// Counts a keyspace hit or miss for a write command that Redis looks up as a read. The edit updates the access clock.
+fn count_lookup(exec: &mut Exec<'_>, key: &Key<'_>) {
+    let store = exec.stores.of(key.slot);
+    if store.peek(exec.db, key, exec.now).is_some() {
+        store.stats.hits += 1;
+    } else {
+        store.stats.misses += 1;
+        crate::collection::missed(exec, key);
+    }
+}
+
 /// Writes an ID as a bulk string.
 fn write_id(reply: &mut Reply<'_>, id: Id) {
     reply.bulk(id.text().as_bytes());

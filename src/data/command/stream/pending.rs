@@ -1,6 +1,6 @@
 //! XPENDING and XACK: list and acknowledge pending entries.
 
-use super::{Done, args, edit_metadata, no_group, write_id};
+use super::{Done, args, count_lookup, edit_metadata, no_group, write_id};
 use crate::collection;
 use crate::exec::Exec;
 use coreslot_base::number::parse_i64;
@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 /// `XACK key group id [id ...]`
 pub fn xack(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let key = exec.key(args[1]);
+    count_lookup(exec, &key);
     let ids: Result<SmallVec<[Id; 8]>, Error> = args[3..].iter().map(|text| args::id(text, 0)).collect();
     let acked = edit_metadata(exec, &key, |stream, _| {
         // If the group is missing, invalid IDs are not reported.

@@ -243,6 +243,8 @@ fn serve_group(
     start: From,
 ) -> Result<GroupRead, Error> {
     let (key, now, woken) = (exec.key(bytes), exec.unix_ms(), exec.woken.is_some());
+    // Redis looks each key up a second time.
+    exec.store(key.slot).stats.hits += 1;
     let read = edit_metadata(exec, &key, |stream, reply| {
         // Move the groups out, so that one can be modified while the stream is borrowed.
         let mut groups = std::mem::take(&mut stream.groups);

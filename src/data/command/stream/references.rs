@@ -2,7 +2,7 @@
 //! are replicated as XTRIM, XDEL and XACK, which older servers also support.
 
 use super::args::{self, Trim};
-use super::{Done, edit, edit_metadata};
+use super::{Done, count_lookup, edit, edit_metadata};
 use crate::exec::Exec;
 use coreslot_base::notify::Class;
 use coreslot_base::number::parse_i64;
@@ -144,6 +144,7 @@ pub fn xdelex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 
 /// `XACKDEL key group [KEEPREF | DELREF | ACKED] IDS count id [id ...]`
 pub fn xackdel(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
+    count_lookup(exec, &exec.key(args[1]));
     let (references, ids) = options(&args[3..])?;
     delete(exec, args[1], &ids, |stream, deleted, id| {
         if !deleted.acknowledge(stream, args[2], id) {
