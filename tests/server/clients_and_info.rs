@@ -91,7 +91,9 @@ fn xreadgroup_block_ends_when_its_stream_expires() {
             reader.begin(&format!("XREADGROUP GROUP g x BLOCK 0 STREAMS {key} >"));
             eventually("the client blocks", || other.run("INFO clients").contains("blocked_clients:1\r\n"));
             assert_eq!(other.run(&format!("PEXPIRE {key} 20")).int(), 1);
-            assert_eq!(reader.reply(), "-UNBLOCKED the stream key no longer exists\r\n");
+            let error =
+                format!("-NOGROUP No such key '{key}' or consumer group 'g' in XREADGROUP with GROUP option\r\n");
+            assert_eq!(reader.reply(), error);
         }
     }
 }

@@ -23,6 +23,15 @@ pub fn read<'s, C: Collection>(
     }
 }
 
+/// Returns whether a blocked command is being retried for a key that holds no `C`. Redis would not wake the command, so it must
+/// block again without examining its keys.
+pub(crate) fn is_spurious_wakeup<C: Collection>(exec: &mut Exec<'_>) -> bool {
+    let Some(bytes) = exec.woken else { return false };
+    let key = exec.key(bytes);
+    let store = exec.stores.of(key.slot);
+    store.peek(exec.db, &key, exec.now).is_none_or(|handle| store.collection::<C>(handle).is_err())
+}
+
 /// Emits the `keymiss` event for `key`.
 pub fn missed(exec: &mut Exec<'_>, key: &Key<'_>) {
     exec.notify(Class::KEY_MISS, "keymiss", key);

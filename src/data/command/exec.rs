@@ -216,8 +216,8 @@ impl<'t> Exec<'t> {
         self.store(key.slot).mark_ready(db, key);
     }
 
-    /// Returns whether a blocking command should examine `key`. A retry examines only the key that woke it. Otherwise it could
-    /// take another key's elements ahead of clients that blocked earlier, or fail with an error about another key.
+    /// Returns whether this is the first run of a command, or a retry for which `key` became ready.
+    #[deprecated(note = "a woken command examines all its keys, as in Redis 7.2")]
     pub fn looks_at(&self, key: &[u8]) -> bool {
         self.woken.is_none_or(|woken| woken == key)
     }

@@ -1,16 +1,17 @@
 //! The blocking list commands: BLPOP, BRPOP, BLMPOP, BLMOVE and BRPOPLPUSH.
 //!
-//! A blocked command is retried for the key that became ready. If that key holds another type by then, the command stays
-//! blocked instead of failing, as in Redis.
+//! As in Redis 7.2, a woken command runs again as a whole, and examines its keys in argument order. It stays blocked if the key
+//! that woke it holds another type.
 
 use super::pop::{MultiPop, take_one};
 use super::transfer::{Ends, transfer};
 use super::{Done, exists, pop_name};
+use crate::collection::is_spurious_wakeup;
 use crate::exec::{Block, Exec, TimeoutReply};
 use crate::timeout;
 use coreslot_resp::Error;
 use coreslot_storage::key::Key;
-use coreslot_storage::types::list::End;
+use coreslot_storage::types::list::{End, List};
 
 /// `BLPOP key [key ...] timeout`
 pub fn blpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
@@ -50,23 +51,18 @@ pub fn blmpop(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     Ok(())
 }
 
-/// Returns the first key that holds a list. After a wake-up, only the ready key is considered.
+/// Returns the first key that holds a list.
 fn first_list<'k>(exec: &mut Exec<'_>, keys: &[&'k [u8]]) -> Result<Option<Key<'k>>, Error> {
+    if is_spurious_wakeup::<List>(exec) {
+        return Ok(None);
+    }
     for bytes in keys {
         let key = exec.key(bytes);
-        if exec.looks_at(bytes) && holds_list(exec, &key)? {
+        if exists(exec, &key)? {
             return Ok(Some(key));
         }
     }
     Ok(None)
-}
-
-/// Returns whether `key` holds a list. Another type is an error, unless the command is being retried after blocking.
-fn holds_list(exec: &mut Exec<'_>, key: &Key<'_>) -> Result<bool, Error> {
-    match exists(exec, key) {
-        Err(Error::WrongType) if exec.woken.is_some() => Ok(false),
-        found => found,
-    }
 }
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
@@ -83,7 +79,7 @@ pub fn brpoplpush(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 fn wait_and_transfer(exec: &mut Exec<'_>, args: &[&[u8]], ends: Ends, replicated: &[&[u8]]) -> Done {
     let deadline = timeout::in_seconds(args[args.len() - 1], exec.now)?;
     let (source, target) = (exec.key(args[1]), exec.key(args[2]));
-    if holds_list(exec, &source)? {
+    if !is_spurious_wakeup::<List>(exec) && exists(exec, &source)? {
         transfer(exec, &source, &target, ends)?;
         exec.replicate_as(replicated);
     } else if exec.may_block {

@@ -143,8 +143,8 @@ fn consumer_created(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], consumer: 
 /// entry will have been idle for long enough.
 fn pending_changed(exec: &mut Exec<'_>, key: &Key<'_>, group: &[u8], claims: &[Claimed]) {
     claims.iter().for_each(|claim| replicate_claim(exec, key.bytes, group, claim));
-    // If this is the retry of a blocked command, no signal is needed: the other clients blocked on the key are retried anyway.
-    if !claims.is_empty() && exec.woken.is_none() {
+    // The key that woke this command needs no signal: the other clients blocked on it are retried anyway.
+    if !claims.is_empty() && exec.woken != Some(key.bytes) {
         exec.stores.of(key.slot).mark_ready_if_timed(exec.db, key);
     }
 }

@@ -13,9 +13,6 @@ use coreslot_storage::types::stream::{ConsumerNumber, Group, Id, Pending, Stream
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 
-/// The default COUNT per stream for a command that has blocked. Source: Redis 7.0 `XREAD_BLOCKED_DEFAULT_COUNT`.
-const COUNT_AFTER_WAIT: usize = 1000;
-
 /// The position at which a read starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum From {
@@ -91,20 +88,21 @@ pub fn xreadgroup(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 }
 
 fn read(exec: &mut Exec<'_>, args: &[&[u8]], is_xreadgroup: bool) -> Done {
-    let mut options = Options::parse(args, is_xreadgroup, exec.now)?;
-    if exec.woken.is_some() && options.count == 0 {
-        options.count = COUNT_AFTER_WAIT;
-    }
+    let options = Options::parse(args, is_xreadgroup, exec.now)?;
     let (keys, ids) = args[options.first_key..].split_at((args.len() - options.first_key) / 2);
+    // XREADGROUP fails instead if its stream is gone.
+    if !is_xreadgroup && collection::is_spurious_wakeup::<Stream>(exec) {
+        exec.block(Block::on(keys, options.block.flatten(), TimeoutReply::NullArray));
+        return Ok(());
+    }
     let mut starts = SmallVec::<[From; 4]>::new();
     for (key, id) in keys.iter().zip(ids) {
-        starts.push(if exec.looks_at(key) { start(exec, &options, key, id)? } else { From::New });
+        starts.push(start(exec, &options, key, id)?);
     }
     let (mut served, position) = (0, exec.reply.position());
     let mut retry_at = options.claim.map(|_| u64::MAX);
     for (key, start) in keys.iter().zip(&starts) {
         match options.group {
-            _ if !exec.looks_at(key) => {}
             None => served += usize::from(serve(exec, &options, key, *start)?),
             Some(names) => match serve_group(exec, &options, key, names, *start)? {
                 GroupRead::Served(_) => served += 1,
@@ -144,17 +142,12 @@ fn start(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], id: &[u8]) ->
     let key = exec.key(bytes);
     let woken = exec.woken.is_some();
     let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
-        // After a wake-up, a key of another type is treated as missing.
-        Err(Error::WrongType) if woken => None,
-        Ok(None) if !woken => {
+        Ok(None) => {
             collection::missed(exec, &key);
             None
         }
         stream => stream?,
     };
-    if woken && options.group.is_some() && stream.is_none() {
-        return Err(Error::new("UNBLOCKED the stream key no longer exists"));
-    }
     if let Some((group, _)) = options.group
         && woken
         && stream.is_some_and(|stream| !stream.groups.contains_key(group))
@@ -206,9 +199,8 @@ fn write_header(reply: &mut Reply<'_>, key: &[u8]) {
 fn serve(exec: &mut Exec<'_>, options: &Options<'_>, bytes: &[u8], start: From) -> Result<bool, Error> {
     let key = exec.key(bytes);
     let stream = match collection::read::<Stream>(exec.stores, exec.db, &key, exec.now) {
-        Err(Error::WrongType) if exec.woken.is_some() => None,
         // `start()` has already emitted the `keymiss` event. Emit it again to match Redis, which also looks up each key twice.
-        Ok(None) if exec.woken.is_none() => {
+        Ok(None) => {
             collection::missed(exec, &key);
             None
         }
@@ -242,7 +234,7 @@ fn serve_group(
     (name, consumer): (&[u8], &[u8]),
     start: From,
 ) -> Result<GroupRead, Error> {
-    let (key, now, woken) = (exec.key(bytes), exec.unix_ms(), exec.woken.is_some());
+    let (key, now) = (exec.key(bytes), exec.unix_ms());
     // Redis looks each key up a second time.
     exec.store(key.slot).stats.hits += 1;
     let read = edit_metadata(exec, &key, |stream, reply| {
@@ -255,8 +247,7 @@ fn serve_group(
                 && claimable_at > now
                 && stream.last_entry_id().is_none_or(|last| last <= group.last_id)
             {
-                // A spurious wake-up must not recreate a consumer that was deleted during the wait.
-                return (GroupRead::Empty { claimable_at }, !woken && group.consumer_named(consumer, now).1);
+                return (GroupRead::Empty { claimable_at }, group.consumer_named(consumer, now).1);
             }
             let (consumer, created) = group.consumer_named(consumer, now);
             write_header(reply, bytes);

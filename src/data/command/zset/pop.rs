@@ -2,12 +2,14 @@
 
 use super::remove::remove_ranks;
 use super::{Shape, current, write_pairs};
+use crate::collection::is_spurious_wakeup;
 use crate::exec::{Block, Exec, TimeoutReply};
 use crate::timeout;
 use coreslot_base::bytes::to_lower;
 use coreslot_base::number::parse_i64;
 use coreslot_resp::{Error, Proto};
 use coreslot_storage::key::Key;
+use coreslot_storage::types::zset::Zset;
 
 /// The end of a sorted set to pop from.
 #[derive(Clone, Copy, PartialEq)]
@@ -144,14 +146,12 @@ fn pop_or_wait(exec: &mut Exec<'_>, request: &PopRequest<'_>, timeout: &[u8]) ->
 
 /// Pops from the first non-empty key. Returns false if all are empty.
 fn pop_from_first(exec: &mut Exec<'_>, request: &PopRequest<'_>) -> Result<bool, Error> {
-    for bytes in request.keys.iter().filter(|key| exec.looks_at(key)).copied().collect::<Vec<_>>() {
+    if is_spurious_wakeup::<Zset>(exec) {
+        return Ok(false);
+    }
+    for &bytes in request.keys {
         let key = exec.key(bytes);
-        let length = match current(exec.stores, exec.db, &key, exec.now) {
-            Ok(zset) => zset.map_or(0, |zset| zset.len()),
-            // A blocked client stays blocked if the key now holds another type.
-            Err(_) if exec.woken.is_some() => 0,
-            Err(error) => return Err(error),
-        };
+        let length = current(exec.stores, exec.db, &key, exec.now)?.map_or(0, |zset| zset.len());
         if length == 0 {
             continue;
         }

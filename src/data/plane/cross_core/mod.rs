@@ -27,6 +27,8 @@ mod blocking_tests;
 mod pipeline_tests;
 #[cfg(test)]
 mod quiesce_tests;
+#[cfg(test)]
+mod wake_order_tests;
 
 use crate::client::Client;
 use crate::client::awaited::AwaitedSlots;
