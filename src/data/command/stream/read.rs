@@ -234,7 +234,7 @@ fn serve_group(
     (name, consumer): (&[u8], &[u8]),
     start: From,
 ) -> Result<GroupRead, Error> {
-    let (key, now) = (exec.key(bytes), exec.unix_ms());
+    let (key, now, woken) = (exec.key(bytes), exec.unix_ms(), exec.woken.is_some());
     // Redis looks each key up a second time.
     exec.store(key.slot).stats.hits += 1;
     let read = edit_metadata(exec, &key, |stream, reply| {
@@ -247,7 +247,9 @@ fn serve_group(
                 && claimable_at > now
                 && stream.last_entry_id().is_none_or(|last| last <= group.last_id)
             {
-                return (GroupRead::Empty { claimable_at }, group.consumer_named(consumer, now).1);
+                // CLAIM is also retried just to reset its timer, which must not recreate a consumer that was deleted meanwhile.
+                let may_create = !woken || options.claim.is_none();
+                return (GroupRead::Empty { claimable_at }, may_create && group.consumer_named(consumer, now).1);
             }
             let (consumer, created) = group.consumer_named(consumer, now);
             write_header(reply, bytes);
