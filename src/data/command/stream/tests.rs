@@ -153,3 +153,36 @@ fn xclaim_keeps_the_group_with_and_without_lastid() {
         assert_eq!(run(bench, "XINFO GROUPS s")[..4], groups, "{last_id}");
     }
 }
+
+#[test]
+fn only_changes_to_entries_abort_transactions() {
+    for (line, aborts, hits) in [
+        ("XACK s a 3", false, 1),
+        ("XCLAIM s a you 0 3", false, 1),
+        ("XAUTOCLAIM s a you 0 0", false, 1),
+        ("XREADGROUP GROUP a you STREAMS s >", false, 2),
+        ("XGROUP CREATE s c 0 MKSTREAM", false, 0),
+        ("XGROUP CREATECONSUMER s a you", false, 0),
+        ("XGROUP DELCONSUMER s a me", false, 0),
+        ("XGROUP SETID s a 0", false, 0),
+        ("XGROUP DESTROY s a", false, 0),
+        ("XSETID s 9", false, 0),
+        ("XNACK s a FAIL IDS 1 3", false, 0),
+        ("XCFGSET s IDMP-DURATION 50", false, 0),
+        ("XIDMPRECORD s p i 1-0", false, 0),
+        ("XACKDEL s a ACKED IDS 1 4", false, 1),
+        ("XACKDEL s a IDS 1 4", true, 1),
+        ("XDELEX s IDS 1 4", true, 0),
+        ("XADD s IDMP p i * f v", true, 0),
+        ("XGROUP CREATE new a 0 MKSTREAM", true, 0),
+    ] {
+        let mut bench = bench();
+        let (key, db, now) = (bench.key(if line.contains("new") { b"new" } else { b"s" }), bench.db, bench.now);
+        let version = bench.stores.of(key.slot).watch(db, &key, now);
+        bench.stores.of(key.slot).stats.hits = 0;
+        assert!(!run(&mut bench, line).starts_with(b"-"), "{line}");
+        let store = bench.stores.of(key.slot);
+        assert_eq!(store.watch_version(db, &key, now) != version, aborts, "{line}");
+        assert_eq!(store.stats.hits, hits, "{line}");
+    }
+}

@@ -121,7 +121,7 @@ impl Model {
                     let waiter = self.waiters.remove(index);
                     let reply = match waiter.to {
                         Some(to) => self.move_element(key, to),
-                        None => self.pop(key).map(|value| key_and_value(key, value)),
+                        None => waiter.keys.iter().find_map(|key| Some(key_and_value(key, self.pop(key)?))),
                     };
                     replies.push((waiter.client, reply.unwrap_or_default()));
                 }
