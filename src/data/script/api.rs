@@ -226,7 +226,16 @@ fn random(lua: &Lua) -> Result<Table> {
         let bound = |index| frame.integer_argument(index, "random") as i32;
         let between = |lower: i32, upper: i32| match lower <= upper {
             true => (ratio * f64::from(upper.wrapping_sub(lower).wrapping_add(1))).floor() + f64::from(lower),
-            false => frame.reject(frame.top(), "random", "interval is empty"),
+            // Redis fails if the conversion to 32 bits empties the interval. Scripts for earlier releases of coreslot use such bounds.
+            false => {
+                let exact = |index| frame.number_argument(index, "random").trunc();
+                let lower = if frame.top() == 1 { 1.0 } else { exact(1) };
+                let width = exact(frame.top()) - lower + 1.0;
+                if !(1.0..f64::INFINITY).contains(&width) {
+                    frame.reject(frame.top(), "random", "interval is empty");
+                }
+                (ratio * width).floor() + lower
+            }
         };
         frame.push_number(match frame.top() {
             0 => ratio,

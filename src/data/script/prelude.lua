@@ -10,7 +10,7 @@ local protect, to_error = native.protect, native.problem
 local setmetatable, getmetatable, next, type = setmetatable, getmetatable, next, type
 local pcall, xpcall, error, setfenv, loadstring, tostring = pcall, xpcall, error, setfenv, loadstring, tostring
 local concat, byte, find, sub, gsub = table.concat, string.byte, string.find, string.sub, string.gsub
-local tonumber, collectgarbage, getfenv, select = tonumber, collectgarbage, getfenv, select
+local tonumber, collectgarbage, getfenv = tonumber, collectgarbage, getfenv
 
 -- ----------------------------------------------------------------------------------------------- wrapped built-ins
 
@@ -29,9 +29,7 @@ local function check_argument(value, index, name, expected)
 end
 
 G.pcall, G.unpack = native.pcall, native.unpack
-function G.xpcall(...)
-    if select("#", ...) < 2 then error("bad argument #2 to 'xpcall' (value expected)", 2) end
-    local f, handler = ...
+function G.xpcall(f, handler)
     return rethrow_if_killed(xpcall(f, function(problem)
         -- The kill is raised inside the hook, where a handler could not be interrupted.
         if native.killed() then return problem end
@@ -50,8 +48,8 @@ local function compile(text, name)
     return setfenv(f, name == "@user_function" and library_env or G)
 end
 function G.loadstring(text, name)
-    check_argument(text, 1, "loadstring", "string")
-    if name ~= nil then check_argument(name, 2, "loadstring", "string") end
+    text = tostring(text)
+    if name then check_argument(name, 2, "loadstring", "string") end
     return compile(text, name or text)
 end
 local function read_all(reader)
@@ -66,17 +64,18 @@ local function read_all(reader)
     return concat(parts)
 end
 function G.load(reader, name)
-    check_argument(reader, 1, "load", "function")
-    if name ~= nil then check_argument(name, 2, "load", "string") end
+    local meta = getmetatable(reader)
+    if not (type(meta) == "table" and meta.__call) then check_argument(reader, 1, "load", "function") end
+    if name then check_argument(name, 2, "load", "string") end
     local ok, result = rethrow_if_killed(pcall(read_all, reader))
     if not ok then return nil, result end
     return compile(result, name or "=(load)")
 end
 
--- These options are ignored, because their effect would outlive the script.
-local lasting = { stop = true, restart = true, setpause = true, setstepmul = true }
+-- These options are ignored, because their effect would outlive the script, or because they belong to a later Lua.
+local ignored = { stop = true, restart = true, setpause = true, setstepmul = true, generational = true, incremental = true, isrunning = true }
 function G.collectgarbage(what, argument)
-    if not lasting[type(what) == "string" and what:match("^%Z*")] then return collectgarbage(what, argument) end
+    if not ignored[type(what) == "string" and what:match("^%Z*")] then return collectgarbage(what, argument) end
     if argument ~= nil then check_argument(argument, 2, "collectgarbage", "number") end
     return 0
 end

@@ -1,7 +1,7 @@
 //! `bit`: operations on 32-bit integers, compatible with LuaBitOp.
 
 use crate::builtin::add;
-use crate::stack::Frame;
+use crate::stack::{Frame, Kind};
 use mlua::{Lua, Result, Table};
 use std::ffi::c_int;
 
@@ -55,7 +55,7 @@ fn shift(frame: &Frame, name: &str, operation: impl Fn(u32, u32) -> u32) -> c_in
 /// Implements `tohex(x [, n])`, which returns the last `n` hex digits of `x` (8 by default). A negative `n` selects uppercase.
 fn tohex(frame: &Frame) -> c_int {
     let value = bits(frame, 1, "tohex");
-    let wanted = if frame.top() < 2 { 8 } else { bits(frame, 2, "tohex") as i32 };
+    let wanted = if frame.kind(2) == Kind::Nil { 8 } else { bits(frame, 2, "tohex") as i32 };
     let digits = if wanted < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
     let text: [u8; 8] = std::array::from_fn(|index| digits[(value >> (28 - 4 * index)) as usize & 15]);
     frame.push(&text[8 - wanted.unsigned_abs().min(8) as usize..]);

@@ -129,6 +129,10 @@ fn read_value(frame: &Frame, index: c_int, name: &str, setting: Setting) -> i32 
     if let Some(range) = range(setting) {
         let value = frame.integer_argument(index, name) as i32;
         if !range.contains(&value) {
+            // Redis rejects these, but scripts for earlier releases of coreslot use them to lift a limit.
+            if matches!(setting, Setting::SparseRatio | Setting::SparseSafe) {
+                return (frame.number_argument(index, name) as i32).max(0);
+            }
             frame.reject(index, name, format_args!("expected integer between {} and {}", range.start(), range.end()));
         }
         return value;

@@ -226,8 +226,9 @@ impl<'f> Reader<'f> {
             // As in Redis, an unsigned integer from 2^63 comes out negative.
             0xcc..=0xcf => frame.push_number(self.unsigned(1 << (mark - 0xcc)) as i64 as f64),
             0xd0..=0xd3 => frame.push_number(self.signed(1 << (mark - 0xd0))),
-            0xd9..=0xdb => {
-                let length = self.unsigned(1 << (mark - 0xd9));
+            // Redis rejects the `bin` types, 0xc4 to 0xc6.
+            0xc4..=0xc6 | 0xd9..=0xdb => {
+                let length = self.unsigned(1 << (mark - if mark < 0xd9 { 0xc4 } else { 0xd9 }));
                 frame.push(self.bytes(length));
             }
             0xdc | 0xdd => {

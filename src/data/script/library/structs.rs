@@ -1,6 +1,6 @@
 //! `struct`: packs and unpacks binary data, compatible with Roberto Ierusalimschy's library in Redis.
 //!
-//! Formats: `>` `<` byte order, `!n` alignment, `x` a padding byte, `b/B` `h/H` `l/L` `T` `i/In` integers, `f` `d`
+//! Formats: `>` `<` `=` byte order, `!n` alignment, `x` a padding byte, `b/B` `h/H` `l/L` `T` `i/In` integers, `f` `d`
 //! floats, `s` a NUL-terminated string, `cn` n bytes (`c0`: the previous value is the length). Spaces are ignored.
 
 use crate::builtin::{Output, add, truncate, until_nul};
@@ -118,6 +118,10 @@ impl<'f> Format<'f> {
                 }
                 b'<' => {
                     self.little = true;
+                    continue;
+                }
+                b'=' => {
+                    self.little = cfg!(target_endian = "little");
                     continue;
                 }
                 b'!' => {

@@ -17,6 +17,7 @@ const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/engine/tests");
 /// Returns whether coreslot differs on purpose.
 fn is_exempt(group: &str, arguments: &str) -> bool {
     match group {
+        _ if is_extension(group, &arguments.split(", ").collect::<Vec<_>>()) => true,
         // Redis's algorithm sometimes misses the shortest digits. Both texts are the same number.
         "redis.call" | "redis.pcall" => arguments == "1e23",
         // Undefined behavior in C: a shift by more than 64 bits, and a negative offset that wraps around.
@@ -26,6 +27,48 @@ fn is_exempt(group: &str, arguments: &str) -> bool {
             _ => false,
         },
         _ => false,
+    }
+}
+
+/// Returns whether the arguments are of a kind that the servers reject, but that scripts for earlier releases of coreslot may use.
+fn is_extension(group: &str, arguments: &[&str]) -> bool {
+    let is_wide = |bound: &&str| matches!(*bound, "2^31" | "2^32+2" | "2^53" | "2^63" | "-2^63" | "1e300");
+    match (group, arguments) {
+        ("struct.pack" | "struct.unpack" | "struct.size", ["'=h'", ..]) => true,
+        ("cmsgpack.unpack" | "cmsgpack.unpack_one" | "cmsgpack.unpack_limit", [packed, ..]) => {
+            [r"'\196", r"'\197", r"'\198"].iter().any(|bin| packed.starts_with(bin))
+        }
+        ("bit.tohex", [_, "nil", ..]) => true,
+        // No handler follows the function, whose own text can contain commas.
+        ("xpcall", [_, rest @ ..]) => {
+            !rest.iter().any(|part| part.starts_with("function(") || matches!(*part, "nil" | "1" | "error"))
+        }
+        ("loadstring", [_, "false"]) | ("load", [_, _, "false"]) => true,
+        ("loadstring", [text, ..]) => {
+            matches!(*text, "" | "nil" | "true" | "false" | "type" | "cjson.null") || text.starts_with('{')
+        }
+        ("math.random", bounds) => bounds.iter().any(is_wide),
+        ("cjson.encode_sparse_array", [_, limits @ ..]) => limits.iter().any(|limit| matches!(*limit, "-1" | "2^31")),
+        _ => false,
+    }
+}
+
+#[test]
+fn inputs_of_earlier_releases_are_accepted() {
+    for condition in [
+        "struct.pack('>=h', 1) == struct.pack('h', 1) and struct.unpack('=b', 'a') == 97 and struct.size('=h') == 2",
+        r"table.concat({cmsgpack.unpack('\196\1a\197\0\1b\198\0\0\0\1c')}) == 'abc'",
+        "bit.tohex(1, nil) == '00000001'",
+        "select(2, xpcall(function() return 5 end)) == 5",
+        "loadstring(false) == nil and loadstring('return 1', false)() == 1",
+        "load(setmetatable({}, {__call = function() end}), false)",
+        "math.random(2^32) >= 1 and math.random(2^31 - 1, 2^31) >= 2^31 - 1",
+        "select(2, cjson.new().encode_sparse_array(true, -1, 2^31)) == 0",
+        "collectgarbage('generational') == 0",
+    ] {
+        let mut engine = Engine::new(|| 0, false).unwrap();
+        let step = evaluate(&mut engine, &format!("return {condition} and 1"), &[], &[]);
+        assert!(matches!(step, Step::Done(Outcome::Reply(reply)) if reply[..] == *b":1\r\n"), "{condition}");
     }
 }
 
