@@ -73,7 +73,10 @@ function G.load(reader, name)
 end
 
 -- These options are ignored, because their effect would outlive the script, or because they belong to a later Lua.
-local ignored = { stop = true, restart = true, setpause = true, setstepmul = true, generational = true, incremental = true, isrunning = true }
+local ignored = {
+    stop = true, restart = true, setpause = true, setstepmul = true,
+    generational = true, incremental = true, isrunning = true,
+}
 function G.collectgarbage(what, argument)
     if not ignored[type(what) == "string" and what:match("^%Z*")] then return collectgarbage(what, argument) end
     if argument ~= nil then check_argument(argument, 2, "collectgarbage", "number") end
