@@ -2,6 +2,7 @@
 //! files. All violations are reported together, each with a suggested fix.
 
 mod circles;
+mod plane;
 mod sizes;
 
 use std::collections::BTreeSet;
@@ -84,6 +85,7 @@ fn sources_follow_project_rules() {
     check_dead_files(&sources, &mut violations);
     circles::check(&sources, &mut violations);
     sizes::check(&sources, &mut violations);
+    plane::check(&sources, &mut violations);
     assert!(violations.is_empty(), "{} violations:\n{}\n", violations.len(), violations.join("\n"));
 }
 
@@ -134,7 +136,7 @@ fn check_restricted_identifiers(source: &Source, violations: &mut Vec<String>) {
     let code = without_tests(&source.code);
     // Calling a keyed handler needs an `Exec`, which cannot be built without naming `assert_declared`.
     let (banned, fix) = match &source.path {
-        path if path.starts_with("src/data/plane/executor/") => ("Plane", "let `Executor` borrow what it needs"),
+        path if path.starts_with("src/data/plane/executor/") => ("", ""),
         path if path.starts_with("src/data/plane/") => ("assert_declared", "run the command through `Executor`"),
         _ => ("", ""),
     };

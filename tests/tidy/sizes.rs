@@ -21,7 +21,7 @@ pub fn check(sources: &[Source], violations: &mut Vec<String>) {
 }
 
 /// Returns the line number, name and text of each item that starts with `keyword` and has a body in braces.
-fn items<'a>(code: &'a str, keyword: &'a str) -> impl Iterator<Item = (usize, &'a str, &'a str)> {
+pub fn items<'a>(code: &'a str, keyword: &'a str) -> impl Iterator<Item = (usize, &'a str, &'a str)> {
     code.match_indices(keyword).filter_map(move |(at, _)| {
         let is_word = !code[..at].ends_with(|before: char| before.is_alphanumeric() || before == '_');
         let (name, item) = (identifier(&code[at + keyword.len()..]), &code[at..]);

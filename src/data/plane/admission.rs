@@ -4,7 +4,7 @@
 //! the node may be a replica, and memory may be full.
 //!
 //! **Invariant:** local, forwarded, split, locked and woken commands, transactions and scripts all pass [`Admission::admit`].
-//! `tests/tidy` ensures that this module cannot see the plane, and `admission_tests.rs` tries each refusal on each path.
+//! `tests/tidy` ensures that this module cannot see the plane, and `cross_core/admission_tests.rs` tries every command.
 
 use crate::Now;
 use crate::access::Access;

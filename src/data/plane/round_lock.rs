@@ -2,7 +2,7 @@
 //!
 //! Such a script would find a round executed on the other shards, but not on its own. **Invariant:** no round is in flight while a script
 //! holds the permit. A pipeline then goes to one core at a time. A script that finds rounds in flight admits no new ones, and restarts
-//! once they have ended. It holds no shard meanwhile, so they can. `late_lock_tests.rs` checks both.
+//! once they have ended. It holds no shard meanwhile, so they can. `scripts/sharing_tests.rs` checks both.
 
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits::MAX_CORES;

@@ -145,6 +145,20 @@ impl Node {
         REGISTRY.runs(spec)
     }
 
+    /// Returns the keys of `core`.
+    #[cfg(test)]
+    pub(crate) fn keys_of(&self, core: usize) -> impl Iterator<Item = String> + use<> {
+        let owners = self.planes[0].routes.owners().clone();
+        let keys = (0..).map(|number| format!("k{number}"));
+        keys.filter(move |key| owners.of(coreslot_slot::Slot::of_key(key.as_bytes())).index() == core)
+    }
+
+    /// Returns a key of `core`.
+    #[cfg(test)]
+    pub(crate) fn key_of(&self, core: usize) -> String {
+        self.keys_of(core).next().expect("the core has slots")
+    }
+
     /// Connects a new client to `core`.
     pub fn connect(&mut self, core: usize) -> Connection {
         let client = ClientRef { index: ClientSlot(self.connections), generation: 1 };

@@ -7,12 +7,15 @@
 //!
 //! **Invariant:** commands with a common store keep the order of their places, so the data is the same. A client's commands are in
 //! the order in which they were due. The commands ran as in one serial order, so both are possible. If the footprints contradict
-//! that, nothing moves. `node/controller/replication/order_tests.rs` and `scripts/check/order` check the result.
+//! that, nothing moves. Such a fallback is counted in the server log, and fails an assertion in every test.
+//! `node/controller/replication/order_tests.rs` and `scripts/check/order` check the result.
 
+use coreslot_base::lock::lock;
 use coreslot_contract::footprint::Footprint;
 use coreslot_contract::log::Place;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::sync::Mutex;
 
 /// Takes the footprints of commands, with their places and steps, in that order. Returns their indexes in a new order, if one is
 /// needed. A command is delayed only for those that must precede it.
@@ -36,7 +39,24 @@ pub(super) fn untangle(commands: &[(Footprint, (Place, u64))]) -> Option<Vec<usi
             stores &= stores - 1;
         }
     }
-    sort_topologically(commands.len(), edges)
+    let order = sort_topologically(commands.len(), edges);
+    if order.is_none() {
+        report_fallback();
+    }
+    order
+}
+
+#[cold]
+fn report_fallback() {
+    static FALLBACKS: Mutex<u64> = Mutex::new(0);
+    let mut count = lock(&FALLBACKS);
+    *count += 1;
+    if count.is_power_of_two() {
+        log::warn!(
+            "{count} transactions were replicated with a client's commands out of order. The data is intact. Please report this."
+        );
+    }
+    debug_assert!(false, "the footprints of a transaction contradict its clients' order");
 }
 
 /// Orders `0..count` so that each edge points forward, and otherwise prefers low numbers. Returns `None` if there is a cycle.
@@ -76,6 +96,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(debug_assertions, should_panic(expected = "contradict"))]
     fn the_order_of_a_store_outranks_that_of_a_client() {
         assert_eq!(run(&[(1, 0b10, 2), (0, u128::MAX, 3), (1, 0b01, 1)]), None);
     }

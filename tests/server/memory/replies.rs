@@ -244,3 +244,52 @@ fn cores_reuse_the_memory_of_overwritten_long_values() {
         growth(&node, || (0..8).for_each(|_| assert_eq!(finish(node.connect(), &writes), "+OK\r\n".repeat(30))));
     assert!(grown < 160, "{grown} MiB for 30 live and 240 written");
 }
+
+#[test]
+fn output_that_refers_to_one_buffer_takes_its_memory_once() {
+    let value = "v".repeat(MIB as usize);
+    let readers =
+        ["GET big", "MGET big big", "MULTI\r\nGET big\r\nEXEC", "MULTI\r\nPING\r\nGET big\r\nEXEC", "SUBSCRIBE c"];
+    for (cores, policy) in [("1", "allkeys-lru"), ("3", "allkeys-lru"), ("3", "noeviction")] {
+        let node = Node::start(&["--data-cores", cores, "--maxmemory", "100mb", "--maxmemory-policy", policy]);
+        let mut admin = node.connect();
+        assert_eq!(admin.call(&["SET", "big", &value]), "+OK\r\n");
+        for lines in readers {
+            let is_subscriber = lines.starts_with("SUB");
+            let mut clients = [(); 30].map(|()| node.connect());
+            for client in &mut clients {
+                client.send(format!("{lines}\r\n").repeat(if is_subscriber { 1 } else { 16 }).as_bytes());
+                client.peek();
+            }
+            for _ in 0..if is_subscriber { 16 } else { 0 } {
+                assert_eq!(admin.call(&["PUBLISH", "c", &value]).int(), 30);
+            }
+            let unsent = |admin: &mut Client| {
+                let list = admin.run("CLIENT LIST").text();
+                list.split(' ').filter_map(|field| field.strip_prefix("omem=")?.parse::<u64>().ok()).sum::<u64>()
+            };
+            eventually("the output exceeds maxmemory", || unsent(&mut admin) > 200 * MIB);
+            for key in KEYS {
+                assert_eq!(admin.call(&["SET", key, "1"]), "+OK\r\n", "{lines} on {cores} cores");
+            }
+            assert_eq!(info(&node, "evicted_keys"), 0, "{lines} on {cores} cores");
+            drop(clients);
+            eventually("the clients are gone", || unsent(&mut admin) == 0);
+        }
+    }
+}
+
+#[test]
+fn a_deleted_value_counts_while_a_reply_refers_to_it() {
+    let node = Node::start(&["--data-cores", "3", "--maxmemory", "200mb"]);
+    let mut admin = node.connect();
+    admin.run_all(&format!("SETRANGE big {} x", 64 * MIB));
+    let mut readers = [(); 4].map(|()| node.connect());
+    for reader in &mut readers {
+        reader.begin("GET big");
+        reader.peek();
+    }
+    assert!(info(&node, "mem_clients_normal") < 8 * MIB);
+    admin.run_all("DEL big");
+    eventually("the value counts once", || (24 * MIB..72 * MIB).contains(&info(&node, "mem_clients_normal")));
+}

@@ -2,7 +2,7 @@
 //! locks several stores makes rounds late, so that the primary replicates them as one transaction.
 
 use crate::common::Node;
-use crate::common::client::encode;
+use crate::common::client::{Client, encode};
 use std::collections::HashMap;
 
 const CLIENTS: usize = 4;
@@ -79,4 +79,40 @@ fn keyspace_events_keep_their_order_beside_scripts_that_lock() {
 #[test]
 fn messages_and_keyspace_events_keep_their_common_order() {
     check(b"P112SSMC");
+}
+
+#[test]
+fn no_reader_of_a_replica_sees_half_of_a_write() {
+    const WRITES: [&str; 3] = [
+        "MSET $a $n $b $n",
+        "MULTI; SET $a $n; SET $b $n; EXEC",
+        "EVAL redis.call('set',KEYS[1],ARGV[1])redis.call('set',KEYS[2],ARGV[1]) 2 $a $b $n",
+    ];
+    const READS: [&str; 4] =
+        ["GET $b", "MGET $b", "GETRANGE $b 0 -1", "EVAL_RO return(redis.call('get',KEYS[1])) 1 $b"];
+    let start = || Node::start(&["--data-cores", "3", "--core-balancing", "no", "--repl-diskless-sync-delay", "0"]);
+    let (primary, replica) = (start(), start());
+    let [early, late, bitmap, filler] =
+        [(0, "a"), (1, "b"), (1, "bits"), (1, "filler")].map(|(core, name)| super::key_of(core, name));
+    let mut writer = primary.connect();
+    writer.run_all(&format!("SETRANGE {bitmap} 2000000 x"));
+    replica.follow(&primary);
+    let mut readers = [(); 3].map(|()| replica.connect());
+    for (number, (write, read)) in (1000..).zip(WRITES.iter().flat_map(|write| READS.map(|read| (write, read)))) {
+        let fill = |line: &str| line.replace("$a", &early).replace("$b", &late).replace("$n", &number.to_string());
+        replica.freeze();
+        // Each slow write is followed by enough bytes to end its window.
+        for _ in 0..6 {
+            writer.run_all(&format!("BITOP NOT {bitmap} {bitmap}; SET {filler} {}", "x".repeat(70_000)));
+        }
+        writer.run_all(&fill(write));
+        replica.signal("CONT");
+        let is_new = |reader: &mut Client, line: &str| reader.run(&fill(line)).contains(&number.to_string());
+        // `eventually` would sleep for longer than the other core lags.
+        assert!((0..1_000_000).any(|_| is_new(&mut readers[0], "GET $a")));
+        for reader in &mut readers[1..] {
+            assert!(is_new(reader, read), "{read} misses half of {write}");
+        }
+        readers.rotate_left(1);
+    }
 }

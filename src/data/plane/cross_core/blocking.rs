@@ -132,9 +132,7 @@ impl Plane {
                 // Once the turn's bump allocator is large, use a temporary one. Otherwise `bump` would grow with every retry of
                 // every waiter.
                 let bump = if bump.allocated_bytes() < limits::KEEP_ARENA / 4 { bump } else { &Bump::new() };
-                if !(waiter.is_multi_core() && self.serve_from_parked_key(&waiter, &key, now, bump)) {
-                    self.run_again(&waiter, &key, &mut position, now, bump);
-                }
+                self.run_again(&waiter, &key, &mut position, now, bump);
             }
         }
     }
@@ -146,18 +144,6 @@ impl Plane {
         } else {
             self.lock_time(held)
         }
-    }
-
-    /// Tries to serve the waiter from the parked keys that precede `woken` in its arguments, because a new command would check
-    /// those keys first. Returns whether the waiter was served.
-    fn serve_from_parked_key(&mut self, waiter: &Arc<Waiter>, woken: &Key<'_>, now: u64, bump: &Bump) -> bool {
-        waiter.keys.iter().take_while(|bytes| ***bytes != *woken.bytes).any(|bytes| {
-            let key = self.options.hasher.key(bytes);
-            self.stores.of(key.slot).is_parked(waiter.db, &key) && {
-                self.run_again(waiter, &key, &mut wakeups::Position::default(), now, bump);
-                !self.stores.of(key.slot).has_waiter(&waiter.id)
-            }
-        })
     }
 
     /// Reruns a command woken by `key`, and replies unless it blocks again.

@@ -22,6 +22,8 @@ pub mod transaction;
 mod watch_hop;
 
 #[cfg(test)]
+mod admission_tests;
+#[cfg(test)]
 mod blocking_tests;
 #[cfg(test)]
 mod pipeline_tests;

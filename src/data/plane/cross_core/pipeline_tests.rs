@@ -1,18 +1,8 @@
-//! Tests that WATCH and SCAN continue a pipeline, and give the replies of a single core.
+//! A pipeline across cores gives the replies of a single core, and WATCH and SCAN continue it.
 
 use crate::testing::{Node, count_replies, encode, replies};
 use bumpalo::Bump;
 use coreslot_contract::settings::Settings;
-use coreslot_slot::Slot;
-
-/// Returns a key of `core`.
-fn key_of(node: &Node, core: usize) -> String {
-    let owners = node.planes[0].routes.owners();
-    (0..)
-        .map(|number| format!("k{number}"))
-        .find(|key| owners.of(Slot::of_key(key.as_bytes())).index() == core)
-        .unwrap()
-}
 
 fn pipeline(lines: &str) -> Vec<u8> {
     lines.split(';').flat_map(encode).collect()
@@ -35,7 +25,7 @@ fn run(cores: usize, seed: u64, lines: &str) -> Vec<String> {
 fn watches_and_reads_take_one_round_trip() {
     let mut node = Node::new(4, 1, Settings::default());
     let client = node.connect(0);
-    let [b, c] = [1, 2].map(|core| key_of(&node, core));
+    let [b, c] = [1, 2].map(|core| node.key_of(core));
     node.send(client, &pipeline(&format!("WATCH {b};GET {b};WATCH {c} {c};GET {c}")));
     [0, 2, 1, 0].into_iter().for_each(|core| node.whole_turn(core));
     assert_eq!(count_replies(&node.take_replies(client)), 4);
@@ -63,7 +53,7 @@ fn pipelined_watches_act_as_on_one_core() {
 fn a_client_that_leaves_during_a_watch_leaves_no_watcher() {
     let mut node = Node::new(4, 1, Settings::default());
     let client = node.connect(0);
-    node.send(client, &pipeline(&format!("WATCH {}", key_of(&node, 1))));
+    node.send(client, &pipeline(&format!("WATCH {}", node.key_of(1))));
     node.disconnect(client);
     node.settle();
     node.assert_idle();
@@ -75,7 +65,7 @@ fn a_busy_script_refuses_a_batch_but_for_its_watches() {
     for (is_early, is_changed) in [(true, true), (true, false), (false, true), (false, false)] {
         let mut node = Node::slow(2, 1, Settings { busy_reply_threshold: 200, ..Settings::default() });
         let [caller, watcher, reader] = [1, 0, 0].map(|core| node.connect(core));
-        let key = key_of(&node, 1);
+        let key = node.key_of(1);
         let script = "EVAL redis.call('get',KEYS[1])while\tARGV[1]\tdo\tend 1";
         node.call(caller, &format!("{script} {key}"));
         node.send(caller, &encode(&format!("{script} {key} loop")));
@@ -121,5 +111,67 @@ fn a_page_that_is_fetched_ahead_goes_only_to_its_command() {
     for seed in 0..4 {
         let expected = Vec::from_iter(run(4, seed, &separately).into_iter().step_by(2));
         assert_eq!(run(4, seed, &lines), expected);
+    }
+}
+
+#[test]
+fn a_client_can_watch_any_keys_and_then_kill_a_busy_script() {
+    let placements: [&[usize]; 6] = [&[0], &[1], &[2], &[0, 1], &[1, 2], &[0, 1, 2]];
+    for (seed, (cores, places)) in [1, 3].into_iter().flat_map(|cores| placements.map(|it| (cores, it))).enumerate() {
+        for (script_keys, is_changed) in [(0, false), (0, true), (1, false), (1, true)] {
+            let mut node = Node::slow(cores, seed as u64, Settings { busy_reply_threshold: 20, ..Settings::default() });
+            let [caller, watcher, writer] = [1, 0, 2].map(|core| node.connect(core % cores));
+            let keys = Vec::from_iter(places.iter().map(|core| node.key_of(core % cores)));
+            // Without keys, the script holds all stores.
+            let script = ["redis.call('get',ARGV[1]..'')", "redis.call('get',KEYS[1])"][script_keys];
+            let key = node.key_of(1 % cores);
+            node.send(caller, &encode(&format!("EVAL {script}while\ttrue\tdo\tend {script_keys} {key}")));
+            while !node.planes.iter().all(|plane| plane.has_busy_script()) {
+                node.turn();
+            }
+            for line in [format!("WATCH {}", keys.join(" ")), format!("WATCH {}", keys[0])] {
+                node.send(watcher, &encode(&line));
+                assert_eq!(node.take_replies(watcher), b"+OK\r\n", "{line} on {cores} cores");
+            }
+            assert_eq!(node.call(watcher, "SCRIPT KILL"), "+OK\r\n");
+            node.call(writer, &format!("SET {} 1", if is_changed { keys.last().unwrap() } else { "other" }));
+            node.call(watcher, "MULTI");
+            assert_eq!(node.call(watcher, "EXEC"), if is_changed { "*-1\r\n" } else { "*0\r\n" });
+            node.assert_idle();
+        }
+    }
+}
+
+#[test]
+fn no_other_client_runs_between_the_commands_of_a_short_pipeline_on_one_core() {
+    const INCREMENTS: [&str; 5] = [
+        "INCR $",
+        "INCRBY $ 1",
+        "MSET {$}x 1;INCR $",
+        "DEL {$}x {$}y;INCR $",
+        "EVAL return\tredis.call('incr',KEYS[1]) 1 $",
+    ];
+    for seed in 0..200 {
+        let mut node = Node::new(3, seed, Settings { cluster_enabled: seed % 2 == 0, ..Settings::default() });
+        let clients = [0, 0, 1, 1, 2, 2].map(|core| node.connect(core));
+        let keys = [0, 1, 2].map(|core| node.key_of(core));
+        // A script is part of a round only once it is known.
+        node.call(clients[0], &INCREMENTS[4].replace('$', "other"));
+        let orders = clients.map(|client| {
+            let order = [(); 6].map(|()| node.draw(3));
+            let lines = order.map(|core| INCREMENTS[node.draw(INCREMENTS.len())].replace('$', &keys[core])).join(";");
+            node.post(client, pipeline(&lines), false);
+            (order, lines)
+        });
+        node.settle();
+        for (client, (order, lines)) in clients.into_iter().zip(orders) {
+            let all = replies(&node.take_replies(client));
+            let counts = lines.split(';').zip(&all).filter(|(line, _)| !line.starts_with(['M', 'D']));
+            let mut last = [None; 3];
+            for (core, (_, reply)) in order.into_iter().zip(counts) {
+                let count: u32 = reply[1..].trim_end().parse().unwrap();
+                assert!(last[core].replace(count).is_none_or(|last| last + 1 == count), "{lines}: {all:?}");
+            }
+        }
     }
 }

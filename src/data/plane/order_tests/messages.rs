@@ -172,11 +172,12 @@ fn held_messages_stay_below_the_output_limit() {
         assert_eq!(replies(&node.take_replies(publisher)).len(), accepted);
     }
     assert_eq!(node.take_replies(subscriber), b"");
-    let delivered = [(); 3].map(|()| {
-        node.settle();
-        let count = replies(&node.take_replies(subscriber)).len();
-        node.pass(100);
-        count
-    });
-    assert_eq!(delivered, [5, 3, 2]);
+    // The subscriber reads at once, so no step waits for a tick.
+    let mut steps = Vec::new();
+    for _ in 0..1000 {
+        node.turn();
+        steps.push(replies(&node.take_replies(subscriber)).len());
+    }
+    steps.retain(|count| *count > 0);
+    assert_eq!(steps, [5, 3, 2]);
 }

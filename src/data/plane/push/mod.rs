@@ -14,6 +14,8 @@ pub mod pubsub;
 pub mod tracking;
 
 #[cfg(test)]
+mod overtaking_tests;
+#[cfg(test)]
 mod tracking_tests;
 
 use crate::subscribers::Subscribers;

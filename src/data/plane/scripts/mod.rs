@@ -21,6 +21,8 @@ mod debugger_tests;
 mod exploit_tests;
 #[cfg(test)]
 mod late_lock_tests;
+#[cfg(test)]
+mod sharing_tests;
 
 use crate::client::Client;
 use crate::client::session::Session;
