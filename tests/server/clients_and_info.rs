@@ -93,7 +93,7 @@ fn xreadgroup_block_ends_when_its_stream_expires() {
             assert_eq!(other.run(&format!("PEXPIRE {key} 20")).int(), 1);
             let error =
                 format!("-NOGROUP No such key '{key}' or consumer group 'g' in XREADGROUP with GROUP option\r\n");
-            assert_eq!(reader.reply(), error);
+            assert_eq!(reader.reply(), error.as_str());
         }
     }
 }
