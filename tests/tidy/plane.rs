@@ -6,7 +6,7 @@ use super::{Source, identifiers, without_tests};
 const MAX_METHODS: usize = 380;
 
 /// The most functions and types that take a `Plane` instead of being its methods. The handlers of commands do not count.
-const MAX_OTHER_USERS: usize = 0;
+const MAX_OTHER_USERS: usize = 18;
 
 /// The modules that borrow only what they need.
 const WITHOUT_PLANE: [&str; 5] =

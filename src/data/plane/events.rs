@@ -6,7 +6,7 @@ use crate::executor::track_local_ttl;
 use crate::holds::Reason;
 use crate::message::script::LateLock;
 use crate::message::{Message, Notice, ThreadId};
-use crate::push::fenced_replies::send_fence;
+use crate::replication::fenced_replies::send_fence;
 use crate::request::borrowed;
 use crate::shard::has_slot;
 use crate::shard_lock::Purpose;

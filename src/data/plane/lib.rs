@@ -22,6 +22,7 @@ mod audit;
 mod busy_cores;
 pub mod client;
 
+mod command_table;
 pub mod commands;
 mod completion;
 pub mod connection_end;

@@ -333,8 +333,7 @@ impl Plane {
                         plane: self,
                         entry,
                         origin: Origin { core: home, client: entry.client },
-                        position: envelope.position_of(entry),
-                        has_share: envelope.share.is_some(),
+                        envelope,
                         modes: Modes::of_hop(entry, part.extras.as_ref().and_then(|extras| extras.reply_limit)),
                         start: replies.len(),
                         replies,
@@ -346,8 +345,7 @@ impl Plane {
                 Some(Work::Watch(watched)) => *watched = self.watch_for_hop(entry, args, replies),
                 Some(Work::Script(_)) => unreachable!("a script is alone in its batch"),
                 keyed => {
-                    let limit =
-                        if let Some(Work::Command(Some(it)) | Work::Wake(it)) = keyed { it.reply_limit } else { None };
+                    let limit = keyed.and_then(|work| work.reply_limit());
                     let modes = if PLAIN { Modes::default() } else { Modes::of_hop(entry, limit) };
                     if let Some(Executed { cost: Some(cost), .. }) =
                         self.execute_hop(home, entry, args, modes, replies, bump)
@@ -360,11 +358,10 @@ impl Plane {
                     }
                     if !PLAIN && let Some(block) = self.effects.block.take() {
                         let id = WaiterId { home, client: entry.client, number: entry.number };
-                        let keyed = work.keyed(index);
-                        let session =
-                            (entry.db, entry.proto, keyed.grant.expect("a command that may block has one"), modes);
+                        let (keyed, line) = (work.keyed(index), (self.registry.by_id(entry.command), args));
+                        let grant = keyed.grant.expect("a command that may block has one");
                         keyed.waiting =
-                            Some(self.enqueue_waiter(id, (self.registry.by_id(entry.command), args), session, block));
+                            Some(self.enqueue_waiter(id, line, (entry.db, entry.proto, grant, modes), block));
                     }
                 }
             }

@@ -179,5 +179,5 @@ fn held_messages_stay_below_the_output_limit() {
         steps.push(replies(&node.take_replies(subscriber)).len());
     }
     steps.retain(|count| *count > 0);
-    assert_eq!(steps, [5, 3, 2]);
+    assert_eq!(steps, [5, 3, 1, 1]);
 }

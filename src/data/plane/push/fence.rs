@@ -18,7 +18,7 @@ const TRACKING_CORES: usize = 16;
 const WRITES: usize = 32;
 
 /// Returns whether a client gets replies and invalidations on one connection.
-pub(super) fn is_caching(client: &Client) -> bool {
+pub(crate) fn is_caching(client: &Client) -> bool {
     client.session.proto == Proto::Resp3
         && !client.session.ends.is_proxied
         && matches!(client.session.tracking.as_deref(), Some(Tracking { mode: Mode::Reads(_), redirect: None, .. }))

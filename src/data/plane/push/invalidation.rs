@@ -118,7 +118,7 @@ impl Invalidations {
         self.sizes.resize(cores, 0);
     }
 
-    pub(super) fn cores(&self) -> usize {
+    pub(crate) fn cores(&self) -> usize {
         self.sizes.len()
     }
 
@@ -417,12 +417,12 @@ impl Invalidations {
     }
 
     /// Returns whether the client's output of this turn has more than invalidations and neutral replies.
-    pub(super) fn has_replies(&self, client: &Client, out: &Out) -> bool {
+    pub(crate) fn has_replies(&self, client: &Client, out: &Out) -> bool {
         out.bytes_of(client)
             > out.neutral_bytes(client.reference) + self.written.get(&client.reference).copied().unwrap_or(0)
     }
 
-    pub(super) fn end_turn(&mut self) {
+    pub(crate) fn end_turn(&mut self) {
         self.written.clear();
     }
 
@@ -435,7 +435,7 @@ impl Invalidations {
     }
 }
 
-pub(super) fn encode(proto: Proto, head: &[&[u8]], keys: Keys) -> Vec<u8> {
+pub(crate) fn encode(proto: Proto, head: &[&[u8]], keys: Keys) -> Vec<u8> {
     let mut message = Vec::with_capacity(128);
     let mut reply = Reply::new(&mut message, proto);
     reply.push(head.len() + 1);

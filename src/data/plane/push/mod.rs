@@ -2,7 +2,6 @@
 
 pub mod channels;
 pub(crate) mod fence;
-pub(crate) mod fenced_replies;
 mod in_flight;
 mod inbox;
 pub mod invalidation;

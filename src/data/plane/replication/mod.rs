@@ -5,6 +5,7 @@
 pub mod apply;
 
 pub mod confirmations;
+pub(crate) mod fenced_replies;
 pub mod node_state;
 pub mod psync;
 pub mod snapshot;

@@ -26,7 +26,7 @@ pub(super) struct CallRules<'p> {
 
 impl CallRules<'_> {
     /// Checks that a script may call this command now. The errors and their order match Redis (`script.c`, `scriptCall`).
-    #[inline]
+    #[inline(always)]
     pub fn check(&mut self, request: &Request<'_>) -> Result<&'static Command, Error> {
         let Some(command) = request.command else {
             return Err(Error::new("ERR Unknown Redis command called from script"));
@@ -51,6 +51,7 @@ impl CallRules<'_> {
     }
 
     /// Checks that the script may access the slots of a command's keys.
+    #[inline(always)]
     fn check_keys(&mut self, request: &Request<'_>, command: &Command, has_written: bool) -> Result<(), Error> {
         let is_standalone = !self.node.settings.cluster_enabled;
         if is_standalone && self.job.slot.is_none() || self.is_applying {
@@ -81,6 +82,7 @@ impl CallRules<'_> {
 
     /// Checks a script's command on a slot that needs the full routing checks, for example because it is migrating or belongs to
     /// another node.
+    #[cold]
     fn check_open_slot(
         &mut self,
         request: &Request<'_>,

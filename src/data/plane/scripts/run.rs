@@ -113,6 +113,7 @@ impl Plane {
         }
     }
 
+    #[inline(always)]
     fn admit_and_run_script(&mut self, at: ClientSlot, request: &Request<'_>, slot_access: SlotAccess) -> Flow {
         let (line, slot) = ((request.admitted(), request.args), request.key.map(|key| (key.slot, slot_access)));
         match self.evict_and_admit(&[self.core()], Candidate::command(line, self.clients[at].session.db, slot)) {
@@ -195,6 +196,7 @@ impl Plane {
     }
 
     /// Counts, profiles and logs a script that has ended. Its time includes that of its commands.
+    #[inline(always)]
     fn complete_script(
         &mut self,
         caller: &mut Caller,
@@ -206,7 +208,9 @@ impl Plane {
         self.read_clocks();
         let elapsed = self.now.mono_ns.saturating_sub(began_ns);
         self.stats.count(line.0.id(), 1, elapsed, failed);
-        self.stats.note_cost(line.0, line.1, began_ns, reply_bytes);
+        if self.stats.is_notable(reply_bytes) {
+            self.stats.note_cost(line.0, line.1, began_ns, reply_bytes);
+        }
         if self.options.cores > 1 {
             self.stats.sampler.spend(elapsed, || slot);
         }
@@ -220,6 +224,7 @@ impl Plane {
     }
 
     /// Sends a script's reply to its caller.
+    #[inline(always)]
     fn answer_script(&mut self, caller: Caller, reply: Vec<u8>, is_debugged: bool, bump: &Bump) {
         let is_long = reply.len() > chunk_size();
         match caller {

@@ -1,7 +1,7 @@
 //! Names the work of lock requests for `INFO coreslot`.
 
 use crate::client::table::Clients;
-use crate::registry::Registry;
+use crate::command_table::Registry;
 use crate::request::{Run, borrowed};
 use crate::shard_lock::Purpose;
 use bumpalo::Bump;

@@ -4,7 +4,7 @@ use crate::Plane;
 use crate::admission::{Candidate, Waited};
 use crate::cross_core::gathers::ONE_VALUE;
 use crate::executor::{Call, Modes, Path};
-use crate::message::hop::HopCommand;
+use crate::message::hop::{Envelope, HopCommand};
 use crate::message::part::{Part, Step, Steps};
 use crate::message::push::RoundPosition;
 use crate::request::{Outcome, QUICK_BYTES};
@@ -30,10 +30,7 @@ pub(crate) struct PartRun<'a> {
     pub plane: &'a mut Plane,
     pub entry: &'a HopCommand,
     pub origin: Origin,
-    /// The entry's position, if the batch belongs to a round.
-    pub position: Option<RoundPosition>,
-    /// Whether the log waits for that round.
-    pub has_share: bool,
+    pub envelope: &'a Envelope,
     pub modes: Modes,
     pub replies: &'a mut Vec<u8>,
     /// Where the part's reply begins in `replies`, and what has moved out of there.
@@ -196,9 +193,9 @@ impl PartRun<'_> {
     /// Places the next writes and messages this far after the entry.
     #[inline]
     fn move_to(&mut self, distance: u32) {
-        let Some(position) = self.position else { return };
+        let Some(position) = self.envelope.position_of(self.entry) else { return };
         let order = position.order + distance;
-        let place = if self.has_share {
+        let place = if self.envelope.share.is_some() {
             Place { stamp: position.stamp, order: order.into() }
         } else {
             Place::behind(position.stamp)
@@ -209,7 +206,7 @@ impl PartRun<'_> {
     /// Numbers the writes and messages of a step. The log has one place for all steps.
     #[inline(always)]
     fn begin_step(&mut self, part: &Part, step: &Step) {
-        if self.has_share && !part.is_whole() {
+        if self.envelope.share.is_some() && !part.is_whole() {
             let is_command = !part.is_transaction && part.verdict.is_some();
             let joint =
                 if is_command { Joint::Command(step.index.into()) } else { Joint::Transaction(step.index.into()) };

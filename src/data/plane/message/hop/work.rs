@@ -32,6 +32,14 @@ impl Default for Work {
     }
 }
 
+impl Work {
+    /// Returns the reply limit of a keyed command's client, unless it is that of ordinary clients.
+    #[inline(always)]
+    pub fn reply_limit(&self) -> Option<usize> {
+        if let Work::Command(Some(keyed)) | Work::Wake(keyed) = self { keyed.reply_limit } else { None }
+    }
+}
+
 /// The payload and result of a keyed command.
 #[derive(Default)]
 pub(crate) struct Keyed {

@@ -1,13 +1,13 @@
-//! Withholds and releases the replies that wait for a [fence](super::fence).
+//! Withholds and releases the replies that wait for a [fence](crate::push::fence).
 
-use super::fence::is_caching;
-use super::invalidation::{Invalidations, encode};
+use super::confirmations::Confirmations;
 use crate::client::table::Clients;
 use crate::message::Message;
 use crate::message::query::{Answer, Query, StoreQuery};
 use crate::outbox::Outbox;
 use crate::output::Out;
-use crate::replication::confirmations::Confirmations;
+use crate::push::fence::is_caching;
+use crate::push::invalidation::{Invalidations, encode};
 use coreslot_base::ids::{CoreId, QueryId};
 use coreslot_resp::Proto;
 use std::sync::Arc;
