@@ -435,7 +435,7 @@ impl Plane {
             && let Some(key) = &request.key
             && let Some(core) = self.routes.core(key.slot)
         {
-            if core == here && !self.clients[at].must_hop() {
+            if core == here && !self.clients[at].must_hop(true) {
                 return self.admit_and_execute::<PLAIN>(at, request, command, None);
             }
             if self.clients[at].fast_path {
@@ -457,7 +457,9 @@ impl Plane {
             false => self.clients[at].session.slot_access_for(command),
         };
         match self.routes.route(command.spec, request.args, request.key, slot_access, here, &self.topology) {
-            Route::Local(_) if self.clients[at].must_hop() => self.hop(at, request, slot_access, here, Work::default()),
+            Route::Local(_) if self.clients[at].must_hop(request.key.is_some()) => {
+                self.hop(at, request, slot_access, here, Work::default())
+            }
             Route::Local(SlotService::Full) => self.admit_and_execute::<PLAIN>(at, request, command, None),
             Route::Local(_) => {
                 self.admit_and_execute::<false>(at, request, command, request.key.map(|key| (key.slot, slot_access)))

@@ -438,5 +438,10 @@ impl Plane {
         for client in self.clients.iter().filter(|client| client.stall.is_some_and(request::StallReason::is_polled)) {
             assert!(listed.contains(&client.reference), "nothing will resume a client stalled for {:?}", client.stall);
         }
+        for client in self.clients.iter().filter(|client| client.stall == Some(request::StallReason::Drain)) {
+            let awaits_watches = client.session.watches.iter().any(client::transaction::Watch::is_pending);
+            let is_resumed = self.cross_core.blocked.has_answered() || client.session.ends.is_proxied;
+            assert!(!client.queue.is_empty() || awaits_watches || is_resumed, "a client waits for no reply");
+        }
     }
 }

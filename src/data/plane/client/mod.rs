@@ -300,10 +300,10 @@ impl Client {
         !self.queue.is_empty() && (self.hops.last.wrapping_sub(self.front) as usize) < self.queue.len()
     }
 
-    /// Returns whether even a command on this core's keys has to be a hop.
+    /// Returns whether even a command on this core's keys has to be a hop. A command without keys cannot be one.
     #[inline(always)]
-    pub(crate) fn must_hop(&self) -> bool {
-        self.hops.returns_here || self.has_hops()
+    pub(crate) fn must_hop(&self, has_keys: bool) -> bool {
+        self.hops.returns_here && has_keys || self.has_hops()
     }
 
     /// Returns whether the client's next keyed command is a hop that needs no checks, whichever core has its key.

@@ -1,7 +1,9 @@
 //! A pipeline across cores gives the replies of a single core, and WATCH and SCAN continue it.
 
-use crate::testing::{Node, count_replies, encode, replies};
+use crate::testing::{Node, count_replies, encode, encode_args, replies};
 use bumpalo::Bump;
+use coreslot_command::arbitrary::{self, Choices};
+use coreslot_command::spec::{self, flag};
 use coreslot_contract::settings::Settings;
 
 fn pipeline(lines: &str) -> Vec<u8> {
@@ -174,4 +176,28 @@ fn no_other_client_runs_between_the_commands_of_a_short_pipeline_on_one_core() {
             }
         }
     }
+}
+
+#[test]
+fn any_keyed_command_can_begin_a_pipeline_that_returns_to_its_core() {
+    let mut node = Node::new(3, 1, Settings::default());
+    let client = node.connect(0);
+    let rest = pipeline(&[0, 1, 0].map(|core| format!("EXISTS {}", node.key_of(core))).join(";"));
+    for spec in spec::all().iter().filter(|spec| spec.has_keys() && !spec.is(flag::BLOCKING | flag::PUBSUB)) {
+        let mut args = arbitrary::call(spec, &mut Choices::new(&[]));
+        // The second call declares no keys, if the command counts them.
+        for _ in 0..if node.has(spec) && spec.name() != "migrate" { 2 } else { 0 } {
+            node.send(client, &[encode_args(&args), rest.clone()].concat());
+            node.settle();
+            assert_eq!(count_replies(&node.take_replies(client)), 4, "{}", spec.full_name());
+            args.iter_mut()
+                .skip(1)
+                .take(2)
+                .filter(|arg| arg[..].iter().all(u8::is_ascii_digit))
+                .for_each(|arg| *arg = b"0".to_vec());
+        }
+    }
+    node.send(client, &[encode("EVAL return 0"), rest].concat());
+    node.settle();
+    assert_eq!(count_replies(&node.take_replies(client)), 4);
 }

@@ -43,7 +43,7 @@ impl Plane {
             return Err(Error::new("ERR too many watched keys"));
         }
         let cores = new.keys().fold(0, |bits, core| bits | 1 << core.0);
-        if cores == 0 || cores == 1 << here.0 && !client.must_hop() && !self.cross_core.lock.is_contended() {
+        if cores == 0 || cores == 1 << here.0 && !client.must_hop(true) && !self.cross_core.lock.is_contended() {
             let slot = request.key.map(|key| (key.slot, slot_access));
             self.evict_and_admit(&[], Candidate::command((command, request.args), db, slot))?;
             for key in new.into_values().flatten() {

@@ -74,7 +74,9 @@ impl Plane {
             {
                 self.script_with_keys(at, request, slot_access, &keys)
             }
-            Route::Local(_) if self.clients[at].must_hop() => self.hop_script(at, request, slot_access, here),
+            Route::Local(_) if self.clients[at].must_hop(request.key.is_some()) => {
+                self.hop_script(at, request, slot_access, here)
+            }
             Route::Local(_) => self.admit_and_run_script(at, request, slot_access),
             Route::Hop(core) => self.hop_script(at, request, slot_access, core),
             Route::MultiCore(mut cores) => {
@@ -102,7 +104,9 @@ impl Plane {
         }
         match self.routes.owners().of_all(&slots)[..] {
             // Deferred commands of other clients must run first, and `blocks` has checked only the declared keys.
-            [core] if core == self.core() && !self.clients[at].must_hop() && !self.cross_core.lock.is_contended() => {
+            [core]
+                if core == self.core() && !self.clients[at].must_hop(true) && !self.cross_core.lock.is_contended() =>
+            {
                 self.admit_and_run_script(at, request, slot_access)
             }
             [core] => {

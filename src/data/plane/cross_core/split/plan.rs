@@ -132,7 +132,7 @@ impl<'a> Plan<'a> {
 
     fn suits_transaction(&self, plane: &Plane, at: ClientSlot) -> bool {
         let (client, owners) = (&plane.clients[at], plane.routes.owners());
-        let is_local = self.cores() == 0 || self.cores() == 1 << plane.core().0 && !client.must_hop();
+        let is_local = self.cores() == 0 || self.cores() == 1 << plane.core().0 && !client.must_hop(true);
         !is_local
             && client.session.watches.iter().all(|watch| self.cores() == 1 << owners.of(Slot::of_key(&watch.key)).0)
             && client.session.watches.iter().all(Watch::has_watcher)
