@@ -548,7 +548,9 @@ impl DataCore {
         let fits = self.port.push_list_with(&mut self.backlog, Message::put);
         self.plane.stats.counters.mesh_overflows += u64::from(!fits);
         RarePath::MeshOverflow.reached_if(!fits);
-        self.has_round &= !self.backlog.is_empty() || self.reply_gate.has_messages();
+        let is_backlogged = !self.backlog.is_empty() || self.reply_gate.has_messages();
+        self.has_round &= is_backlogged;
+        self.plane.outbox.set_backlogged(is_backlogged);
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
         self.port.flush_except(is_lazy.then(|| bus.into()), |peer| {
             match rings.get(usize::from(ThreadId::at(peer).0)) {

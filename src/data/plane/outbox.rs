@@ -30,6 +30,8 @@ pub struct Outbox {
     /// The number of batches sent that have not returned.
     in_flight: usize,
     is_last_short: bool,
+    /// Whether messages of earlier turns have yet to be published.
+    is_backlogged: bool,
     forwarded: u64,
 }
 
@@ -182,6 +184,20 @@ impl Outbox {
     /// Returns whether a batch is open or in flight.
     pub fn has_hops(&self) -> bool {
         !self.opened.is_empty() || self.in_flight > 0
+    }
+
+    /// Records whether the driver still has messages that it could not publish.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_backlogged(&mut self, is_backlogged: bool) {
+        self.is_backlogged = is_backlogged;
+    }
+
+    /// Returns whether a batch may not have been published yet, so that no cut includes it.
+    pub(crate) fn has_unpublished_hops(&self) -> bool {
+        !self.opened.is_empty()
+            || self.messages.iter().any(|(_, message)| matches!(message, Message::Hop(_)))
+            || self.is_backlogged && self.in_flight > 0
     }
 
     /// Returns whether batches are in flight and the last one sent was short. Its replies may then arrive in less time than this

@@ -185,6 +185,9 @@ impl Node {
         endpoint.set_passive(backlog.iter().all(|(_, message)| message.is_passive()));
         endpoint.push_all(backlog);
         endpoint.flush(|_| {});
+        if let Some(plane) = self.planes.get_mut(from) {
+            plane.outbox.set_backlogged(!backlog.is_empty());
+        }
     }
 
     /// Delivers up to `limit` messages to a core. Returns the number delivered.

@@ -23,7 +23,7 @@
 
 use crate::Plane;
 use crate::message::{CatchUp, Message, Stalled, ThreadId};
-use crate::shard_lock::Holder;
+use crate::shard_lock::{Holder, Purpose};
 use bumpalo::Bump;
 use coreslot_mesh::Cut;
 
@@ -32,6 +32,15 @@ impl Plane {
     /// request's work if there are none.
     pub(super) fn catch_up_and_run(&mut self, cut: &Cut, bump: &Bump) {
         let home = self.core();
+        // A node-wide command, such as FUNCTION LOAD, follows all scripts that were routed before it. This core holds its own shard for
+        // the command, so it routes no more of them, and a later cut includes the last.
+        if let Some(Holder::Request(holder, id)) = self.cross_core.lock.holder()
+            && holder == home.into()
+            && matches!(self.cross_core.requests.get(id), Some((_, (Purpose::Work(..), _))))
+            && self.outbox.has_unpublished_hops()
+        {
+            return;
+        }
         while let Some((number, behind)) = self.cross_core.requests.start_catch_up(cut, home) {
             let time = self.splits.clock.cut_time();
             self.cross_core.requests.set_cut_time(number, time);
