@@ -5,42 +5,69 @@ use std::ops::{Deref, Range};
 use std::sync::{Arc, Weak};
 
 /// A slice of a shared buffer. Its address is stable for the lifetime of the parcel.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug)]
 pub struct Parcel {
-    /// Set if the buffer may have other holders. Only parcels have weak references, so those count the parcels among its holders.
-    mark: Option<Weak<Vec<u8>>>,
-    bytes: Arc<Vec<u8>>,
+    buffer: Buffer,
     range: Range<usize>,
+}
+
+#[derive(Clone, Debug)]
+enum Buffer {
+    Own(Arc<Vec<u8>>),
+    /// A store or other readers may hold it too. The pieces of a parcel are one reader, and a clone is another.
+    Shared(Arc<Reader>),
+}
+
+#[derive(Clone, Debug)]
+struct Reader {
+    /// Only readers have weak references, so those count the readers among the buffer's holders.
+    mark: Weak<Vec<u8>>,
+    bytes: Arc<Vec<u8>>,
 }
 
 impl Parcel {
     /// Splits off up to `max_len` bytes from the front.
     pub fn take_front(&mut self, max_len: usize) -> Parcel {
         let end = self.range.start + max_len.min(self.range.len());
-        Parcel { range: std::mem::replace(&mut self.range.start, end)..end, ..self.clone() }
+        Parcel { range: std::mem::replace(&mut self.range.start, end)..end, buffer: self.buffer.clone() }
     }
 
     /// Returns how much of its length takes no memory on its account: all while a store holds the buffer, and otherwise all but its
-    /// equal share of the buffer.
+    /// reader's equal share.
     #[doc(hidden)]
     pub fn referenced_bytes(&self) -> usize {
-        match self.mark.as_ref().map(Weak::weak_count) {
-            None => 0,
-            Some(parcels) if Arc::strong_count(&self.bytes) > parcels => self.len(),
-            Some(parcels) => self.len().saturating_sub(self.bytes.len() / parcels),
-        }
+        let Buffer::Shared(reader) = &self.buffer else { return 0 };
+        let readers = reader.mark.weak_count();
+        self.len() - if Arc::strong_count(&reader.bytes) > readers { 0 } else { self.len() / readers }
+    }
+}
+
+impl Clone for Parcel {
+    fn clone(&self) -> Parcel {
+        let buffer = match &self.buffer {
+            Buffer::Shared(reader) => Buffer::Shared(Arc::new(Reader::clone(reader))),
+            own => own.clone(),
+        };
+        Parcel { buffer, range: self.range.clone() }
+    }
+}
+
+impl Default for Parcel {
+    fn default() -> Parcel {
+        Vec::new().into()
     }
 }
 
 impl From<Arc<Vec<u8>>> for Parcel {
     fn from(bytes: Arc<Vec<u8>>) -> Parcel {
-        Parcel { mark: Some(Arc::downgrade(&bytes)), range: 0..bytes.len(), bytes }
+        let range = 0..bytes.len();
+        Parcel { buffer: Buffer::Shared(Arc::new(Reader { mark: Arc::downgrade(&bytes), bytes })), range }
     }
 }
 
 impl From<Vec<u8>> for Parcel {
     fn from(bytes: Vec<u8>) -> Parcel {
-        Parcel { mark: None, range: 0..bytes.len(), bytes: Arc::new(bytes) }
+        Parcel { range: 0..bytes.len(), buffer: Buffer::Own(Arc::new(bytes)) }
     }
 }
 
@@ -48,7 +75,11 @@ impl Deref for Parcel {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.bytes[self.range.clone()]
+        let bytes = match &self.buffer {
+            Buffer::Own(bytes) => bytes,
+            Buffer::Shared(reader) => &reader.bytes,
+        };
+        &bytes[self.range.clone()]
     }
 }
 
@@ -82,6 +113,11 @@ mod tests {
         drop(value);
         while !parcels.is_empty() {
             assert_eq!(memory(&parcels), 1200);
+            let mut pieces = [parcels[0].take_front(120), parcels.remove(0)];
+            assert_eq!(memory(&parcels) + memory(&pieces), 1200, "while a piece is being sent");
+            pieces[1].range.start = 0;
+            let [_, whole] = pieces;
+            parcels.push(whole);
             parcels.pop();
         }
         assert_eq!(Parcel::from(vec![0; 1200]).take_front(10).referenced_bytes(), 0);
