@@ -131,7 +131,7 @@ pub const STOP_DELIVERY: Duration = Duration::from_secs(30);
 /// Maximum number of replication stream windows in flight to a replica's data cores.
 pub const PIECES_UNDER_WAY: usize = 16;
 
-/// Nanoseconds per turn for applying the replication stream. The limit keeps client reads from starving.
+/// No longer used: a core applies all the writes that it has received before it serves a read.
 pub const APPLY_NS: u64 = 300_000;
 
 /// A window of the replication stream or the AOF ends when one core's share reaches this many bytes.

@@ -114,7 +114,7 @@ thresholds! {
     SnapshotBudget: SNAPSHOT_BUDGET >= 16,
     /// At least 2, because the `replication` module asserts that the limit is greater than 1.
     PiecesUnderWay: PIECES_UNDER_WAY >= 2,
-    /// Even at the minimum, a replica makes progress, because a turn applies at least one window.
+    /// No longer used.
     ApplyNs: APPLY_NS >= 1,
     /// At the minimum, a window has about one command.
     ApplyWindow: APPLY_WINDOW >= 128,
