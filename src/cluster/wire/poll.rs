@@ -19,6 +19,7 @@ const CARRIER: &[u8; NodeId::LENGTH] = b"poll00000000000000000000000000000000000
 const VERDICTS: [Verdict; 3] = [Verdict::Clear, Verdict::Elect, Verdict::Refuse];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a poll is built or parsed, and never stored")]
 pub enum Poll {
     /// The number of the survey, an epoch in which a majority was clear about the sender, and the other members of its shard.
     Question(u64, u64, Vec<NodeId>),
