@@ -327,6 +327,11 @@ impl Client {
         matches!(self.queue.get(index), Some(PendingReply::Waiting | PendingReply::Unwanted))
     }
 
+    /// Returns whether a WATCH has no reply yet. Its watches must then stay, so that a busy script does not delay that reply.
+    pub(crate) fn awaits_watch_reply(&self) -> bool {
+        self.session.watches.iter().filter_map(transaction::Watch::reply_number).any(|number| self.is_pending(number))
+    }
+
     /// Returns whether a push message may bypass the reply queue. It may if the queue is empty, or holds only the pending reply
     /// of a blocked command.
     pub fn takes_messages_at_once(&self) -> bool {

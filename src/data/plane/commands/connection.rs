@@ -168,7 +168,8 @@ fn quit(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
 }
 
 fn reset(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    if plane.clients[at].session.subscriptions.is_some() && plane.messenger().awaits_earlier_messages(at) {
+    let is_subscribed = plane.clients[at].session.subscriptions.is_some();
+    if plane.clients[at].awaits_watch_reply() || is_subscribed && plane.messenger().awaits_earlier_messages(at) {
         return Ok(Flow::Retry(StallReason::Drain));
     }
     plane.end_transaction(at);

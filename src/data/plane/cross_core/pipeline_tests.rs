@@ -145,6 +145,25 @@ fn a_client_can_watch_any_keys_and_then_kill_a_busy_script() {
 }
 
 #[test]
+fn watches_that_are_dropped_before_a_script_is_busy_do_not_delay_its_kill() {
+    for (drop, replies) in [("UNWATCH", "+OK\r\n"), ("RESET", "+RESET\r\n"), ("MULTI,DISCARD", "+OK\r\n+OK\r\n")] {
+        let mut node = Node::slow(3, 1, Settings { busy_reply_threshold: 200, ..Settings::default() });
+        let [caller, watcher] = [1, 0].map(|core| node.connect(core));
+        let key = node.key_of(1);
+        node.send(caller, &encode(&format!("EVAL redis.call('get',KEYS[1])while\ttrue\tdo\tend 1 {key}")));
+        assert!(!node.planes[0].has_busy_script());
+        let pipeline = format!("WATCH {key},{drop},SCRIPT KILL");
+        node.send(watcher, &Vec::from_iter(pipeline.split(',').flat_map(encode)));
+        while !node.planes[0].has_busy_script() {
+            node.turn();
+        }
+        (0..100).for_each(|_| _ = node.turn());
+        assert_eq!(String::from_utf8_lossy(&node.take_replies(watcher)), format!("+OK\r\n{replies}+OK\r\n"), "{drop}");
+        node.assert_idle();
+    }
+}
+
+#[test]
 fn no_other_client_runs_between_the_commands_of_a_short_pipeline_on_one_core() {
     const INCREMENTS: [&str; 5] = [
         "INCR $",

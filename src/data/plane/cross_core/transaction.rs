@@ -50,11 +50,17 @@ fn discard(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     if plane.clients[at].session.multi.is_none() {
         return Err(Error::new("ERR DISCARD without MULTI"));
     }
+    if plane.clients[at].awaits_watch_reply() {
+        return Ok(Flow::Retry(StallReason::Drain));
+    }
     plane.discard_transaction(at);
     plane.ok(at)
 }
 
 fn unwatch(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
+    if plane.clients[at].awaits_watch_reply() {
+        return Ok(Flow::Retry(StallReason::Drain));
+    }
     plane.forget_watches(at);
     plane.ok(at)
 }
