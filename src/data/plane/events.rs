@@ -239,7 +239,7 @@ impl Plane {
         }
         self.after_unlock(bump);
         if self.scripts.may_restart(&self.options.common.rounds) {
-            for (request, _no_rounds) in std::mem::take(&mut self.scripts.behind_rounds) {
+            for request in std::mem::take(&mut self.scripts.behind_rounds) {
                 self.restart_request(request, bump);
             }
         }

@@ -2,11 +2,13 @@
 //!
 //! Such a script would find a round executed on the other shards, but not on its own. **Invariant:** no round is in flight while a script
 //! holds the permit. A pipeline then goes to one core at a time. A script that finds rounds in flight admits no new ones, and restarts
-//! once they have ended. It holds no shard meanwhile, so they can. `scripts/sharing_tests.rs` checks both.
+//! once they have ended. It holds no shard meanwhile, so they can, and it excludes them until it ends, so it restarts only once.
+//! `scripts/sharing_tests.rs` checks all this.
 
 use coreslot_base::ids::CoreId;
 use coreslot_base::limits::MAX_CORES;
 use coreslot_mesh::shared_stats::Counts;
+use std::fmt;
 
 /// Exceeds the number of cores.
 const EXCLUSIVE: u64 = 1 << 32;
@@ -61,6 +63,12 @@ impl RoundLock {
 pub(crate) struct NoRounds {
     lock: RoundLock,
     waiter: Option<CoreId>,
+}
+
+impl fmt::Debug for NoRounds {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("NoRounds")
+    }
 }
 
 impl Drop for NoRounds {

@@ -75,7 +75,7 @@ fn shards_to_wake(
         }
     };
     match purpose {
-        Purpose::Script(client, args) => add_member(*client, Some(args)),
+        Purpose::Script(client, args, _) => add_member(*client, Some(args)),
         Purpose::Transaction(client) => add_member(*client, None),
         Purpose::Group(group) => group.iter().for_each(|it| add_member(it.client, it.command.as_ref())),
         Purpose::Batch(_, batch) => batch.commands.iter().for_each(|entry| add(entry.db, batch.args(bump))),
@@ -230,7 +230,7 @@ impl Plane {
         }
         debug_assert!(holds_stores(&mut self.stores, &cores), "all locked stores are here");
         self.cross_core.wakeups.begin_command(&mut self.stores);
-        let shards = || LockedShards { cores: cores.clone(), pass: Some(pass.clone()) };
+        let shards = |no_rounds| LockedShards { cores: cores.clone(), pass: Some(pass.clone()), no_rounds };
         let is_gone = purpose.client().is_some_and(|client| self.clients.get(client).is_none());
         let (mut flow, mut keeps_locks) = (Flow::Done, false);
         match purpose {
@@ -256,12 +256,12 @@ impl Plane {
                     self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
                 }
             }
-            Purpose::Script(client, args) => {
-                flow = self.execute_with_stores(client.index, &args, shards(), bump);
+            Purpose::Script(client, args, no_rounds) => {
+                flow = self.execute_with_stores(client.index, &args, shards(no_rounds), bump);
                 keeps_locks = flow == Flow::Wait;
             }
-            Purpose::ScriptBatch(from, batch) => {
-                flow = self.execute_script_batch(from, batch, shards(), bump);
+            Purpose::ScriptBatch(from, batch, no_rounds) => {
+                flow = self.execute_script_batch(from, batch, shards(no_rounds), bump);
                 keeps_locks = flow == Flow::Wait;
             }
             Purpose::GlobalOp(number, order) => self.run_global_op(number, *order),

@@ -25,6 +25,7 @@ use coreslot_storage::origin::Origin;
 use coreslot_storage::store::{DetachedValue, Stores, Withdrawn};
 use std::collections::HashMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The shards locked for a script.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +35,8 @@ pub struct LockedShards {
     /// If the shards came from a lock request, that request's token. The core counts the work as in flight while the token
     /// exists.
     pub(crate) pass: Option<Pass>,
+    /// Set if the script restarts after the rounds have ended.
+    pub(crate) no_rounds: Option<Arc<NoRounds>>,
 }
 
 /// The caller of a script.
@@ -117,6 +120,8 @@ pub(crate) struct Progress {
     pub(crate) restarts: bool,
     /// Set if it restarts when the rounds in flight have ended, instead of with all shards locked.
     pub(crate) awaits_rounds: Option<NoRounds>,
+    /// Keeps new rounds out after that restart.
+    pub(crate) _no_rounds: Option<Arc<NoRounds>>,
     /// Whether the call that triggered the restart still needs its error reply.
     pub(crate) is_aborting_call: bool,
     /// Whether it has run for longer than `busy-reply-threshold`.

@@ -34,7 +34,7 @@ use crate::message::query::Query;
 use crate::message::script::Change;
 use crate::outbox::Outbox;
 use crate::request::{CommandLine, Run};
-use crate::round_lock::{NoRounds, RoundLock};
+use crate::round_lock::RoundLock;
 use crate::scripts::job::{Job, Reach};
 use crate::scripts::proofs::{Proof, Proofs};
 use crate::scripts::runtime::Attempt;
@@ -66,7 +66,7 @@ pub struct Scripts {
     /// `busy-reply-threshold` or finished.
     pub(crate) early_kills: Vec<(ThreadId, QueryId, Query)>,
     /// The unsent lock requests of the scripts that restart when no round is in flight.
-    pub(crate) behind_rounds: Vec<(BorrowId, NoRounds)>,
+    pub(crate) behind_rounds: Vec<BorrowId>,
     /// Scratch memory of the command that a script calls.
     bump: Bump,
     /// The number of scripts started.

@@ -44,6 +44,7 @@ use coreslot_resp::{Error, Reply};
 use coreslot_script::registration::Flags;
 use coreslot_script::{Invocation, Step, engine};
 use coreslot_slot::Slot;
+use std::sync::Arc;
 
 /// The commands that run scripts.
 pub const COMMANDS: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"];
@@ -312,7 +313,7 @@ impl Plane {
             slot_access: call.slot_access,
             run_as: call.run_as,
             script: Running { name, is_function, read_only, flags, is_confined, declares_keys, in_transaction },
-            progress: Progress { reach, ..Progress::default() },
+            progress: Progress { reach, _no_rounds: call.shards.no_rounds, ..Progress::default() },
             origin,
             tracks,
             slot,
@@ -462,17 +463,18 @@ impl Plane {
             if let Some(script) = job.caller.forwarded() {
                 script.run_as = job.run_as.take();
             }
+            let no_rounds = job.progress.awaits_rounds.map(Arc::new);
+            let awaits_rounds = no_rounds.is_some();
             let purpose = match job.caller {
-                Caller::Client(client) => Purpose::Script(client, job.args),
-                Caller::Batch(from, batch) => Purpose::ScriptBatch(from, batch),
+                Caller::Client(client) => Purpose::Script(client, job.args, no_rounds),
+                Caller::Batch(from, batch) => Purpose::ScriptBatch(from, batch, no_rounds),
                 Caller::Primary => return,
             };
-            match job.progress.awaits_rounds {
-                Some(no_rounds) => {
-                    let request = self.cross_core.requests.start(vec![self.core()], (purpose, job.pass));
-                    self.scripts.behind_rounds.push((request, no_rounds));
-                }
-                None => _ = self.relock_all((purpose, job.pass), bump),
+            if awaits_rounds {
+                let request = self.cross_core.requests.start(vec![self.core()], (purpose, job.pass));
+                self.scripts.behind_rounds.push(request);
+            } else {
+                self.relock_all((purpose, job.pass), bump);
             }
             return;
         }

@@ -55,6 +55,31 @@ fn pipelines_never_make_a_script_lock_another_store() {
 }
 
 #[test]
+fn a_script_restarts_at_most_once_for_rounds() {
+    // The loop suspends the script before its first write.
+    const SCRIPT: &str = "EVAL for\ti=1,1e5\tdo\tend\treturn\tredis.call('incr','{'..KEYS[1]..'}n') 1";
+    let mut restarts = 0;
+    for seed in 0..12 {
+        let settings = Settings { cluster_enabled: true, busy_reply_threshold: 0, ..Settings::default() };
+        let mut node = Node::slow(3, seed, settings);
+        let keys = [0, 1, 2].map(|core| node.key_of(core));
+        let [caller, readers @ ..] = [seed as usize % 2, 0, 1, 2].map(|core| node.connect(core));
+        node.post(caller, encode(&format!("{SCRIPT} {}", keys[0])), false);
+        for turn in 0..3000 {
+            if turn % 10 == 0 {
+                node.post(readers[turn % 3], pipeline(keys.iter().map(|key| format!("GET {key}"))), false);
+            }
+            node.turn();
+        }
+        assert_eq!(node.take_replies(caller), b":1\r\n");
+        let runs = node.planes[0].scripts.begun;
+        assert!(runs <= 2, "{runs} runs with seed {seed}");
+        restarts += runs - 1;
+    }
+    assert!(restarts > 0, "no script met a round");
+}
+
+#[test]
 fn no_reader_sees_half_of_a_script_that_locks_late() {
     const MOVE: &str = "EVAL redis.call('del',KEYS[1])redis.call('set',ARGV[1]..'',1) 1";
     let readers = ["DBSIZE", "KEYS *", "EXISTS $new;EXISTS $old", "EXISTS $old;EXISTS $new", "RANDOMKEY"];

@@ -3,8 +3,10 @@
 use crate::message::hop::HopBatch;
 use crate::message::{GlobalOp, ThreadId};
 use crate::request::Work;
+use crate::round_lock::NoRounds;
 use crate::wakeups::ParkedKey;
 use coreslot_base::ids::{ClientRef, QueryId};
+use std::sync::Arc;
 
 /// A client that shares a lock request.
 pub(crate) struct GroupMember {
@@ -24,7 +26,7 @@ pub(crate) enum Purpose {
     /// Clients that share one request, to reduce cross-core wakeups.
     Group(Vec<GroupMember>),
     /// A client's script that restarts.
-    Script(ClientRef, Vec<Vec<u8>>),
+    Script(ClientRef, Vec<Vec<u8>>, Option<Arc<NoRounds>>),
     /// A client's transaction.
     Transaction(ClientRef),
     /// A closure that runs the part of a client's command that needs the locks.
@@ -38,7 +40,7 @@ pub(crate) enum Purpose {
     /// The script that is running on this core.
     RunningScript,
     /// The script of another core's client.
-    ScriptBatch(ThreadId, Box<HopBatch>),
+    ScriptBatch(ThreadId, Box<HopBatch>, Option<Arc<NoRounds>>),
     /// A single write that another core has forwarded. It may wake a blocked command that needs several shards.
     Batch(ThreadId, Box<HopBatch>),
 }
@@ -47,7 +49,7 @@ impl Purpose {
     /// Returns the client that waits for this work, if it belongs to a single local client.
     pub(crate) fn client(&self) -> Option<ClientRef> {
         match self {
-            Purpose::Script(client, _) | Purpose::Transaction(client) => Some(*client),
+            Purpose::Script(client, ..) | Purpose::Transaction(client) => Some(*client),
             Purpose::Work(client, _) | Purpose::Migration(client, _) => Some(*client),
             Purpose::Wake(_) | Purpose::GlobalOp(..) | Purpose::RunningScript => None,
             Purpose::Group(_) | Purpose::ScriptBatch(..) | Purpose::Batch(..) => None,

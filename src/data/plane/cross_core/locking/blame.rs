@@ -18,8 +18,8 @@ pub(super) fn name_of_work(purpose: &Purpose, clients: &Clients, registry: &Regi
             None => Some("exec".into()),
         },
         Purpose::Transaction(_) => Some("exec".into()),
-        Purpose::Script(_, args) => name_of_call(registry, &borrowed(args)),
-        Purpose::ScriptBatch(_, batch) => name_of_call(registry, batch.args(bump)),
+        Purpose::Script(_, args, _) => name_of_call(registry, &borrowed(args)),
+        Purpose::ScriptBatch(_, batch, _) => name_of_call(registry, batch.args(bump)),
         Purpose::Batch(..) | Purpose::Wake(_) => Some("wakeup".into()),
         Purpose::Work(client, _) | Purpose::Migration(client, _) => {
             Some(clients.get(*client)?.session.activity.executing?.spec.full_name().into())

@@ -95,7 +95,7 @@ impl Plane {
                     self.execute_with_stores(
                         client.index,
                         &args,
-                        LockedShards { cores, pass: Some(pass.clone()) },
+                        LockedShards { cores, pass: Some(pass.clone()), no_rounds: None },
                         bump,
                     )
                 }
@@ -162,7 +162,7 @@ impl Plane {
             flow = self.execute_locked(
                 client.index,
                 request,
-                LockedShards { cores: cores_of_command, pass: Some(pass.clone()) },
+                LockedShards { cores: cores_of_command, pass: Some(pass.clone()), no_rounds: None },
             );
             used += consumed;
             if flow == Flow::Wait {
