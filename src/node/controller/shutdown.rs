@@ -3,7 +3,7 @@
 //! ```text
 //! request -> with FAILOVER, a replica takes over
 //!         -> pause writes until the replicas catch up or shutdown-timeout expires
-//!         -> drain in-flight writes -> save -> close the AOF -> exit
+//!         -> drain in-flight writes and slot handovers -> save -> close the AOF -> exit
 //! ```
 //!
 //! Invariant: with persistence on, every acknowledged write is in the final snapshot or the AOF. That includes the writes that a
@@ -78,7 +78,11 @@ impl Controller {
             // A full sync has flushed the data since the shutdown began, and may never complete.
             return self.exit_now();
         }
-        let step = self.shutdown.poll(self.pause.is_drained(), self.replication.is_all_there(), now().mono_ms);
+        // Otherwise the keys of a slot that migrates now would be back after the restart.
+        let is_deleting = self.shutdown.waits_for_deletions(now().mono_ms)
+            && (self.migrations.is_giving_up_slots() || self.cluster.as_ref().is_some_and(|it| it.has_deletions()));
+        let is_drained = self.pause.is_drained() && !is_deleting;
+        let step = self.shutdown.poll(is_drained, self.replication.is_all_there(), now().mono_ms);
         self.run_shutdown(step, outgoing);
     }
 

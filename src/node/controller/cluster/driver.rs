@@ -225,6 +225,11 @@ impl ClusterDriver {
         self.promotion = None;
     }
 
+    /// Returns whether the deletion of lost slots waits for nodes.conf.
+    pub(crate) fn has_deletions(&self) -> bool {
+        self.lists.iter().flat_map(|list| &list.actions).any(|action| matches!(action, Action::DropSlots(_)))
+    }
+
     /// Returns the next step, unless it has to wait for nodes.conf.
     pub(crate) fn next_step(&mut self) -> Option<ClusterStep> {
         let list = self.lists.front_mut()?;

@@ -176,6 +176,11 @@ impl Shutdown {
         }
     }
 
+    /// Returns whether the final save still waits for departing slots to be emptied. A stalled disk or target can prevent that.
+    pub(crate) fn waits_for_deletions(&self, now: u64) -> bool {
+        self.attempt.as_ref().is_some_and(|it| matches!(it.stage, Stage::Writes(until) if now < until.max(it.deadline)))
+    }
+
     /// Returns the next step, given whether writes are `drained` and all replicas are `synced`.
     pub fn poll(&self, drained: bool, synced: bool, now: u64) -> ShutdownStep {
         let Some(attempt) = &self.attempt else { return ShutdownStep::Wait };

@@ -66,6 +66,11 @@ impl LostSlots {
             || self.waiting.iter().chain(self.in_flight.iter().flatten()).any(|slot| slots.has(*slot))
     }
 
+    /// Returns whether a batch is in flight. The queued slots follow it without a gap.
+    pub(crate) fn is_deleting(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
     pub fn batch_done(&mut self, is_replica: bool, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         debug_assert!(!self.in_flight.is_empty());
         self.in_flight.pop_front();

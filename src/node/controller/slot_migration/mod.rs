@@ -228,6 +228,12 @@ impl SlotMigrations {
         self.has_inherited_keys = true;
     }
 
+    /// Returns whether slots are being handed over, or their keys are being deleted.
+    pub(crate) fn is_giving_up_slots(&self) -> bool {
+        self.exports.front().is_some_and(|export| export.stage() >= export::Stage::Pausing)
+            || self.imports.lost.is_deleting()
+    }
+
     pub fn has_granted(&self) -> bool {
         self.exports.front().is_some_and(|export| export.stage() == export::Stage::Granted)
     }
