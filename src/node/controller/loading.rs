@@ -37,7 +37,7 @@ impl Controller {
     /// was never logged.
     pub(super) fn begin_reload(&mut self, reload: Reload, requester: Requester, outgoing: &mut Outgoing) -> Handled {
         const IMPORTING: &str = "ERR Slots are being imported: try again when they have arrived";
-        let emptied = self.replication.is_emptied().then_some(NO_DATA_YET);
+        let emptied = (self.replication.is_emptied() || self.full_sync.is_replacing_data()).then_some(NO_DATA_YET);
         self.loading.queue_reload(reload, requester, emptied.or(self.migrations.has_imports().then_some(IMPORTING)))?;
         self.schedule_slot_deletions(outgoing);
         // The reload needs every shard, so a requesting transaction must release its locks.

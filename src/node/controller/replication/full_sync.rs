@@ -112,6 +112,11 @@ impl FullSync {
         self.replacing.as_mut().filter(|replacing| replacing.number == id)?.files.take()
     }
 
+    /// Returns whether a snapshot is replacing the data.
+    pub(crate) fn is_replacing_data(&self) -> bool {
+        self.replacing.is_some()
+    }
+
     /// Returns whether an installation has only the AOF left to replace.
     pub fn is_in_memory(&self) -> bool {
         self.replacing.as_ref().is_some_and(|replacing| replacing.files.is_none())

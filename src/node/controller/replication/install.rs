@@ -71,10 +71,10 @@ impl Controller {
         self.cores.ask_all(&Query::Store(StoreQuery::Flush), Then::Emptied, outgoing);
     }
 
-    /// Installs the snapshot received from the primary. Postpones this while DEBUG RELOAD or DEBUG LOADAOF is loading, because
-    /// that load would overwrite the snapshot with the old data.
+    /// Installs the snapshot received from the primary. Postpones this during DEBUG RELOAD or DEBUG LOADAOF, because its load
+    /// would overwrite the snapshot with the old data. If that data was flushed, the reload's save waits for the snapshot instead.
     pub(crate) fn install_full_sync(&mut self, outgoing: &mut Outgoing) {
-        let is_reloading = self.loading.is_reloading() && self.loading.is_loading();
+        let is_reloading = self.loading.is_reloading() && (self.loading.is_loading() || !self.replication.is_emptied());
         if !is_reloading
             && !self.rollbacks.is_saving()
             && self.full_sync.install(&mut self.rdb, &mut self.cores, outgoing)
