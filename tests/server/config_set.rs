@@ -119,3 +119,30 @@ fn unix_socket_and_pid_file_are_removed_on_exit() {
     assert!(node.terminate().success());
     assert!(!folder.join("socket").exists() && !folder.join("pid").exists());
 }
+
+#[test]
+fn a_cluster_name_is_one_printable_word() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    client.run_all("CONFIG SET cluster-name namespace/release");
+    for name in ["two words", "prod\r", "é", &"a".repeat(129)] {
+        assert!(client.call(&["CONFIG", "SET", "cluster-name", name]).contains("at most 128 printable"), "{name}");
+    }
+    assert_eq!(client.run("CONFIG GET cluster-name").strings()[1], "namespace/release");
+}
+
+#[test]
+fn a_protected_bus_port_needs_tls() {
+    const REFUSAL: &str = "requires tls-cluster";
+    let protected = ["--cluster-enabled yes", "--cluster-bus-port-protected-mode yes"];
+    assert!(Node::refused(&protected).1.contains(REFUSAL));
+
+    let files = crate::common::secure::Certificates::make();
+    let node = Node::start_secure(&files, &[&protected[..], &["--tls-cluster yes"]].concat());
+    let mut client = node.connect();
+    assert!(client.run("CONFIG SET tls-cluster no").contains(REFUSAL));
+    assert_eq!(client.run("CONFIG GET tls-cluster").strings()[1], "yes");
+
+    let node = Node::start(&["--cluster-enabled yes", "--cluster-bus-port-protected-mode no"]);
+    assert!(node.connect().run("CONFIG SET cluster-bus-port-protected-mode yes").contains(REFUSAL));
+}

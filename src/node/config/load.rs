@@ -51,7 +51,7 @@ impl Config {
         if self.flag(key!("cluster-enabled")) && self.replica_of().is_some() {
             return Err(ConfigError::new("replicaof directive not allowed in cluster mode"));
         }
-        Ok(())
+        self.check_bus_protection().map_err(ConfigError::new)
     }
 }
 

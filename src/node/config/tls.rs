@@ -37,6 +37,18 @@ impl Config {
             || self.flag(key!("tls-cluster"))
             || self.flag(key!("tls-replication"))
     }
+
+    /// Fails if the cluster bus would accept any peer, although `cluster-bus-port-protected-mode` forbids that.
+    pub(super) fn check_bus_protection(&self) -> Result<(), &'static str> {
+        let is_open = self.flag(key!("cluster-enabled")) && !self.flag(key!("tls-cluster"));
+        if is_open && self.flag(key!("cluster-bus-port-protected-mode")) {
+            return Err(
+                "cluster-bus-port-protected-mode requires tls-cluster, which authenticates the cluster bus. Set \
+                        tls-cluster yes, or firewall the bus port and set cluster-bus-port-protected-mode no",
+            );
+        }
+        Ok(())
+    }
 }
 
 impl Changes {

@@ -9,6 +9,8 @@ const ENDPOINTS: &[&str] = &["ip", "hostname", "unknown-endpoint"];
 
 pub(super) const ROWS: &[Directive] = &[
     flag("cluster-enabled", "no", "Run in cluster mode.").immutable(),
+    text("cluster-name", "", "Name of the cluster, which coreslot cluster apply --name must match.")
+        .check(cluster_name),
     number("cluster-databases", 1, INT, "1", "How many logical databases a node in a cluster has.").immutable(),
     text("cluster-config-file", "nodes.conf", "File in which the node saves its cluster state.").immutable(),
     number(
@@ -19,6 +21,7 @@ pub(super) const ROWS: &[Directive] = &[
         "Milliseconds without a response before a node is suspected of failure.",
     ),
     number("cluster-port", 0, PORT, "0", "The port of the cluster bus; 0 means port plus 10000.").immutable(),
+    flag("cluster-bus-port-protected-mode", "no", "Refuse to run in cluster mode without tls-cluster.").hidden(),
     text("cluster-announce-ip", "", "IP address to advertise, for example behind NAT."),
     text(
         "cluster-announce-hostname",
@@ -144,6 +147,15 @@ pub(super) const ROWS: &[Directive] = &[
 fn address<Ip: std::str::FromStr>(value: &Value, error: &'static str) -> Result<(), &'static str> {
     let text = String::from_utf8_lossy(value.bytes());
     if text.is_empty() || text.parse::<Ip>().is_ok() { Ok(()) } else { Err(error) }
+}
+
+fn cluster_name(value: &Value) -> Result<(), &'static str> {
+    const MAX_LEN: usize = 128;
+    let name = value.bytes();
+    if name.len() > MAX_LEN || !name.iter().all(u8::is_ascii_graphic) {
+        return Err("A cluster name has at most 128 printable ASCII characters, and no spaces");
+    }
+    Ok(())
 }
 
 fn hostname(value: &Value) -> Result<(), &'static str> {
