@@ -211,7 +211,7 @@ fn plane_options(
 fn identity(config: &Config) -> Result<Identity, StartError> {
     let identity = Identity::default();
     if config.uses_tls() {
-        identity.load(&config.tls_options()).map_err(|reason| format!("Failed to configure TLS: {reason}"))?;
+        config.load_certificates(&identity).map_err(|reason| format!("Failed to configure TLS: {reason}"))?;
     }
     Ok(identity)
 }

@@ -33,9 +33,10 @@ fn unix_seconds(time: &Asn1TimeRef) -> Option<i64> {
     Some(i64::from(time.days) * 86_400 + i64::from(time.secs))
 }
 
-/// The Unix times at which a set of certificates needs renewal, and at which it stops working.
+/// The Unix times at which a set of certificates starts to work, needs renewal, and stops working.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deadlines {
+    pub start: i64,
     pub renewal: i64,
     pub expiry: i64,
 }
@@ -48,11 +49,12 @@ impl Deadlines {
             let issuers = trusted.iter().filter(|ca| ca.issued(own) == X509VerifyResult::OK);
             issuers.max_by_key(|ca| unix_seconds(ca.not_after())).map(|ca| &**ca)
         });
-        let mut deadlines = Deadlines { renewal: i64::MAX, expiry: i64::MAX };
+        let mut deadlines = Deadlines { start: i64::MIN, renewal: i64::MAX, expiry: i64::MAX };
         for certificate in issuers.chain(own.iter().copied()) {
             if let Some((start, end)) =
                 unix_seconds(certificate.not_before()).zip(unix_seconds(certificate.not_after()))
             {
+                deadlines.start = deadlines.start.max(start);
                 deadlines.renewal = deadlines.renewal.min(end - NOTICE_SECONDS.min((end - start) / 5));
                 deadlines.expiry = deadlines.expiry.min(end);
             }

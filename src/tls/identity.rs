@@ -134,6 +134,12 @@ impl Identity {
         })
     }
 
+    /// Returns the Unix times in seconds at which this node's certificates and their CAs are all valid.
+    #[doc(hidden)]
+    pub fn validity(&self) -> Option<std::ops::Range<i64>> {
+        self.contexts().map(|contexts| contexts.files.deadlines.start..contexts.files.deadlines.expiry)
+    }
+
     /// Replaces the contexts of this identity and all its clones with the contexts that `other` has loaded.
     pub fn become_like(&self, other: &Identity) {
         let contexts = other.contexts();

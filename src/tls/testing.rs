@@ -17,8 +17,8 @@ use tempfile::TempDir;
 pub const PASSWORD: &str = "secret";
 
 /// A temporary directory with `ca.crt`, and a `.crt` and `.key` file each for `node`, `client` and `stranger`. The CA has not
-/// signed `stranger.crt`. `locked.key` is `node.key` encrypted with a password. The certificates `expiring`, `expired` and
-/// `server-only` have the defects that their names say.
+/// signed `stranger.crt`. `locked.key` is `node.key` encrypted with a password. The certificates `expiring`, `expired`,
+/// `future` and `server-only` have the defects that their names say.
 pub struct Certificates(TempDir);
 
 impl Certificates {
@@ -29,7 +29,7 @@ impl Certificates {
             |name: &str, bytes: Vec<u8>| fs::write(directory.path().join(name), bytes).expect("failed to write a file");
         let authority = sign("authority", None);
         write("ca.crt", authority.0.to_pem().expect("failed to encode PEM"));
-        for name in ["node", "client", "stranger", "expiring", "expired", "server-only"] {
+        for name in ["node", "client", "stranger", "expiring", "expired", "future", "server-only"] {
             let (certificate, key) = sign(name, Some(&authority).filter(|_| name != "stranger"));
             write(&format!("{name}.crt"), certificate.to_pem().expect("failed to encode PEM"));
             write(&format!("{name}.key"), key.private_key_to_pem_pkcs8().expect("failed to encode PEM"));
@@ -63,7 +63,11 @@ fn sign(name: &str, issuer: Option<&(X509, PKey<Private>)>) -> (X509, PKey<Priva
         certificate.set_subject_name(&subject)?;
         certificate.set_issuer_name(issuer.map_or(&subject, |(issuer, _)| issuer.subject_name()))?;
         certificate.set_pubkey(&key)?;
-        let start = if name.starts_with("expir") { Asn1Time::from_unix(0) } else { Asn1Time::days_from_now(0) };
+        let start = match name {
+            "expiring" | "expired" => Asn1Time::from_unix(0),
+            "future" => Asn1Time::days_from_now(1),
+            _ => Asn1Time::days_from_now(0),
+        };
         let end = if name == "expired" { Asn1Time::from_unix(1) } else { Asn1Time::days_from_now(2) };
         certificate.set_not_before(&*start?)?;
         certificate.set_not_after(&*end?)?;

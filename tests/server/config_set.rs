@@ -146,3 +146,21 @@ fn a_protected_bus_port_needs_tls() {
     let node = Node::start(&["--cluster-enabled yes", "--cluster-bus-port-protected-mode no"]);
     assert!(node.connect().run("CONFIG SET cluster-bus-port-protected-mode yes").contains(REFUSAL));
 }
+
+#[test]
+fn every_load_of_a_certificate_warns_about_its_dates() {
+    let files = crate::common::secure::Certificates::make();
+    for (name, warning) in [("expired", "expired at 1970-01-01T00:00:01Z"), ("future", "is not valid until")] {
+        let [cert, key] = ["crt", "key"].map(|kind| files.path(&format!("{name}.{kind}")));
+        let node = Node::start_secure(&files, &[]);
+        let warnings = || node.log().matches(warning).count();
+        assert_eq!(warnings(), 0);
+        node.connect().run_all(&format!("CONFIG SET tls-cert-file {cert} tls-key-file {key}"));
+        eventually("CONFIG SET warns", || warnings() == 1);
+        node.signal("USR1");
+        eventually("a reload warns", || warnings() == 2);
+
+        let node = Node::start_secure(&files, &["--tls-cert-file", &cert, "--tls-key-file", &key]);
+        eventually("the start warns", || node.log().contains(warning));
+    }
+}

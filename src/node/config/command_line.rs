@@ -83,6 +83,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>, input: impl Read) -> Resu
     if matches.get_flag("check-config") {
         config.check_what_it_names()?;
         let mut report = config.warnings();
+        report.extend(config.certificate_warning());
         report.push("The configuration is valid.".into());
         return Ok(Invocation::Print(report.join("\n") + "\n"));
     }

@@ -1,7 +1,8 @@
 //! Builds the TLS options from the configuration.
 
 use super::{Changes, Config, key};
-use coreslot_tls::{ClientAuth, Options, Pair};
+use coreslot_cores::clock;
+use coreslot_tls::{ClientAuth, Identity, Options, Pair};
 
 impl Config {
     /// Returns the values of the TLS directives.
@@ -38,6 +39,22 @@ impl Config {
             || self.flag(key!("tls-replication"))
     }
 
+    /// Loads the configured certificates into `identity`, and logs a warning if peers would reject their dates.
+    pub(crate) fn load_certificates(&self, identity: &Identity) -> Result<(), String> {
+        identity.load(&self.tls_options())?;
+        if let Some(warning) = validity_warning(identity) {
+            log::warn!("{warning}");
+        }
+        Ok(())
+    }
+
+    /// Returns the warning that `load_certificates` would log.
+    pub(super) fn certificate_warning(&self) -> Option<String> {
+        let identity = self.uses_tls().then(Identity::default)?;
+        identity.load(&self.tls_options()).ok()?;
+        validity_warning(&identity)
+    }
+
     /// Fails if the cluster bus would accept any peer, although `cluster-bus-port-protected-mode` forbids that.
     pub(super) fn check_bus_protection(&self) -> Result<(), &'static str> {
         let is_open = self.flag(key!("cluster-enabled")) && !self.flag(key!("tls-cluster"));
@@ -49,6 +66,21 @@ impl Config {
         }
         Ok(())
     }
+}
+
+fn validity_warning(identity: &Identity) -> Option<String> {
+    let validity = identity.validity()?;
+    let now = (clock::unix_us() / 1_000_000) as i64;
+    if validity.contains(&now) {
+        return None;
+    }
+    let (state, time) =
+        if now < validity.end { ("is not valid until", validity.start) } else { ("expired at", validity.end) };
+    let time = jiff::Timestamp::from_second(time).unwrap_or(jiff::Timestamp::MAX);
+    Some(format!(
+        "WARNING: a TLS certificate of this node, or its CA, {state} {time}, so new connections will fail. Replace the \
+         certificate, or correct the clock."
+    ))
 }
 
 impl Changes {

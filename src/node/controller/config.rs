@@ -132,7 +132,7 @@ impl Controller {
         let tls = changes.of_tls().filter(|_| self.config.uses_tls());
         if let Some(name) = tls {
             let failed = logged(name, "Unable to update TLS configuration. Check server logs.");
-            identity.load(&self.config.tls_options()).map_err(failed)?;
+            self.config.load_certificates(&identity).map_err(failed)?;
         }
         if let Some(name) = changes
             .first_of(&[key!("appendonly").untyped(), key!("dir").untyped()])
@@ -177,7 +177,7 @@ impl Controller {
     /// Reloads the TLS certificates and the ACL file. If either fails to load, its previous version stays in use.
     pub(crate) fn reload_files(&mut self, outgoing: &mut Outgoing) {
         if self.config.uses_tls() {
-            match self.identity.load(&self.config.tls_options()) {
+            match self.config.load_certificates(&self.identity) {
                 Ok(()) => log::warn!("SIGUSR1: certificates reloaded"),
                 Err(reason) => log::warn!("SIGUSR1: TLS reload failed; keeping the current certificates: {reason}"),
             }

@@ -17,7 +17,7 @@ impl TlsReloader {
         }
         self.checked_at_ms = now_ms;
         let options = config.tls_options();
-        match identity.is_outdated(&options).then(|| identity.load(&options)) {
+        match identity.is_outdated(&options).then(|| config.load_certificates(identity)) {
             None => log::trace!("TLS materials unchanged"),
             Some(Ok(())) => log::info!("TLS materials reloaded successfully"),
             Some(Err(reason)) => log::warn!("TLS reload failed, keeping the old certificates: {reason}"),
