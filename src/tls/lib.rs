@@ -7,6 +7,8 @@
 
 mod certificate;
 mod client;
+#[doc(hidden)]
+pub mod https;
 mod identity;
 mod native;
 mod session;
