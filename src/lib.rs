@@ -40,6 +40,7 @@
 //! | the flight recorder | `data/plane/recorder`, `node/recorder.rs` |
 //! | health rules; zones | [`node::health`]; [`node::placement`] |
 //! | backup, restore, import and the other subcommands | [`tools`] |
+//! | when a tool may destroy a copy | `tools/guard.rs` |
 //! | `cluster apply`, and the Helm chart's pod that runs it | `tools/cluster/apply.rs`, `tools/cluster/keeper.rs` |
 //!
 //! # Invariants

@@ -12,6 +12,7 @@ pub struct Row {
     pub epoch: u64,
     pub slots: SlotSet,
     bus_port: u16,
+    hostname: String,
     flags: String,
     /// The slots that are migrating or importing key by key.
     pub open: SlotSet,
@@ -36,6 +37,7 @@ impl Row {
     pub fn parse(line: &str, default_host: &str) -> Option<Row> {
         let columns: Vec<&str> = line.split_whitespace().collect();
         let [id, address, flags, primary, _, _, epoch, link, ranges @ ..] = &columns[..] else { return None };
+        let hostname = address.split(',').nth(1).unwrap_or_default().into();
         let (address, bus_port) = address.split(',').next()?.split_once('@')?;
         let slots =
             Vec::from_iter(ranges.iter().copied().filter(|range| !range.starts_with('['))).join(" ").parse().ok()?;
@@ -47,6 +49,7 @@ impl Row {
             epoch: epoch.parse().ok()?,
             slots,
             bus_port: bus_port.parse().ok()?,
+            hostname,
             flags: flags.to_string(),
             open: open.join(" ").parse().ok()?,
             is_connected: *link == "connected",
@@ -55,6 +58,12 @@ impl Row {
 
     pub fn bus_port(&self) -> u16 {
         self.bus_port
+    }
+
+    /// Returns the hostname that the node announces.
+    #[doc(hidden)]
+    pub fn hostname(&self) -> Option<&str> {
+        Some(&*self.hostname).filter(|name| !name.is_empty())
     }
 
     pub fn flags(&self) -> impl Iterator<Item = &str> {

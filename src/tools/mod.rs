@@ -4,6 +4,7 @@ mod access;
 mod archive;
 pub mod cluster;
 mod commands;
+mod guard;
 pub mod inspect;
 mod progress;
 pub mod top;

@@ -7,6 +7,7 @@ mod compare;
 mod concurrent;
 mod files;
 mod fleet;
+mod guard;
 mod import;
 mod keys;
 mod membership;

@@ -3,6 +3,7 @@
 use super::location::Location;
 use super::manifest::{self, Manifest};
 use crate::tools::Result;
+use crate::tools::guard::Permit;
 use crate::tools::progress::{in_parallel, print};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -46,7 +47,7 @@ impl Backup {
     }
 
     /// Deletes the backup's own files. If interrupted, it leaves an unfinished backup, which the next pruning recognizes.
-    pub fn remove(mut self) -> Result {
+    pub fn remove(mut self, _: Permit) -> Result {
         let before = self.manifest.name(&self.folder);
         if self.manifest.parts.take().is_some() {
             self.manifest.write(&self.folder)?;

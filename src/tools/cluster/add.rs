@@ -4,6 +4,7 @@ use super::admin::copy;
 use super::compatibility::replica_problems;
 use super::member::{Access, Member, wait_for_membership};
 use super::rebalance::{Rebalance, tuning};
+use super::roles::attach_replicas;
 use super::survey::{Node, Survey, spread};
 use super::{Result, any_node, force, option, refuse, switch, value};
 use crate::slot::set::SlotSet;
@@ -58,7 +59,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Ok(());
     }
     join(&cluster, &new)?;
-    plan.attach_replicas(is_new)?;
+    attach_replicas(&plan, options.get_flag("force"), is_new)?;
     rebalance.map_or(Ok(()), |rebalance| rebalance.run())?;
     print(format!("{} nodes were added", new.len()));
     Ok(())

@@ -4,19 +4,22 @@
 //! Invariant: unless every declared host has answered, no cluster is formed, and no node is removed.
 
 mod layout;
+mod name;
 mod observe;
 
 use super::lock::Lock;
-use super::member::{Access, Member, take_over};
+use super::member::{Access, Member};
 use super::rebalance::tuning;
+use super::roles::take_over;
 use super::survey::{Node, Survey};
 use super::{
-    Result, Subcommand, add, create, force, invoke, option, rebalance, recover, remove, seconds, switch, value,
+    Result, Subcommand, add, create, force, invoke, lost, option, rebalance, recover, remove, seconds, switch, value,
 };
 use crate::base::limits::SLOTS;
-use crate::tools::progress::{POLL_INTERVAL, Progress, print};
+use crate::tools::progress::{POLL_INTERVAL, Progress, print, wait_at_most};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use layout::{Layout, Shape, Step};
+use name::Names;
 use observe::Observation;
 use std::time::{Duration, Instant};
 
@@ -42,6 +45,8 @@ pub fn arguments() -> Vec<Arg> {
     let own = [
         option("shards", "N", "The number of primaries").required(true).value_parser(value_parser!(u16).range(1..)),
         option("replicas", "N", "Replicas per primary").required(true).value_parser(value_parser!(u16)),
+        option("name", "NAME", "The cluster's name. Nodes get it as their cluster-name, and must have no other")
+            .value_parser(name::parse),
         switch("no-rebalance", "Leave uneven shards as they are"),
         force(),
     ];
@@ -67,6 +72,8 @@ pub struct Goal {
     pub may_create: bool,
     pub may_remove: bool,
     pub may_discard: bool,
+    /// Whether an operator has listed the hosts, and may be mistaken. The keeper knows its pods, and the chart names them.
+    pub is_manual: bool,
     /// Whether to fail over if that protects the quorum from the loss of a zone or machine.
     pub may_promote: bool,
     pub wait: Duration,
@@ -88,6 +95,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         may_create: is_full && !options.get_flag("existing"),
         may_remove: is_full,
         may_discard: is_full && options.get_flag("discard-lost-slots"),
+        is_manual: true,
         may_promote: is_full,
         wait: value(options, "wait"),
     };
@@ -101,6 +109,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
 
 /// The next thing to do.
 enum Action {
+    Name(Vec<Member>),
+    AwaitSync(Member),
     Create,
     Discard(Member),
     Change(Member, Layout, Step),
@@ -110,16 +120,29 @@ enum Action {
 
 /// Changes the cluster until it meets the goal. Returns the number of steps.
 pub fn converge(goal: &Goal, options: &ArgMatches, access: &Access) -> Result<usize> {
-    let mut run = Run { goal, options, access, is_balanced: options.get_flag("no-rebalance") };
+    let mut run = Run {
+        goal,
+        options,
+        access,
+        is_balanced: options.get_flag("no-rebalance"),
+        is_named: !goal.is_manual,
+        is_warned: false,
+    };
     // Looking needs no lock, so that a run that changes nothing never delays another command.
     let Some(first) = run.decide()? else { return Ok(0) };
     if options.get_flag("dry-run") {
-        return run.perform(first).map(|()| 1);
+        let is_naming = matches!(first, Action::Name(_));
+        run.perform(first)?;
+        // Naming changes no plan, so the next step can be shown too.
+        if let Some(next) = if is_naming { run.decide()? } else { None } {
+            run.perform(next)?;
+        }
+        return Ok(1);
     }
     let entry = Observation::take(&goal.hosts, access)?.entry().map(Member::to_string);
     let _lock = Lock::take_at("apply", options, access, &goal.hosts, entry)?;
-    // Each host joins, leaves and is promoted at most once.
-    for steps in 0..4 * goal.hosts.len() + 8 {
+    // Each host joins, syncs, leaves and is promoted at most once.
+    for steps in 0..5 * goal.hosts.len() + 8 {
         let Some(action) = run.decide()? else { return Ok(steps) };
         run.perform(action)?;
     }
@@ -131,15 +154,24 @@ struct Run<'a> {
     options: &'a ArgMatches,
     access: &'a Access,
     is_balanced: bool,
+    is_named: bool,
+    is_warned: bool,
 }
 
 impl Run<'_> {
-    fn decide(&self) -> Result<Option<Action>> {
+    fn decide(&mut self) -> Result<Option<Action>> {
         let start = Instant::now();
         let mut progress = Progress::start();
         loop {
             let is_last = start.elapsed() >= self.goal.wait;
-            match self.decide_now(is_last) {
+            let result = match self.look() {
+                Ok((seen, cluster)) => match self.identify(&seen, cluster.as_ref())? {
+                    Some(action) => Ok(Some(action)),
+                    None => self.decide_now(&seen, is_last),
+                },
+                Err(error) => Err(error),
+            };
+            match result {
                 Err(error) if !is_last => progress.report(&format!("waiting: {error}")),
                 result => return result,
             }
@@ -147,9 +179,47 @@ impl Run<'_> {
         }
     }
 
-    /// `is_last` is whether the time to wait is over.
-    fn decide_now(&self, is_last: bool) -> Result<Option<Action>> {
+    /// Asks the hosts, and the other members of their cluster.
+    fn look(&self) -> Result<(Observation, Option<Survey>)> {
         let seen = Observation::take(&self.goal.hosts, self.access)?;
+        let cluster = seen.entry().map(Survey::take).transpose()?;
+        Ok((seen, cluster))
+    }
+
+    /// Fails if the hosts lead to another cluster than the operator means, which no waiting mends. Returns a step that names them.
+    fn identify(&mut self, seen: &Observation, cluster: Option<&Survey>) -> Result<Option<Action>> {
+        let members = cluster.map_or(Vec::new(), Survey::members);
+        let unlisted = Vec::from_iter(members.iter().copied().filter(|member| seen.address(&member.id).is_none()));
+        let names = Names::read(&[seen.members(), unlisted.clone()].concat())?;
+        let wanted = self.options.get_one::<String>("name");
+        names.check(wanted.map(String::as_str))?;
+        if !self.goal.is_manual {
+            return Ok(None);
+        }
+        let may_be_other = !unlisted.is_empty() && !names.is_named(&members);
+        if let (Some(name), true) = (wanted, may_be_other && self.goal.may_remove) {
+            return Err(format!(
+                "{} is not listed, and its cluster has no name, so nothing was changed: check the hosts. If you mean \
+                 that cluster, first run: coreslot cluster config {0} set cluster-name {name}",
+                unlisted[0]
+            ));
+        }
+        if self.goal.may_remove && 2 * unlisted.len() > members.len() && !std::mem::replace(&mut self.is_warned, true) {
+            print(format!(
+                "warning: {} of the {} live members, such as {}, are not listed, and will be drained and reset",
+                unlisted.len(),
+                members.len(),
+                unlisted[0]
+            ));
+        }
+        // Until all hosts answer, it is unknown which cluster they lead to.
+        let unnamed = names.unnamed();
+        let is_due = wanted.is_some() && !self.is_named && !may_be_other && seen.silent.is_empty();
+        Ok((is_due && !unnamed.is_empty()).then_some(Action::Name(unnamed)))
+    }
+
+    /// `is_last` is whether the time to wait is over.
+    fn decide_now(&self, seen: &Observation, is_last: bool) -> Result<Option<Action>> {
         let silence =
             seen.silent.first().map(|error| format!("{error}. Start that host, or list another in its place"));
         let silence = silence.or(self.goal.absent.first().cloned());
@@ -158,10 +228,7 @@ impl Run<'_> {
             return silence.or((!self.goal.may_create).then(|| refusal.into())).map_or(Ok(Some(Action::Create)), Err);
         };
         let cluster = match Survey::take_settled(&entry) {
-            Err(_) if is_last && silence.is_none() && has_lost_shard(&entry)? => {
-                let refusal = "some slots have no live copy: start one of their nodes, or use --discard-lost-slots";
-                return if self.goal.may_discard { Ok(Some(Action::Discard(entry))) } else { Err(refusal.into()) };
-            }
+            Err(error) if is_last && silence.is_none() => return self.discard(seen, entry)?.map(Some).ok_or(error),
             result => result?,
         };
         let layout = seen.layout(&cluster)?;
@@ -173,17 +240,40 @@ impl Run<'_> {
                 None => silence.map_or(Ok(None), Err),
             };
         }
-        if let Some(step) = layout.next(shape) {
-            return Ok(Some(Action::Change(entry, layout, step)));
+        let step = layout.next(shape);
+        // An interrupted run may have left a replica syncing. Await it before it replaces a node, and before the run succeeds.
+        let is_awaited = |node: &&Node| match &step {
+            Some(Step::Remove(leaving)) => seen.address(&node.row.id).is_some_and(|it| layout.replaces(&it, leaving)),
+            Some(_) => false,
+            None => true,
+        };
+        if let Some(node) = cluster.nodes().iter().filter(|node| !node.has_data).find(is_awaited) {
+            return Ok(Some(Action::AwaitSync(node.live()?.clone())));
         }
-        if let Some(node) = cluster.nodes().iter().find(|node| !node.has_data) {
-            return Err(format!("{node} is not in sync with its primary: check its log"));
+        if let Some(step) = step {
+            return Ok(Some(Action::Change(entry, layout, step)));
         }
         if !self.is_balanced && self.is_uneven(&cluster) {
             return Ok(Some(Action::Rebalance(entry)));
         }
         let heir = best_promotion(&cluster).filter(|_| self.goal.may_promote).cloned();
         Ok(heir.map(|heir| Action::Promote(cluster, heir.into())))
+    }
+
+    /// Returns the step that discards the slots without a live copy, if there are any.
+    fn discard(&self, seen: &Observation, entry: Member) -> Result<Option<Action>> {
+        let cluster = Survey::take(&entry)?;
+        let slots = lost::slots(&cluster)?;
+        if slots.is_empty() {
+            return Ok(None);
+        }
+        _ = lost::may_discard(&entry, &slots, &seen.members())?;
+        let problem = lost::describe(&cluster, &slots);
+        match (self.goal.may_discard, self.goal.is_manual) {
+            (true, _) => Ok(Some(Action::Discard(entry))),
+            (false, true) => Err(format!("{problem}. If that data is gone for good, use --discard-lost-slots")),
+            (false, false) => Err(problem),
+        }
     }
 
     fn is_uneven(&self, cluster: &Survey) -> bool {
@@ -196,6 +286,14 @@ impl Run<'_> {
     fn perform(&mut self, action: Action) -> Result {
         let is_dry = self.options.get_flag("dry-run");
         match action {
+            Action::Name(nodes) => {
+                self.is_named = true;
+                let name = value::<String>(self.options, "name");
+                print(format!("{} name {} nodes {name}", if is_dry { "would" } else { "next:" }, nodes.len()));
+                nodes.iter().filter(|_| !is_dry).try_for_each(|node| name::assign(node, &name))
+            }
+            Action::AwaitSync(node) => wait_at_most(self.goal.wait, || node.sync_status())
+                .map_err(|error| format!("{node} is not in sync with its primary: {error}")),
             Action::Create => {
                 let replicas = format!("--replicas={}", shape(self.options).size - 1);
                 self.invoke((create::command, create::run), [&[replicas], &self.goal.hosts[..]].concat())
@@ -206,7 +304,7 @@ impl Run<'_> {
             }
             Action::Change(entry, mut layout, step) => {
                 print(format!("{} {step}", if is_dry { "would" } else { "next:" }));
-                self.change(&entry, &step)?;
+                self.change(&entry, &layout, &step)?;
                 let mut planned = Some(step).filter(|_| is_dry && self.goal.may_remove);
                 while let Some(step) = planned {
                     layout.perform(&step);
@@ -225,13 +323,20 @@ impl Run<'_> {
         }
     }
 
-    fn change(&self, entry: &Member, step: &Step) -> Result {
+    fn change(&self, entry: &Member, layout: &Layout, step: &Step) -> Result {
         let (subcommand, words): (Subcommand, _) = match step {
             Step::AddReplica { node, primary } => {
                 ((add::command, add::run), vec![node.clone(), format!("--replica-of={primary}")])
             }
             Step::AddShard(nodes) => ((add::command, add::run), [nodes, &["--shard".into()][..]].concat()),
-            Step::Remove(nodes) => ((remove::command, remove::run), nodes.clone()),
+            Step::Remove(nodes) => {
+                let mut outcome = layout.clone();
+                outcome.perform(step);
+                let size =
+                    outcome.shards.iter().map(|shard| shard.hosts.len()).fold(shape(self.options).size, usize::min);
+                let size = format!("--{}={size}", remove::DECLARED_SIZE);
+                ((remove::command, remove::run), [nodes, &[size][..]].concat())
+            }
         };
         self.invoke(subcommand, [vec![entry.to_string()], words].concat())
     }
@@ -240,13 +345,6 @@ impl Run<'_> {
         words.push("--no-lock".into());
         invoke(subcommand, words, self.options, self.access)
     }
-}
-
-/// Returns whether some slots have neither a live primary nor a live replica.
-fn has_lost_shard(entry: &Member) -> Result<bool> {
-    let cluster = Survey::take(entry)?;
-    let held = cluster.primaries().filter(|it| it.member.is_some() || !cluster.replicas(&it.row.id).is_empty());
-    Ok(held.map(|primary| primary.row.slots.len()).sum::<usize>() < SLOTS)
 }
 
 /// Returns the replica whose promotion spreads the primaries best, if the loss of one zone or machine would cost the quorum.

@@ -6,6 +6,7 @@ mod destination;
 mod owner;
 
 use super::download::Offer;
+use super::mark::Mark;
 use super::member::{Access, Member};
 use super::router::Router;
 use super::{Result, any_node, option, switch, value};
@@ -15,6 +16,7 @@ use crate::slot::set::SlotSet;
 use crate::tools::archive::location::Location;
 use crate::tools::archive::manifest::{Manifest, Part};
 use crate::tools::archive::{at, series};
+use crate::tools::guard::{self, Step};
 use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print, size, time};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, ArgMatches, Command, value_parser};
@@ -82,6 +84,11 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         obsolete(total)?.iter().for_each(|backup| print(format!("would then delete {}", backup.folder)));
         return Ok(());
     }
+    // Only coreslot has the mark, and a user for backups need not be allowed to list functions.
+    let is_restoring = Mark::find(router.primaries()).is_ok_and(|mark| mark.is_some());
+    if is_restoring {
+        print("warning: the cluster has an unfinished restore, so this backup lacks keys");
+    }
     let started = started.as_second() as u64;
     let mut destination =
         Destination::begin(&folder, Manifest { started: time(started), origin: origin.clone(), parts: None })?;
@@ -91,10 +98,15 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     print(format!("the backup is complete: {keys} keys, {}, in {folder}", size(bytes)));
     metrics.map_or(Ok(()), |path| write_metrics(path, &root, [started, keys, bytes]))?;
     // The oldest go first, because they may be recognized only through later ones.
-    obsolete(keys)?.into_iter().rev().try_for_each(|backup| {
+    for backup in obsolete(keys)?.into_iter().rev() {
+        let permit = guard::permit(false, || {
+            let is_newer_complete = series::Backup::find(folder.clone())?.is_some_and(|new| new.is_complete());
+            Ok(Step::Prune { is_newer_complete, is_restoring })
+        })?;
         print(format!("deleting {}", backup.folder));
-        backup.remove()
-    })
+        backup.remove(permit)?;
+    }
+    Ok(())
 }
 
 /// Returns what identifies the source of a backup.

@@ -3,6 +3,7 @@
 pub mod formats;
 
 use super::capacity::{data_size, memory_shortfall};
+use super::mark::Mark;
 use super::router::{Batch, Router};
 use super::{Result, option, switch};
 use crate::base::glob::{self, Case};
@@ -221,7 +222,12 @@ impl Census {
     }
 
     pub fn libraries(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.extras.libraries.iter()
+        self.extras.libraries.iter().filter(|code| Mark::from_code(code).is_none())
+    }
+
+    /// Returns the mark of the restore during which the files were saved.
+    pub fn mark(&self) -> Option<Mark> {
+        self.extras.libraries.iter().find_map(|code| Mark::from_code(code))
     }
 
     /// Returns an error message for each primary that lacks the memory for the keys. Fails if a primary lacks a database that the

@@ -4,6 +4,7 @@ use super::compatibility::login_problem;
 use super::formats::check_snapshots;
 use super::lock::Lock;
 use super::member::{Access, Member, wait_for_membership};
+use super::roles::replicate;
 use super::settings::warn_of_changes;
 use super::survey::spread;
 use super::{Result, option, seconds, value};
@@ -151,7 +152,7 @@ fn form(members: &[Member], roles: &[Role]) -> Result {
         if let Role::Primary(first, last) = role
             && myself.slots.is_empty()
         {
-            member.change_slots("ADDSLOTS", &Slot::all().take(last + 1).skip(*first).collect())?;
+            member.add_slots(&Slot::all().take(last + 1).skip(*first).collect())?;
         }
     }
     members.iter().try_for_each(|member| members[0].meet(member))?;
@@ -160,7 +161,7 @@ fn form(members: &[Member], roles: &[Role]) -> Result {
     let mut replicas = 0;
     for (member, role) in members.iter().zip(roles) {
         if let Role::Replica(primary) = role {
-            member.replicate(&members[*primary].id)?;
+            replicate(member, &members[*primary].id, false)?;
             replicas += 1;
         }
     }

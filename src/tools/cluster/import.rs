@@ -25,6 +25,7 @@ use crate::base::limits::SLOTS;
 use crate::data::command::spec::flag;
 use crate::slot::set::SlotSet;
 use crate::tools::archive::file::DataFile;
+use crate::tools::guard::Permit;
 use crate::tools::progress::{POLL_INTERVAL, Progress, in_parallel, print};
 use clap::{ArgMatches, Command};
 use copier::{Copier, MAX_KEYS_PER_COPY, Origin};
@@ -75,9 +76,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let import = Import { options, source, target: Router::new(&entry)?, selection: Selection::from_options(options) };
     let (keys, bytes) = import.check_source()?;
     let erases = checks::keys(&import.target)? > 0;
-    if erases {
-        erase::authorize(options, &import.source, &import.target)?;
-    }
+    let consent = erases.then(|| erase::authorize(options, &import.source, &import.target)).transpose()?;
     match (keys, "the source has no keys to copy: check --from and --db") {
         (0, problem) if erases => refuse(options, vec![problem.into()])?,
         (0, problem) => print(format!("warning: {problem}")),
@@ -101,14 +100,12 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print(format!("would {first}copy {keys} keys to {shards} shards"));
         return Ok(());
     }
-    if erases && checks::is_alias(&import.source, &import.target)? {
-        return Err("the source is a proxy of the target: name another server after --from".into());
-    }
     if replicas.is_some() && !options.contains_id("until-idle") {
         live::check_input()?;
     }
+    let permit = consent.map(|consent| erase::permit(options, consent, &import.source, &import.target)).transpose()?;
     let remedy = "The copy is incomplete: do not switch, and run the command again with --erase-target";
-    import.copy(replicas, erases).map_err(|error| format!("{error}. {remedy}"))?;
+    import.copy(replicas, permit).map_err(|error| format!("{error}. {remedy}"))?;
     let remedy = "All data was copied: switch the clients once that is fixed, without importing again";
     import.check_handover().map_err(|error| format!("{error}. {remedy}"))?;
     let keys = checks::keys(&Router::new(&entry)?)?;
@@ -218,7 +215,7 @@ impl Import<'_> {
         Ok(Some(Replicas { followers, census: Census::take(&files, &self.selection)?, files }))
     }
 
-    fn copy(&self, replicas: Option<Replicas>, erases: bool) -> Result {
+    fn copy(&self, replicas: Option<Replicas>, erasure: Option<Permit>) -> Result {
         let Import { options, source, target, selection } = self;
         let (evicted, writes) = (checks::evictions(source)?, checks::calls(source, [flag::WRITE]));
         let new_comparison = || {
@@ -231,7 +228,9 @@ impl Import<'_> {
         }
         // Load the libraries before erasing, in case the target rejects one.
         copier.copy_libraries(source)?;
-        target.primaries().iter().filter(|_| erases).try_for_each(flush)?;
+        if let Some(permit) = erasure {
+            target.primaries().iter().try_for_each(|node| flush(&permit, node))?;
+        }
         let mut watch = Watch::start(target.primaries(), options.get_flag("force"))?;
         let followers = match replicas {
             Some(Replicas { followers, files, census }) => {
@@ -302,7 +301,7 @@ impl Import<'_> {
     }
 }
 
-fn flush(node: &Member) -> Result {
+fn flush(permit: &Permit, node: &Member) -> Result {
     print(format!("erasing {node}"));
-    node.call("FLUSHALL SYNC").map(drop)
+    node.call_permitted(permit, "FLUSHALL SYNC")
 }

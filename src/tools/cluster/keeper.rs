@@ -5,30 +5,27 @@
 
 mod api;
 mod logins;
+mod restoring;
 mod rollout;
 
 use super::apply::{self, Goal};
 use super::member::{Access, Member};
 use super::survey::PROBE_TIMEOUT;
-use super::{Result, invoke, option, restore, value};
-use crate::tools::archive::fetch::newest_of_series;
-use crate::tools::archive::location::Location;
-use crate::tools::archive::series::Backup;
+use super::{Result, option, value};
+use crate::tools::guard::{self, Permit, Step};
 use crate::tools::progress::{in_parallel, print};
 use api::{Api, SecretData, StatefulSet};
 use clap::{Arg, ArgMatches, Command};
 use logins::Logins;
-use std::collections::BTreeMap;
-use std::path::Path;
+use restoring::Restoring;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const PORT: u16 = 6379;
+/// The largest cluster that is supported.
+const MAX_PODS: usize = 1000;
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
-/// A key of the keeper's Secret: the value of `--restore`, and the backup that it meant.
-const RESTORING: &str = "restoring";
-/// A key that exists once the cluster has been formed and restored.
-const FORMED: &str = "formed";
 
 pub fn command() -> Command {
     Command::new("keep")
@@ -48,11 +45,12 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Err("keep has no dry run: use coreslot cluster apply --dry-run".into());
     }
     let keeper = Keeper { api: Api::in_pod()?, name: value(options, "NAME"), options, access };
+    let mut restoring = Restoring::new(&keeper.api, keeper.state_name(), options);
     let ready_file = value::<String>(options, "ready-file");
     let mut reported = None;
     loop {
         let mut pending = Vec::new();
-        let failure = keeper.round(&mut pending).err();
+        let failure = keeper.round(&mut restoring, &mut pending).err();
         pending.extend(failure);
         if reported.as_ref() != Some(&pending) {
             pending.iter().for_each(|reason| print(format!("waiting: {reason}")));
@@ -77,32 +75,43 @@ struct Keeper<'a> {
 
 impl Keeper<'_> {
     /// Does all that can be done now. Adds what remains to `pending`, so that one problem does not stop other repairs.
-    fn round(&self, pending: &mut Vec<String>) -> Result {
+    fn round(&self, restoring: &mut Restoring, pending: &mut Vec<String>) -> Result {
         let state = self.api.secret(&self.state_name())?;
         let logins = self.logins(&state, pending)?;
         let access = self.access.clone().with_passwords(logins.passwords());
         let set = self.api.stateful_set(&self.name)?;
         let wanted = apply::host_count(self.options);
-        if set.replicas < wanted {
-            pending.push(format!("growing to {wanted} pods"));
-            return self.api.scale(&self.name, wanted);
-        }
         let (members, absent) = self.connect(&set, &access)?;
+        // The volumes may be from a release with more pods, whose slots have to be moved.
+        let needed = wanted.max(self.known_pods(&members)?);
+        if set.replicas < needed {
+            pending.push(format!("growing to {needed} pods"));
+            return self.api.grow(&self.name, &set, needed);
+        }
         pending.extend(logins.apply(&Vec::from_iter(members.values())).err());
         let outdated = rollout::outdated(&set).len();
         let goal = Goal {
             hosts: members.range(..wanted).map(|(_, member)| member.to_string()).collect(),
             absent: absent.range(..wanted).map(|(_, reason)| reason.clone()).collect(),
-            may_create: !state.contains_key(FORMED),
+            may_create: !restoring::is_formed(&state),
             may_remove: true,
             // A rollout moves the primaries itself.
             may_promote: outdated == 0,
             ..Goal::default()
         };
-        match self.form(&goal, &state, &members, &access) {
+        let mut form = || {
+            if !goal.may_create {
+                return apply::converge(&goal, self.options, &access);
+            }
+            let chosen = restoring.choose(&state, &Vec::from_iter(members.values()), absent.values().next())?;
+            let steps = apply::converge(&goal, self.options, &access)?;
+            restoring.finish(chosen, &goal.hosts[0], &access).map(|()| steps)
+        };
+        match form() {
             Ok(_) if set.replicas > wanted => {
                 pending.push(format!("shrinking to {wanted} pods"));
-                return self.api.scale(&self.name, wanted);
+                let staying = Vec::from_iter(members.range(..wanted).map(|(_, member)| member));
+                return self.api.shrink(may_shrink(&staying)?, &self.name, wanted);
             }
             Ok(0) => {}
             // The pods' states are outdated now.
@@ -178,51 +187,29 @@ impl Keeper<'_> {
         Ok((members, absent))
     }
 
-    /// Applies the shape, and loads the backup into a new cluster. Returns the number of steps.
-    fn form(
-        &self,
-        goal: &Goal,
-        state: &SecretData,
-        members: &BTreeMap<usize, Member>,
-        access: &Access,
-    ) -> Result<usize> {
-        let backup = if goal.may_create { self.choose_backup(goal, state, members)? } else { None };
-        let steps = apply::converge(goal, self.options, access)?;
-        if let Some(folder) = backup {
-            print(format!("restoring {folder}"));
-            invoke((restore::command, restore::run), vec![goal.hosts[0].clone(), folder], self.options, access)?;
-        }
-        if goal.may_create {
-            self.api.update_secret(&self.state_name(), &[(FORMED.into(), b"yes".into())].into())?;
-        }
-        Ok(steps)
+    /// Returns how many pods it takes to run every member that the nodes know.
+    fn known_pods(&self, members: &BTreeMap<usize, Member>) -> Result<usize> {
+        let ordinal =
+            |host: &str| host.split('.').next()?.strip_prefix(&self.name)?.strip_prefix('-')?.parse::<usize>().ok();
+        let count = |member: &&Member| {
+            // A node that has stopped answering must not stop other repairs.
+            let rows = member.all_rows().unwrap_or_default();
+            let ordinals = rows.iter().filter_map(|row| ordinal(row.hostname()?)).filter(|it| *it < MAX_PODS);
+            Ok(ordinals.max().map_or(0, |last| last + 1))
+        };
+        Ok(in_parallel(&Vec::from_iter(members.values()), count)?.into_iter().max().unwrap_or(0))
     }
+}
 
-    /// Returns the backup to load. The choice is stored before clients can write, because an interrupted restore leaves keys,
-    /// and the new cluster's own backups may join the series.
-    fn choose_backup(
-        &self,
-        goal: &Goal,
-        state: &SecretData,
-        members: &BTreeMap<usize, Member>,
-    ) -> Result<Option<String>> {
-        let Some(source) = self.options.get_one::<String>("restore") else { return Ok(None) };
-        let stored = state.get(RESTORING).and_then(|it| serde_json::from_slice::<[String; 2]>(it).ok());
-        match stored {
-            Some([earlier, folder]) if earlier == *source => return Ok(Some(folder)),
-            Some(_) => {}
-            None => {
-                goal.absent.first().cloned().map_or(Ok(()), Err)?;
-                if in_parallel(&Vec::from_iter(members.values()), |member| member.has_keys())?.contains(&true) {
-                    print("warning: the volumes already have keys, so the backup is not restored");
-                    return Ok(None);
-                }
-            }
+/// Permits deleting all pods but those of the `staying` nodes.
+fn may_shrink(staying: &[&Member]) -> Result<Permit> {
+    guard::permit(false, || {
+        let (mut served, mut outsiders) = (0, BTreeSet::new());
+        for member in staying {
+            served += member.myself()?.slots.len();
+            let rows = member.all_rows()?.into_iter().filter(|row| !row.is("handshake"));
+            outsiders.extend(rows.map(|row| row.id).filter(|id| staying.iter().all(|own| own.id != *id)));
         }
-        let newest = newest_of_series(&Location::parse(Path::new(source))?, Backup::is_complete)?;
-        let folder = newest.map_or(source.clone(), |newest| newest.to_string());
-        let choice = serde_json::json!([source, folder]).to_string();
-        self.api.update_secret(&self.state_name(), &[(RESTORING.into(), choice.into())].into())?;
-        Ok(Some(folder))
-    }
+        Ok(Step::Shrink { served, outsiders: outsiders.len() })
+    })
 }

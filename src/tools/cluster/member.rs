@@ -3,7 +3,8 @@
 use super::Result;
 use crate::node::simple_client::{Reply, SimpleClient};
 use crate::tools::access::describe;
-use crate::tools::progress::{POLL_INTERVAL, Progress, print, wait_until, wait_while};
+use crate::tools::guard::Permit;
+use crate::tools::progress::{POLL_INTERVAL, Progress, size, wait_until, wait_while};
 
 use crate::base::lock::lock;
 pub(super) use crate::node::nodes_reply::Row;
@@ -17,9 +18,18 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 const LOADING_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The interval between CLUSTER FAILOVER attempts. A manual failover gives up after 5 s, and its write pause ends after 10 s.
-const FAILOVER_RETRY: Duration = Duration::from_secs(10);
 const KEYS_PER_SCAN: usize = 200;
+/// The commands that can destroy a copy of the data. Only [`Member::call_permitted`] sends them.
+const DESTRUCTIVE: [&str; 8] = [
+    "CLUSTER RESET",
+    "CLUSTER FORGET",
+    "CLUSTER REPLICATE",
+    "CLUSTER FAILOVER",
+    "CLUSTER MIGRATESLOTS",
+    "CLUSTER DELSLOTS",
+    "FLUSH",
+    "SHUTDOWN",
+];
 
 pub type Request = Vec<Vec<u8>>;
 
@@ -302,6 +312,16 @@ impl Member {
 
     /// Executes a command, waiting while the node loads its data.
     pub fn call(&self, line: &str) -> Result<Reply> {
+        assert!(!DESTRUCTIVE.iter().any(|command| line.starts_with(command)), "{line} needs a permit");
+        self.send(line)
+    }
+
+    /// Like `call`, for a destructive command.
+    pub fn call_permitted(&self, _: &Permit, line: &str) -> Result {
+        self.send(line).map(drop)
+    }
+
+    fn send(&self, line: &str) -> Result<Reply> {
         let (start, mut progress) = (Instant::now(), Progress::start());
         loop {
             match self.pipeline(&[request(line)])?.remove(0) {
@@ -368,34 +388,38 @@ impl Member {
         Ok(())
     }
 
-    /// Runs CLUSTER ADDSLOTS or DELSLOTS, which is the `subcommand`. Uses its range form, except with Redis 6.2.
-    pub fn change_slots(&self, subcommand: &str, slots: &SlotSet) -> Result {
-        if self.info()?.version() >= (7, 0) {
-            return self.call(&format!("CLUSTER {subcommand}RANGE {}", slots.to_string().replace('-', " "))).map(drop);
-        }
-        let list = String::from_iter(slots.iter().map(|slot| format!(" {}", slot.number())));
-        self.call(&format!("CLUSTER {subcommand}{list}")).map(drop).map_err(|error| error.replace(&list, ""))
+    pub fn add_slots(&self, slots: &SlotSet) -> Result {
+        self.change_slots("ADDSLOTS", slots)
     }
 
-    /// Makes this node a replica of `primary`. Does nothing if it already is one, or is `primary` itself.
-    pub fn replicate(&self, primary: &str) -> Result {
-        if self.id != primary && self.myself()?.primary.as_deref() != Some(primary) {
-            self.call(&format!("CLUSTER REPLICATE {primary}"))?;
+    pub fn delete_slots(&self, _: &Permit, slots: &SlotSet) -> Result {
+        self.change_slots("DELSLOTS", slots)
+    }
+
+    /// Uses the range form of the `subcommand`, except with Redis 6.2.
+    fn change_slots(&self, subcommand: &str, slots: &SlotSet) -> Result {
+        if self.info()?.version() >= (7, 0) {
+            return self.send(&format!("CLUSTER {subcommand}RANGE {}", slots.to_string().replace('-', " "))).map(drop);
         }
-        Ok(())
+        let list = String::from_iter(slots.iter().map(|slot| format!(" {}", slot.number())));
+        self.send(&format!("CLUSTER {subcommand}{list}")).map(drop).map_err(|error| error.replace(&list, ""))
     }
 
     /// Waits until a replica has its primary's data.
     pub fn wait_for_sync(&self) -> Result {
-        wait_while(|| {
-            if self.myself()?.primary.is_none() || self.field("INFO replication", "master_link_status")? == "up" {
-                return Ok(None);
-            }
-            Ok(Some(match self.field("INFO replication", "master_sync_read_bytes")?.parse::<u64>() {
-                Ok(bytes @ 1..) => format!("{self} has received {} MiB", bytes >> 20),
-                _ => format!("waiting for {self} to sync; if it stalls, check its log"),
-            }))
-        })
+        wait_while(|| self.sync_status())
+    }
+
+    /// Returns the progress of a replica that does not have its primary's data yet.
+    pub fn sync_status(&self) -> Result<Option<String>> {
+        let info = self.info()?;
+        if self.myself()?.primary.is_none() || info.text("master_link_status") == "up" {
+            return Ok(None);
+        }
+        Ok(Some(match ["master_sync_read_bytes", "loading_loaded_bytes"].map(|name| info.number(name)) {
+            [0, 0] => format!("waiting for {self} to sync; if it stalls, check its log"),
+            [received, loaded] => format!("{self} has received {} and loaded {}", size(received), size(loaded)),
+        }))
     }
 }
 
@@ -409,47 +433,5 @@ pub fn wait_for_membership(members: &[&Member]) -> Result {
                 Ok(members.iter().all(|other| rows.iter().any(|row| row.id == other.id)) && member.is_cluster_ok()?)
             },
         )
-    })
-}
-
-/// Promotes a replica without losing writes, and waits until every node in `all` sees the promotion.
-pub fn take_over(member: &Member, all: &[&Member]) -> Result {
-    let (former, mut requested) = (member.myself()?.primary, None::<Instant>);
-    wait_until(&format!("{member} takes over"), || {
-        let is_primary = member.myself()?.primary.is_none();
-        if !is_primary && requested.is_none_or(|at| at.elapsed() > FAILOVER_RETRY) {
-            member.call("CLUSTER FAILOVER")?;
-            requested = Some(Instant::now());
-        }
-        Ok(is_primary)
-    })?;
-    // Redis 6.2 keeps its clients paused for 10 s, even once it is a replica and could redirect them.
-    if let Some(former) = all.iter().find(|other| Some(&other.id) == former.as_ref())
-        && former.info()?.version() < (7, 0)
-    {
-        wait_until(&format!("{former} is a replica"), || Ok(former.myself()?.primary.is_some()))?;
-        if let Err(error) = former.call("CLIENT UNPAUSE") {
-            print(format!("warning: writes may wait for 10 s, because {error}"));
-        }
-    }
-    wait_for_ownership(member, all)
-}
-
-/// Waits until every node in `all` sees `member` as the owner of its slots.
-pub fn wait_for_ownership(member: &Member, all: &[&Member]) -> Result {
-    let slots = member.myself()?.slots.len();
-    all.iter().try_for_each(|other| {
-        wait_until(&format!("{other} sees {member} take over"), || {
-            Ok(other.row_of(&member.id)?.is_some_and(|row| row.slots.len() == slots))
-        })
-    })
-}
-
-/// Makes `members` forget a node.
-pub fn forget(id: &str, members: &[&Member]) -> Result {
-    members.iter().try_for_each(|member| match member.call(&format!("CLUSTER FORGET {id}")) {
-        // Newer servers propagate FORGET by gossip, so the node may already be unknown.
-        Err(error) if !error.contains("Unknown node") => Err(error),
-        _ => Ok(()),
     })
 }

@@ -5,8 +5,9 @@ use super::capacity::{Watch, memory_shortfall};
 use super::compare::compare;
 use super::compatibility::{login_problem, replica_problems};
 use super::formats::check_promotions;
-use super::member::{Access, Member, take_over};
-use super::remove::remove_nodes;
+use super::member::{Access, Member};
+use super::remove::{find_leaving, remove_nodes};
+use super::roles::{attach_replicas, take_over};
 use super::survey::{Node, Survey, spread};
 use super::{Result, any_node, force, option, refuse, seconds, switch, value};
 use crate::slot::set::SlotSet;
@@ -40,10 +41,16 @@ pub fn command() -> Command {
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (entry, new) = (access.member(&value::<String>(options, "cluster"))?, access.members(options, "to")?);
-    let cluster = survey(&entry, &new)?;
+    // Once a new node has taken over, an interrupted run may have begun to remove the old ones, whose views are then outdated.
+    let rows = entry.rows()?;
+    let has_taken_over = |member: &&Member| rows.iter().any(|row| row.id == member.id && !row.slots.is_empty());
+    let cluster = survey(new.iter().find(has_taken_over).unwrap_or(&entry), &new)?;
     let is_new = |node: &Node| new.iter().any(|member| member.id == node.row.id);
-    let (old, primaries) =
-        (Vec::from_iter(cluster.nodes().iter().filter(|it| !is_new(it)).cloned()), Vec::from_iter(cluster.primaries()));
+    let mut old = Vec::from_iter(cluster.nodes().iter().filter(|it| !is_new(it)).cloned());
+    if cluster.get(&entry.id).is_none() {
+        old.push(find_leaving(&cluster, &entry.to_string(), &new[0])?);
+    }
+    let primaries = Vec::from_iter(cluster.primaries());
     let (plan, successors) = (plan(&cluster, &new)?, &new[..primaries.len()]);
     print(format!("from {}", list(&old)));
     let mut outcome = successors.iter().fold(plan.clone(), |plan, member| plan.with_promoted(&member.id));
@@ -64,7 +71,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
     join(&cluster, &new)?;
     print(format!("{} new nodes have joined", new.len()));
-    plan.attach_replicas(is_new)?;
+    attach_replicas(&plan, options.get_flag("force"), is_new)?;
     print("the new nodes have the data");
     let (mut compared, mut shortfalls) = (0, Vec::new());
     for (member, primary) in successors.iter().zip(&primaries).filter(|(member, old)| member.id != old.row.id) {
@@ -78,7 +85,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         take_over(member, &plan.members())?;
         print(format!("{member} serves {}", primary.row.slots));
     }
-    outcome.attach_replicas(|_| true)?;
+    attach_replicas(&outcome, options.get_flag("force"), |_| true)?;
     if options.get_flag("keep-old") {
         watch.finish()?;
         print(format!("the cluster is at {}; the old nodes are its replicas", list(&new)));
@@ -91,7 +98,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     } else {
         std::thread::sleep(value(options, "linger"));
         watch.finish()?;
-        remove_nodes(&new[0], &old)?;
+        // The named node goes last, so that the same command can resume until then.
+        old.sort_by_key(|node| node.row.id == entry.id);
+        remove_nodes(options, &new[0], &old, &outcome)?;
         print(format!("the cluster is at {}; the old nodes are empty and can be stopped", list(&new)));
     }
     if compared > 0 {

@@ -7,12 +7,14 @@ use super::capacity::{Watch, data_size, memory_shortfall, slot_sizes};
 use super::compatibility::serving_problems;
 use super::formats::check_values;
 use super::member::{Access, Member};
+use super::shard::{self, Staying};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, force, option, refuse, seconds, value};
 use crate::base::limits::SLOTS;
 use crate::node::simple_client::Reply;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
+use crate::tools::guard::Permit;
 use crate::tools::progress::{Progress, print, wait_until, wait_while};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use indexmap::{IndexMap, IndexSet};
@@ -210,9 +212,11 @@ impl<'a> Rebalance<'a> {
                 std::thread::sleep(pause);
                 let shortfall = memory_shortfall(target, &target.info()?, self.size(batch.iter()));
                 refuse(self.options, Vec::from_iter(shortfall.filter(|_| !is_forced)))?;
+                let staying = Staying::of(self.outcome.shard_members(&target.id));
+                let permit = shard::may_move_slots(source, target, &staying, is_forced)?;
                 let start = Instant::now();
                 let mut watch = Watch::start(std::slice::from_ref(target), is_forced)?;
-                let result = migrate(source, target, &batch, &mut watch);
+                let result = migrate(&permit, source, target, &batch, &mut watch);
                 watch.finish().and(result)?;
                 done += batch.len();
                 let seconds = start.elapsed().as_secs_f64();
@@ -278,10 +282,10 @@ fn describe(plan: &Plan, primaries: &[Member], owned: &[Vec<Slot>], load: &Load,
 }
 
 /// Runs one migration and waits for its outcome. No timeout is needed here, because the source aborts a migration that stalls.
-fn migrate(source: &Member, target: &Member, slots: &SlotSet, watch: &mut Watch) -> Result {
+fn migrate(permit: &Permit, source: &Member, target: &Member, slots: &SlotSet, watch: &mut Watch) -> Result {
     let ranges: String =
         slots.ranges().iter().map(|(first, last)| format!("{} {} ", first.number(), last.number())).collect();
-    source.call(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", target.id))?;
+    source.call_permitted(permit, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {ranges}NODE {}", target.id))?;
     let text = |job: &Reply, name: &str| job.field(name).map(Reply::text).unwrap_or_default();
     let (mut name, mut progress) = (None, Progress::start());
     loop {

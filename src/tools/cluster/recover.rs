@@ -1,14 +1,15 @@
 //! `coreslot cluster recover`: restores service after the loss of a majority of primaries or of a whole shard.
 
-use super::member::{Access, Info, Member, forget, request, wait_for_ownership};
+use super::member::{Access, Info, Member, request};
+use super::roles::{forget, wait_for_ownership};
 use super::survey::{Node, Survey};
-use super::{Result, any_node, switch, value};
+use super::{Result, any_node, lost, switch, value};
 use crate::cluster::succession::Position;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
+use crate::tools::guard::Permit;
 use crate::tools::progress::{print, wait_until};
 use clap::{ArgMatches, Command};
-use std::collections::HashSet;
 
 pub fn command() -> Command {
     Command::new("recover")
@@ -38,9 +39,15 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print("every slot has a live primary: there is nothing to recover");
         return Ok(());
     }
-    check_complete(&cluster, &entry)?;
+    // The guard is asked again before each step. Here, it keeps the plan and the advice from giving up a live node.
+    let dead = cluster.primaries().filter(|primary| primary.member.is_none());
+    _ = lost::may_overrule(&entry, &Vec::from_iter(dead.map(|primary| &*primary.row.id)))?;
+    let no_copy = lost::describe(&cluster, &plan.lost);
+    if !plan.lost.is_empty() && plan.promoted.is_empty() {
+        _ = lost::may_discard(&entry, &plan.lost, &[])?;
+    }
     if plan.lost.len() == Slot::all().count() && plan.empty.is_empty() {
-        return Err("no slot has a live copy: create a new cluster, and restore a backup".into());
+        return Err(format!("{no_copy}. If that data is gone for good, create a new cluster, and restore a backup"));
     }
     consequences.iter().for_each(print);
     print(
@@ -50,8 +57,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Ok(());
     }
     let discards = options.get_flag("discard-lost-slots");
-    let still_lost =
-        format!("the slots {} have no live copy: start one of their nodes, or use --discard-lost-slots", plan.lost);
+    let still_lost = format!("{no_copy}. If that data is gone for good, use --discard-lost-slots");
     if plan.promoted.is_empty() && !discards {
         return Err(still_lost);
     }
@@ -68,7 +74,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     {
         // Ignore an error if the replica has become a primary anyway. An earlier promotion may have restored the quorum, so that
         // this replica won an ordinary election.
-        if let Err(error) = take_over_if_orphaned(replica, &cluster)
+        if let Err(error) = take_over_if_orphaned(replica, &cluster, &entry, plan.empty.contains(&replica.id))
             && replica.myself()?.primary.is_some()
         {
             return Err(error);
@@ -76,11 +82,13 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         wait_for_ownership(replica, &members)?;
     }
     if !plan.lost.is_empty() {
+        let abandoned = plan.abandoned.iter().filter_map(|id| cluster.get(id)).flat_map(|node| node.row.slots.iter());
+        let permit = lost::may_discard(&entry, &unassigned(&cluster).iter().chain(abandoned).collect(), &[])?;
         if !discards {
             return Err(format!("the replicas were promoted, but {still_lost}"));
         }
-        plan.abandoned.iter().try_for_each(|id| forget(id, &members))?;
-        reassign(&Survey::take(&entry)?)?;
+        plan.abandoned.iter().try_for_each(|id| forget(&permit, id, &members))?;
+        reassign(&permit, &Survey::take(&entry)?)?;
         print(format!(
             "to refill the lost slots: coreslot cluster restore {entry} BACKUP --slots {}",
             plan.lost.to_string().replace(' ', ",")
@@ -99,7 +107,6 @@ fn unassigned(cluster: &Survey) -> SlotSet {
 fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
     let (mut plan, mut lines) = (Plan { lost: unassigned(cluster), ..Plan::default() }, Vec::new());
     for dead in cluster.primaries().filter(|primary| primary.member.is_none()) {
-        check_dead(cluster, dead)?;
         let replicas = cluster.replicas(&dead.row.id).into_iter().map(|node| Ok((node, node.live()?.info()?)));
         let replicas = replicas.collect::<Result<Vec<_>>>()?.into_iter();
         let best = replicas.reduce(|best, next| if is_better(&next.1, &best.1) { next } else { best });
@@ -108,7 +115,7 @@ fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
             plan.lost.extend(dead.row.slots.iter());
             continue;
         };
-        if info.keys() == 0 && info.number("slave_repl_offset") <= 1 && info.text("master_link_status") != "up" {
+        if lost::has_no_data(&info) {
             lines.push(format!("{replica} has no data of {dead}."));
             plan.empty.push(replica.row.id.clone());
             plan.lost.extend(dead.row.slots.iter());
@@ -134,7 +141,7 @@ fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
     }
     if !plan.lost.is_empty() {
         lines.push(format!(
-            "The slots {} have no live copy. With --discard-lost-slots, ALL THEIR KEYS ARE LOST.",
+            "The slots {} have no live copy. If they are discarded, ALL THEIR KEYS ARE LOST.",
             plan.lost
         ));
     }
@@ -154,35 +161,6 @@ fn is_better(one: &Info, other: &Info) -> bool {
     }
 }
 
-/// Fails if a live node is in contact with a node that `entry` does not know. That node may have the slots that seem lost.
-fn check_complete(cluster: &Survey, entry: &Member) -> Result {
-    let known = HashSet::<&String>::from_iter(cluster.nodes().iter().map(|node| &node.row.id));
-    for member in cluster.members() {
-        let rows = member.rows()?;
-        if let Some(row) =
-            rows.iter().find(|row| row.is_connected() && !row.is("handshake") && !known.contains(&row.id))
-        {
-            return Err(format!(
-                "{entry} does not know the live node {}, so nothing was done: name {member} instead",
-                row.address
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Fails if any live node is in contact with `node`.
-fn check_dead(cluster: &Survey, node: &Node) -> Result {
-    for member in cluster.members() {
-        if member.row_of(&node.row.id)?.is_some_and(|row| row.is_connected()) {
-            return Err(format!(
-                "{member} has not lost contact with {node}: wait for the node timeout, or repair the network"
-            ));
-        }
-    }
-    Ok(())
-}
-
 pub fn confirm() -> Result {
     print("Type yes to continue:");
     match std::io::stdin().lines().next() {
@@ -191,16 +169,20 @@ pub fn confirm() -> Result {
     }
 }
 
-fn take_over_if_orphaned(replica: &Member, cluster: &Survey) -> Result {
-    if replica.myself()?.primary.and_then(|id| cluster.get(&id)).is_some_and(|primary| primary.member.is_none()) {
-        replica.call("CLUSTER FAILOVER TAKEOVER")?;
-        wait_until(&format!("{replica} takes over"), || Ok(replica.myself()?.primary.is_none()))?;
-    }
-    Ok(())
+/// Promotes a replica whose primary is still dead. If it `is_empty`, that discards the slots.
+fn take_over_if_orphaned(replica: &Member, cluster: &Survey, entry: &Member, is_empty: bool) -> Result {
+    let primary = replica.myself()?.primary.and_then(|id| cluster.get(&id));
+    let Some(dead) = primary.filter(|primary| primary.member.is_none()) else { return Ok(()) };
+    let permit = match is_empty {
+        true => lost::may_discard(entry, &dead.row.slots, &[])?,
+        false => lost::may_overrule(entry, &[&dead.row.id])?,
+    };
+    replica.call_permitted(&permit, "CLUSTER FAILOVER TAKEOVER")?;
+    wait_until(&format!("{replica} takes over"), || Ok(replica.myself()?.primary.is_none()))
 }
 
 /// Assigns each unassigned slot to the primary that holds the most keys in it. Slots without keys are spread over all primaries.
-fn reassign(cluster: &Survey) -> Result {
+fn reassign(permit: &Permit, cluster: &Survey) -> Result {
     let lost = unassigned(cluster);
     let primaries = cluster.primaries().map(Node::live).collect::<Result<Vec<_>>>()?;
     let queries =
@@ -226,9 +208,9 @@ fn reassign(cluster: &Survey) -> Result {
                 primary.all_rows()?.iter().flat_map(|row| row.slots.iter()).filter(|it| own.has(*it)),
             );
             if !claimed.is_empty() {
-                primary.change_slots("DELSLOTS", &claimed)?;
+                primary.delete_slots(permit, &claimed)?;
             }
-            primary.change_slots("ADDSLOTS", &own)?;
+            primary.add_slots(&own)?;
             // Bump the config epoch, so that the slots' former owner cannot reclaim them if it restarts.
             primary.call("CLUSTER BUMPEPOCH")?;
             wait_for_ownership(primary, &cluster.members())?;

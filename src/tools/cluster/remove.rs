@@ -2,18 +2,23 @@
 
 use super::compatibility::replica_problems;
 use super::formats::check_promotions;
-use super::member::{Access, Member, forget, take_over};
+use super::member::{Access, Member};
 use super::rebalance::{Rebalance, tuning};
+use super::roles::{attach_replicas, forget, take_over};
+use super::shard::{self, Staying};
 use super::survey::{Node, Survey};
-use super::{Result, any_node, force, refuse, value};
+use super::{Result, any_node, force, option, refuse, value};
 use crate::slot::set::SlotSet;
 use crate::tools::progress::{print, wait_until};
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command, value_parser};
 
 const STEPS: &str = "\
 A primary first fails over to a replica that stays. If none stays, its slots move to the other shards.
 Nodes that are alive are then reset, which deletes their copy of the data. Their rollback files
 are kept, with a warning, because no other node has those writes.";
+
+/// An option for `apply`, whose shape holds even if a node fails before this command looks at the cluster.
+pub const DECLARED_SIZE: &str = "shard-size";
 
 pub fn command() -> Command {
     Command::new("remove")
@@ -22,6 +27,11 @@ pub fn command() -> Command {
         .arg(any_node())
         .arg(Arg::new("NODE").num_args(1..).required(true).help("Addresses or node IDs"))
         .args(tuning())
+        .arg(
+            option(DECLARED_SIZE, "N", "The nodes that each shard must keep")
+                .value_parser(value_parser!(usize))
+                .hide(true),
+        )
         .arg(force())
 }
 
@@ -82,9 +92,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     if let Some(rebalance) = rebalance {
         // Remove the dead nodes first, because a slot migration would wait for a dead replica.
         let dead = Vec::from_iter(leaving.iter().filter(|node| node.member.is_none()).cloned());
-        remove_nodes(&entry, &dead).and_then(|()| rebalance.run())?;
+        remove_nodes(options, &entry, &dead, &outcome).and_then(|()| rebalance.run())?;
     }
-    remove_nodes(outcome.members()[0], &leaving)?;
+    remove_nodes(options, outcome.members()[0], &leaving, &outcome)?;
     print(format!("{} nodes were removed, and can be stopped", leaving.len()));
     Ok(())
 }
@@ -101,18 +111,30 @@ pub fn find_leaving(cluster: &Survey, name: &str, entry: &Member) -> Result<Node
     })
 }
 
-/// Makes the cluster of `entry` forget the `leaving` nodes, and resets the live ones. Fails if any of them has slots.
-pub fn remove_nodes(entry: &Member, leaving: &[Node]) -> Result {
-    let mut cluster = Survey::take(entry)?;
-    if let Some(node) = cluster.primaries().find(|node| leaving.iter().any(|other| other.row.id == node.row.id)) {
+/// Makes the cluster of `entry` forget the `leaving` nodes, and resets the live ones. `outcome` is the planned cluster.
+pub fn remove_nodes(options: &ArgMatches, entry: &Member, leaving: &[Node], outcome: &Survey) -> Result {
+    let (before, is_forced) = (Survey::take(entry)?, options.get_flag("force"));
+    let mut cluster = before.clone();
+    for node in leaving {
+        cluster.remove(&node.row.id);
+    }
+    let permit = |node: &Node| {
+        let current = before.get(&node.row.id).unwrap_or(node);
+        let slots = before.primary_of(current).map(|primary| &primary.row.slots);
+        let planned = outcome.primaries().find(|it| slots.is_some_and(|slots| it.row.slots.overlaps(slots)));
+        let mut staying = Staying::of(planned.map_or(Vec::new(), |primary| outcome.shard_members(&primary.row.id)));
+        staying.count = staying.count.max(options.try_get_one(DECLARED_SIZE).ok().flatten().copied().unwrap_or(0));
+        staying.leaving = leaving.iter().map(|node| &*node.row.id).collect();
+        shard::may_remove(entry, &node.row, node.member.as_ref(), &staying, is_forced)
+    };
+    if let Some(node) = before.primaries().find(|node| cluster.get(&node.row.id).is_none()) {
         return Err(format!("{node} has slots again: run the command again"));
     }
-    leaving.iter().for_each(|node| cluster.remove(&node.row.id));
     // A node cannot forget its own primary, so first attach the replicas of leaving nodes to other primaries.
     for orphan in Vec::from_iter(leaving.iter().flat_map(|node| cluster.replicas(&node.row.id)).cloned()) {
         let (id, primary) = (orphan.row.id.clone(), cluster.best_primary_for(&orphan.place)?.row.id.clone());
         cluster.plan(orphan, Some(&primary), SlotSet::default());
-        cluster.attach_replicas(|node| node.row.id == id)?;
+        attach_replicas(&cluster, is_forced, |node| node.row.id == id)?;
     }
     for node in leaving {
         for member in cluster.members() {
@@ -121,14 +143,16 @@ pub fn remove_nodes(entry: &Member, leaving: &[Node]) -> Result {
             })?;
         }
     }
-    leaving.iter().try_for_each(|node| forget(&node.row.id, &cluster.members()))?;
-    leaving.iter().filter_map(|node| node.member.as_ref()).try_for_each(|member| {
+    for node in leaving {
+        forget(&permit(node)?, &node.row.id, &cluster.members())?;
+        let Some(member) = &node.member else { continue };
         wait_until(&format!("{member} has deleted the keys of its former slots"), || {
             Ok(member.myself()?.primary.is_some() || !member.has_keys()?)
         })?;
         warn_of_rollback_files(member);
-        member.call("CLUSTER RESET HARD").map(drop)
-    })
+        member.call_permitted(&permit(node)?, "CLUSTER RESET HARD")?;
+    }
+    Ok(())
 }
 
 /// Names the rollback files of a leaving node, which `cluster check` will no longer see. They may be the only copy of some

@@ -5,8 +5,9 @@ use super::admin::copy;
 use super::capacity::memory_shortfall;
 use super::compatibility::replica_problems;
 use super::formats::check_promotions;
-use super::member::{Access, Member, take_over};
+use super::member::{Access, Member};
 use super::remove::{find_leaving, remove_nodes};
+use super::roles::{attach_replicas, take_over};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, force, refuse, value};
 use crate::node::simple_client::Reply;
@@ -68,7 +69,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Ok(());
     }
     join(&cluster, from_ref(&new))?;
-    plan.attach_replicas(|node| node.row.id == new.id)?;
+    attach_replicas(&plan, options.get_flag("force"), |node| node.row.id == new.id)?;
     refuse(options, Vec::from_iter(memory_shortfall(&new, &new.info()?, 0)))?;
     if takes_over {
         take_over(&new, &plan.members())?;
@@ -79,21 +80,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
             .flat_map(|node| &node.member)
             .try_for_each(Member::wait_for_sync)?;
     }
-    let slot = primary.row.slots.iter().next().expect("a primary has slots");
-    let count = |cluster: &Survey| {
-        let owner = cluster.primaries().find(|node| node.row.slots.has(slot)).map(Node::shard);
-        cluster
-            .nodes()
-            .iter()
-            .filter(|it| it.member.is_some() && Some(it.shard()) == owner && it.row.id != old.row.id)
-            .count()
-    };
-    if old.member.is_some() && count(&Survey::take(&new)?) < count(&plan) {
-        return Err(format!(
-            "a replica has migrated to a shard that had none, so {old} was kept: replace it with another node"
-        ));
-    }
-    remove_nodes(&new, from_ref(&old))?;
+    remove_nodes(options, &new, from_ref(&old), &outcome)?;
     print(format!("{new} has replaced {old}"));
     Ok(())
 }

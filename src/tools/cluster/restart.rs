@@ -5,12 +5,18 @@ pub mod monitor;
 use super::admin::Profile;
 use super::capacity::lost_capacity;
 use super::compatibility::user_problems;
-use super::member::{Access, Member, take_over};
-use super::survey::{Node, Survey};
+use super::member::{Access, Member};
+use super::roles::take_over;
+use super::shard;
+use super::survey::{Node, Survey, unmet_acknowledgements};
 use super::{Result, any_node, force, option, refuse, seconds, switch, value};
-use crate::tools::progress::{POLL_INTERVAL, Progress, print, time, unix_ms};
+use crate::tools::guard::{Permit, rejected_writes};
+use crate::tools::progress::{POLL_INTERVAL, Progress, print, time, unix_ms, wait_at_most};
 use clap::{ArgMatches, Command};
 use monitor::Monitor;
+use std::time::Duration;
+
+const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn command() -> Command {
     let non_blank =
@@ -34,7 +40,7 @@ pub fn command() -> Command {
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (entry, since) =
         (access.member(&value::<String>(options, "cluster"))?, options.get_one::<u64>("started-before"));
-    let (cluster, mut nodes) = (Survey::take_settled(&entry)?, Vec::new());
+    let (cluster, mut nodes) = (survey(options, &entry)?, Vec::new());
     let mut monitor = Monitor::new(&cluster, value(options, "wait"));
     for node in cluster.nodes() {
         let member = node
@@ -60,7 +66,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let since = since.copied().unwrap_or(unix_ms() / 1000 + 1);
     print(format!("to resume after an interruption, add --started-before {}", time(since)));
     // A resumed run must see that the first node started after that time, despite the rounding.
-    std::thread::sleep(std::time::Duration::from_millis(((since + 1) * 1000).saturating_sub(unix_ms())));
+    std::thread::sleep(Duration::from_millis(((since + 1) * 1000).saturating_sub(unix_ms())));
     for (done, node) in nodes.iter().enumerate() {
         print(format!("restarting {node} ({} of {})", done + 1, nodes.len()));
         roll(options, &mut monitor, &node.row.id)
@@ -68,6 +74,20 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
     print(format!("restarted {} nodes", nodes.len()));
     Ok(())
+}
+
+/// Surveys the cluster after any sync that makes progress. An interrupted run may have just restarted a replica.
+fn survey(options: &ArgMatches, entry: &Member) -> Result<Survey> {
+    let cluster = Survey::take_settled(entry)?;
+    let syncing = Vec::from_iter(cluster.nodes().iter().filter(|node| !node.has_data).flat_map(|node| &node.member));
+    if syncing.is_empty() || options.get_flag("dry-run") {
+        return Ok(cluster);
+    }
+    // A replica that stalls is reported with the other problems.
+    _ = syncing
+        .iter()
+        .try_for_each(|node| wait_at_most(SYNC_TIMEOUT.min(value(options, "wait")), || node.sync_status()));
+    Survey::take_settled(entry)
 }
 
 /// Returns why clients would notice the absence of `node`.
@@ -78,35 +98,26 @@ pub fn problems(cluster: &Survey, node: &Node) -> Vec<String> {
             "{primary} has no replica in sync: its slots would be unavailable, and unsaved keys lost"
         )];
     };
-    let unmet = node.unmet_acknowledgements(others).into_iter();
-    unmet
-        .map(|name| {
-            format!(
-                "the shard of {primary} would reject writes while a node restarts: lower its {name}, or add a replica"
-            )
-        })
-        .collect()
+    // What counts is the setting of the node that accepts the writes meanwhile.
+    let replicas = Vec::from_iter(cluster.copies(&primary.row.id).into_iter().flat_map(|copy| &copy.member));
+    let writer = if primary.row.id == node.row.id { choose_heir(replicas) } else { primary.member.as_ref() };
+    let unmet = writer.into_iter().flat_map(|writer| unmet_acknowledgements(writer, others));
+    unmet.map(|setting| rejected_writes(&primary.to_string(), setting)).collect()
+}
+
+fn choose_heir<'a>(replicas: impl IntoIterator<Item = &'a Member>) -> Option<&'a Member> {
+    replicas.into_iter().min_by_key(|replica| replica.setting("cluster-replica-no-failover").as_deref() == Some("yes"))
 }
 
 /// Makes a node a replica, once its shard is healthy. Returns it, and whether that took a failover.
 pub fn step_down(options: &ArgMatches, monitor: &mut Monitor, id: &str) -> Result<(Member, bool)> {
     let (node, peers) = monitor.healthy_shard(id, None)?;
     let is_primary = !node.myself()?.slots.is_empty();
-    let heir = peers
-        .iter()
-        .filter(|_| is_primary)
-        .min_by_key(|peer| peer.setting("cluster-replica-no-failover").as_deref() == Some("yes"));
-    match heir {
-        Some(heir) => {
-            // An earlier run may have stopped at this replica.
-            refuse(
-                options,
-                Vec::from_iter(user_problems(&node, heir)?.into_iter().chain(lost_capacity(&node.info()?, heir)?)),
-            )?;
-            promote(monitor, heir, &node, &peers)?
-        }
-        None if is_primary && !options.get_flag("force") => return Err("it no longer has a replica".into()),
-        None => {}
+    let heir = choose_heir(peers.iter().filter(|_| is_primary));
+    if let Some(heir) = heir {
+        // An earlier run may have stopped at this replica.
+        refuse(options, user_problems(&node, heir)?.into_iter().chain(lost_capacity(&node.info()?, heir)?).collect())?;
+        promote(monitor, heir, &node, &peers)?;
     }
     Ok((node, heir.is_some()))
 }
@@ -115,7 +126,7 @@ fn roll(options: &ArgMatches, monitor: &mut Monitor, id: &str) -> Result {
     let (node, was_primary) = step_down(options, monitor, id)?;
     let info = node.info()?;
     let before = Profile::read(&node);
-    execute(&value::<String>(options, "exec"), &node)?;
+    execute(shard::may_restart(&node, options.get_flag("force"))?, &value::<String>(options, "exec"), &node)?;
     let (node, peers) = monitor.healthy_shard(id, Some(info.text("run_id")))?;
     let [users, others] = before.changes(&Profile::read(&node));
     if !others.is_empty() {
@@ -136,7 +147,7 @@ fn promote(monitor: &Monitor, heir: &Member, node: &Member, peers: &[Member]) ->
     take_over(heir, &Vec::from_iter(peers.iter().chain([node]).chain(monitor.witnesses())))
 }
 
-fn execute(script: &str, node: &Member) -> Result {
+fn execute(_: Permit, script: &str, node: &Member) -> Result {
     let address = node.to_string();
     let host = address.rsplit_once(':').map_or("", |(host, _)| host);
     let hostname = node.setting("cluster-announce-hostname").filter(|name| !name.is_empty());

@@ -4,6 +4,7 @@ mod rewind;
 
 use super::capacity::Watch;
 use super::census::{Census, Selection};
+use super::mark::Mark;
 use super::member::{Access, keyed};
 use super::router::Router;
 use super::upload::upload;
@@ -106,6 +107,12 @@ fn restore(options: &ArgMatches, paths: &[PathBuf], mut target: Router) -> Resul
     let mut census = Census::take(&files, &selection)?;
     if census.keys() == 0 && (is_partial || census.libraries().next().is_none()) {
         return Err("there are no keys to restore: check the source and the options".into());
+    }
+    if let Some(Mark { folder, .. }) = census.mark() {
+        refuse(
+            options,
+            vec![format!("the source was saved during an unfinished restore of {folder}: restore that instead")],
+        )?;
     }
     let doubts = rewind.check_slots(census.populated(), &ignored);
     if rewinds(options) {

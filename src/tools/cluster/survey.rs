@@ -8,7 +8,7 @@ use crate::base::limits::SLOTS;
 use crate::node::placement::{Place, Risk, risks};
 use crate::node::simple_client::Reply;
 use crate::slot::set::SlotSet;
-use crate::tools::progress::{in_parallel, print, wait_until, wait_while};
+use crate::tools::progress::{in_parallel, print, wait_while};
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 
@@ -21,6 +21,12 @@ const ACKNOWLEDGEMENTS: [&str; 2] = ["min-replicas-to-write", "ack-policy"];
 /// Returns the number of replicas in a value of `min-replicas-to-write` or `ack-policy`.
 pub fn replicas_needed(value: &str) -> usize {
     value.split(' ').find_map(|word| word.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the names of the settings of `primary` that need more than `count` replicas.
+pub fn unmet_acknowledgements(primary: &Member, count: usize) -> Vec<&'static str> {
+    let needs_more = |name: &&str| replicas_needed(&primary.setting(name).unwrap_or_default()) > count;
+    ACKNOWLEDGEMENTS.into_iter().filter(needs_more).collect()
 }
 
 #[derive(Clone)]
@@ -47,12 +53,6 @@ impl Node {
     pub fn live(&self) -> Result<&Member> {
         let remedy = "wait for its failover, or use coreslot cluster recover";
         self.member.as_ref().ok_or_else(|| format!("{self} is unreachable: {remedy}"))
-    }
-
-    /// Returns the names of its settings that need more than `count` replicas.
-    pub fn unmet_acknowledgements(&self, count: usize) -> Vec<&'static str> {
-        let value = |name| self.member.as_ref().and_then(|member| member.setting(name)).unwrap_or_default();
-        ACKNOWLEDGEMENTS.into_iter().filter(|name| replicas_needed(&value(name)) > count).collect()
     }
 
     /// Returns the ID of its shard's primary.
@@ -150,6 +150,11 @@ impl Survey {
     /// Returns the live replicas of a node that are in sync, or will be under the plan.
     pub fn copies(&self, id: &str) -> Vec<&Node> {
         self.replicas(id).into_iter().filter(|node| node.has_data).collect()
+    }
+
+    /// Returns the live nodes of the shard whose primary is `id`.
+    pub fn shard_members(&self, id: &str) -> Vec<&Member> {
+        self.nodes.iter().filter(|node| node.shard() == id).filter_map(|node| node.member.as_ref()).collect()
     }
 
     pub fn get(&self, id: &str) -> Option<&Node> {
@@ -291,7 +296,8 @@ impl Survey {
         for primary in self.primaries() {
             let (id, count) = (&primary.row.id, self.copies(&primary.row.id).len());
             let is_unchanged = before.primaries().any(|old| old.row.id == *id) && before.copies(id).len() <= count;
-            for name in if is_unchanged { Vec::new() } else { primary.unmet_acknowledgements(count) } {
+            let changed = primary.member.iter().filter(|_| !is_unchanged);
+            for name in changed.flat_map(|member| unmet_acknowledgements(member, count)) {
                 problems.push(format!(
                     "{primary} would reject writes with {count} replicas: lower its {name}, or add some"
                 ));
@@ -308,22 +314,6 @@ impl Survey {
             Some(format!("{replica} is the last replica of {primary}: name an empty node, or remove it first"))
         });
         problems.collect()
-    }
-
-    /// Attaches the selected replicas to their planned primaries. Waits until they are in sync and all nodes see the change.
-    pub fn attach_replicas(&self, is_wanted: impl Fn(&Node) -> bool) -> Result {
-        let nodes = self.nodes.iter().filter(|node| is_wanted(node));
-        let replicas = Vec::from_iter(nodes.filter_map(|node| node.member.as_ref().zip(node.row.primary.as_ref())));
-        replicas.iter().try_for_each(|(replica, primary)| replica.replicate(primary))?;
-        for (replica, _) in replicas {
-            replica.wait_for_sync()?;
-            for member in self.members() {
-                wait_until(&format!("{member} knows the primary of {replica}"), || {
-                    Ok(member.row_of(&replica.id)?.and_then(|row| row.primary) == replica.myself()?.primary)
-                })?;
-            }
-        }
-        Ok(())
     }
 }
 

@@ -76,6 +76,12 @@ impl Layout {
         }
     }
 
+    /// Returns whether the host `address` stays in a shard whose primary is `leaving`.
+    pub fn replaces(&self, address: &String, leaving: &[String]) -> bool {
+        let mut orphaned = self.shards.iter().filter(|shard| leaving.contains(&shard.hosts[0].address));
+        !leaving.contains(address) && orphaned.any(|shard| shard.hosts.iter().any(|host| host.address == *address))
+    }
+
     /// Returns the shards that stay, and those that leave. The fewer declared hosts and slots a shard has, the less must move.
     fn partition(&self, shape: Shape) -> (Vec<&Shard>, Vec<&Shard>) {
         let mut staying = Vec::from_iter(&self.shards);

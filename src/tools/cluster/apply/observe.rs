@@ -46,6 +46,15 @@ impl Observation {
         Ok(observation)
     }
 
+    pub fn members(&self) -> Vec<&Member> {
+        self.answers.iter().map(|answer| &answer.member).collect()
+    }
+
+    /// Returns the address by which a node is listed.
+    pub fn address(&self, id: &str) -> Option<String> {
+        self.answer(id).map(|answer| answer.member.to_string())
+    }
+
     fn answer(&self, id: &str) -> Option<&Answer> {
         self.answers.iter().find(|answer| answer.own.id == id)
     }

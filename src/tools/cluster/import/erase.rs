@@ -6,6 +6,7 @@ use crate::tools::Result;
 use crate::tools::cluster::recover::confirm;
 use crate::tools::cluster::refuse;
 use crate::tools::cluster::router::Router;
+use crate::tools::guard::{self, Permit, Step};
 use crate::tools::progress::print;
 use clap::ArgMatches;
 use std::io::IsTerminal;
@@ -55,8 +56,26 @@ impl Usage {
     }
 }
 
+/// How the operator has agreed to erase the target.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Consent {
+    /// With --yes or --force, or at a prompt.
+    Explicit,
+    /// With --erase-target alone, which holds only while no client writes there.
+    WhileUnused,
+}
+
+/// Looks at the target again, because receiving the source's snapshot may have taken long.
+pub fn permit(options: &ArgMatches, consent: Consent, source: &Router, target: &Router) -> Result<Permit> {
+    guard::permit(options.get_flag("force"), || {
+        // The test for an alias writes, so it comes last.
+        let is_written = consent == Consent::WhileUnused && Usage::sample([source, target])?[1].is_written();
+        Ok(Step::Erase { is_written, is_source: checks::is_alias(source, target)? })
+    })
+}
+
 /// Fails unless the operator means to erase `target`, which has keys.
-pub fn authorize(options: &ArgMatches, source: &Router, target: &Router) -> Result {
+pub fn authorize(options: &ArgMatches, source: &Router, target: &Router) -> Result<Consent> {
     let [from, to] = Usage::sample([source, target])?;
     let facts = format!("the target has {}, and the source has {}", to.describe(target), from.describe(source));
     // An earlier copy can be somewhat larger than the source is now.
@@ -72,13 +91,13 @@ pub fn authorize(options: &ArgMatches, source: &Router, target: &Router) -> Resu
     print(facts);
     suspicion.iter().for_each(|suspicion| print(format!("warning: {suspicion}")));
     if options.get_flag("yes") || options.get_flag("dry-run") {
-        return Ok(());
+        return Ok(Consent::Explicit);
     }
     // A script, which passes --until-idle or --scan, may have inherited the terminal.
     let is_scripted = options.contains_id("until-idle") || options.get_flag("scan");
     if std::io::stdin().is_terminal() && (suspicion.is_some() || !is_scripted) {
         print(format!("ALL {} KEYS of the cluster of {} will be deleted", to.keys, target.primaries()[0]));
-        return confirm();
+        return confirm().map(|()| Consent::Explicit);
     }
     // A script may replace many keys with few, or refresh a copy that is being read. Neither is enough to stop it.
     let is_only_target_used = (from.has_clients(), to.has_clients()) == (Some(false), Some(true));
@@ -87,7 +106,7 @@ pub fn authorize(options: &ArgMatches, source: &Router, target: &Router) -> Resu
     } else if is_only_target_used && to.keys > MUCH_LARGER * from.keys {
         "clients are reading the target, and the source is small and idle: check the addresses, or use --yes"
     } else {
-        return Ok(());
+        return Ok(Consent::WhileUnused);
     };
-    refuse(options, vec![problem.into()])
+    refuse(options, vec![problem.into()]).map(|()| Consent::Explicit)
 }

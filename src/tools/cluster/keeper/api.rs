@@ -1,6 +1,7 @@
 //! The Kubernetes API, as seen from a pod: its service account, and objects of its own namespace.
 
 use crate::tools::Result;
+use crate::tools::guard::Permit;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -116,13 +117,22 @@ impl Api {
         })
     }
 
-    pub fn scale(&self, name: &str, replicas: usize) -> Result {
+    pub fn grow(&self, name: &str, set: &StatefulSet, replicas: usize) -> Result {
+        assert!(replicas > set.replicas, "shrinking needs a permit");
+        self.scale(name, replicas)
+    }
+
+    pub fn shrink(&self, _: Permit, name: &str, replicas: usize) -> Result {
+        self.scale(name, replicas)
+    }
+
+    fn scale(&self, name: &str, replicas: usize) -> Result {
         self.request("PATCH", &format!("statefulsets/{name}/scale"), &json!({ "spec": { "replicas": replicas } }))
             .map(drop)
     }
 
     /// Deletes a pod if its disruption budget allows that, which takes turns with the drains of machines.
-    pub fn evict(&self, pod: &Pod) -> Result {
+    pub fn evict(&self, _: Permit, pod: &Pod) -> Result {
         let eviction = json!({
             "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod.name },
             "deleteOptions": { "preconditions": { "uid": pod.uid } },
@@ -130,7 +140,7 @@ impl Api {
         self.request("POST", &format!("pods/{}/eviction", pod.name), &eviction).map(drop)
     }
 
-    pub fn delete(&self, pod: &Pod) -> Result {
+    pub fn delete(&self, _: Permit, pod: &Pod) -> Result {
         self.request("DELETE", &format!("pods/{}", pod.name), &json!({ "preconditions": { "uid": pod.uid } })).map(drop)
     }
 }

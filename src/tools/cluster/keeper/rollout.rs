@@ -3,14 +3,14 @@
 //! Invariant: a running pod is stopped only as a replica or outside the cluster, and a ready one only if all pods are ready.
 
 use super::api::{Api, Pod, StatefulSet};
-use crate::base::limits::SLOTS;
 use crate::tools::Result;
 use crate::tools::cluster::capacity::lost_capacity;
 use crate::tools::cluster::lock::Lock;
 use crate::tools::cluster::member::Member;
-use crate::tools::cluster::refuse;
 use crate::tools::cluster::restart::{self, monitor::Monitor};
-use crate::tools::cluster::survey::Survey;
+use crate::tools::cluster::survey::{Survey, unmet_acknowledgements};
+use crate::tools::cluster::{refuse, shard};
+use crate::tools::guard::{self, Permit, Step};
 use crate::tools::progress::print;
 use clap::ArgMatches;
 use std::collections::BTreeMap;
@@ -28,24 +28,22 @@ pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, 
     let mut outdated = outdated(set);
     outdated.retain(|(_, pod)| !pod.is_terminating);
     // These may be unable to start with their template. Their volumes stay.
-    if let Some((_, pod)) = outdated.iter().find(|(_, pod)| pod.ip.is_none() && !pod.is_ready) {
+    if let Some((ordinal, pod)) = outdated.iter().find(|(_, pod)| pod.ip.is_none() && !pod.is_ready) {
+        let permit = may_stop_broken(*ordinal, pod, members)?;
         print(format!("replacing {}, which is not running", pod.name));
-        return api.delete(pod);
+        return api.delete(permit, pod);
     }
-    // A survey would fail at a node that a bad setting has made unusable, so ask only those that answer.
-    let slots = members.iter().map(|(ordinal, member)| Ok((*ordinal, member.myself()?.slots.len())));
-    let slots = slots.collect::<Result<BTreeMap<_, _>>>()?;
+    let slots = slot_counts(members)?;
     let is_primary = |ordinal: &usize| slots.get(ordinal).is_some_and(|count| *count > 0);
-    if slots.values().sum::<usize>() != SLOTS {
-        return Err("not every shard has one primary that answers".into());
-    }
-    if let Some((_, pod)) = outdated.iter().find(|(ordinal, pod)| !pod.is_ready && !is_primary(ordinal)) {
+    if let Some((ordinal, pod)) = outdated.iter().find(|(ordinal, pod)| !pod.is_ready && !is_primary(ordinal)) {
+        let permit = may_stop_broken(*ordinal, pod, members)?;
         print(format!("replacing {}, which is not ready", pod.name));
-        return api.delete(pod);
+        return api.delete(permit, pod);
     }
-    if let Some((_, pod)) = outdated.iter().find(|(ordinal, _)| !members.contains_key(ordinal)) {
+    if let Some((ordinal, pod)) = outdated.iter().find(|(ordinal, _)| !members.contains_key(ordinal)) {
+        let permit = may_stop_broken(*ordinal, pod, members)?;
         print(format!("replacing {}, which does not answer", pod.name));
-        return api.evict(pod);
+        return api.evict(permit, pod);
     }
     let is_up = |ordinal: &usize| members.contains_key(ordinal) && set.pods[ordinal].is_ready;
     if let Some(ordinal) = (0..set.replicas).find(|ordinal| !is_up(ordinal)) {
@@ -59,14 +57,35 @@ pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, 
     for (_, updated) in members.iter().filter(|(ordinal, _)| outdated.iter().all(|(old, _)| old != *ordinal)) {
         if let Some(primary) = cluster.get(&updated.id).and_then(|node| cluster.primary_of(node)) {
             problems.extend(lost_capacity(&primary.live()?.info()?, updated)?);
+            // Stop now if the primary could not restart in the end.
+            if outdated.iter().any(|(ordinal, _)| members[ordinal].id == primary.row.id) {
+                let others = cluster.copies(&primary.row.id).len().saturating_sub(1);
+                let unmet = unmet_acknowledgements(updated, others).into_iter();
+                problems.extend(unmet.map(|setting| guard::rejected_writes(&primary.to_string(), setting)));
+            }
         }
     }
     refuse(options, problems)?;
     let _lock = Lock::take_at("restart", options, member.access(), &[], Some(member.to_string()))?;
     // A former primary stays until the next step, so that it can redirect its clients.
     if !restart::step_down(options, &mut Monitor::new(&cluster, HEALTH_TIMEOUT), &member.id)?.1 {
+        let permit = shard::may_restart(member, options.get_flag("force"))?;
         print(format!("replacing {}", pod.name));
-        api.evict(pod)?;
+        api.evict(permit, pod)?;
     }
     Ok(())
+}
+
+/// Returns the number of slots by ordinal. A survey would fail at a node that a bad setting has made unusable.
+fn slot_counts(members: &BTreeMap<usize, Member>) -> Result<BTreeMap<usize, usize>> {
+    members.iter().map(|(ordinal, member)| Ok((*ordinal, member.myself()?.slots.len()))).collect()
+}
+
+fn may_stop_broken(ordinal: usize, pod: &Pod, members: &BTreeMap<usize, Member>) -> Result<Permit> {
+    guard::permit(false, || {
+        let is_running = pod.ip.is_some() || pod.is_ready;
+        let mut slots = if is_running { slot_counts(members)? } else { BTreeMap::new() };
+        slots.remove(&ordinal);
+        Ok(Step::StopBroken { is_running, served: slots.values().sum() })
+    })
 }
