@@ -78,6 +78,7 @@ install_for() {
       scripts/check/newer-servers >/dev/null
       ;;
     fuzz) cargo fuzz --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-fuzz ;;
+    interrupt*) apt_install iproute2 openssl ;;
     clients)
       install_pip
       install_npm
