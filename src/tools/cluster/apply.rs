@@ -120,14 +120,8 @@ enum Action {
 
 /// Changes the cluster until it meets the goal. Returns the number of steps.
 pub fn converge(goal: &Goal, options: &ArgMatches, access: &Access) -> Result<usize> {
-    let mut run = Run {
-        goal,
-        options,
-        access,
-        is_balanced: options.get_flag("no-rebalance"),
-        is_named: !goal.is_manual,
-        is_warned: false,
-    };
+    let mut run =
+        Run { goal, options, access, is_balanced: options.get_flag("no-rebalance"), is_named: false, is_warned: false };
     // Looking needs no lock, so that a run that changes nothing never delays another command.
     let Some(first) = run.decide()? else { return Ok(0) };
     if options.get_flag("dry-run") {
@@ -189,33 +183,20 @@ impl Run<'_> {
     /// Fails if the hosts lead to another cluster than the operator means, which no waiting mends. Returns a step that names them.
     fn identify(&mut self, seen: &Observation, cluster: Option<&Survey>) -> Result<Option<Action>> {
         let members = cluster.map_or(Vec::new(), Survey::members);
-        let unlisted = Vec::from_iter(members.iter().copied().filter(|member| seen.address(&member.id).is_none()));
-        let names = Names::read(&[seen.members(), unlisted.clone()].concat())?;
-        let wanted = self.options.get_one::<String>("name");
-        names.check(wanted.map(String::as_str))?;
+        let names = Names::check(self.options.get_one("name"), &seen.members(), &members)?;
         if !self.goal.is_manual {
             return Ok(None);
         }
-        let may_be_other = !unlisted.is_empty() && !names.is_named(&members);
-        if let (Some(name), true) = (wanted, may_be_other && self.goal.may_remove) {
-            return Err(format!(
-                "{} is not listed, and its cluster has no name, so nothing was changed: check the hosts. If you mean \
-                 that cluster, first run: coreslot cluster config {0} set cluster-name {name}",
-                unlisted[0]
-            ));
-        }
-        if self.goal.may_remove && 2 * unlisted.len() > members.len() && !std::mem::replace(&mut self.is_warned, true) {
-            print(format!(
-                "warning: {} of the {} live members, such as {}, are not listed, and will be drained and reset",
-                unlisted.len(),
-                members.len(),
-                unlisted[0]
-            ));
+        if self.goal.may_remove {
+            names.check_identified()?;
+            if let Some(warning) = names.mass_removal().filter(|_| !self.is_warned) {
+                self.is_warned = true;
+                print(warning);
+            }
         }
         // Until all hosts answer, it is unknown which cluster they lead to.
         let unnamed = names.unnamed();
-        let is_due = wanted.is_some() && !self.is_named && !may_be_other && seen.silent.is_empty();
-        Ok((is_due && !unnamed.is_empty()).then_some(Action::Name(unnamed)))
+        Ok((!self.is_named && seen.silent.is_empty() && !unnamed.is_empty()).then_some(Action::Name(unnamed)))
     }
 
     /// `is_last` is whether the time to wait is over.

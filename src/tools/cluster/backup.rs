@@ -84,8 +84,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         obsolete(total)?.iter().for_each(|backup| print(format!("would then delete {}", backup.folder)));
         return Ok(());
     }
-    // Only coreslot has the mark, and a user for backups need not be allowed to list functions.
-    let is_restoring = Mark::find(router.primaries()).is_ok_and(|mark| mark.is_some());
+    // A user for backups need not be allowed to list functions.
+    let is_restoring = keep.is_some() && Mark::find(router.primaries()).is_ok_and(|mark| mark.is_some());
     if is_restoring {
         print("warning: the cluster has an unfinished restore, so this backup lacks keys");
     }

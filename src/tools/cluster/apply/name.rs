@@ -16,39 +16,69 @@ pub fn parse(text: &str) -> Result<String> {
     }
 }
 
-/// The names of the listed hosts and of the other live members.
-pub struct Names {
+struct Entry {
+    node: Member,
     /// Redis, Valkey and earlier releases have `None`.
-    nodes: Vec<(Member, Option<String>)>,
+    name: Option<String>,
+    is_listed: bool,
+    is_member: bool,
+}
+
+/// The listed hosts and the live members of their cluster, whose names agree with the operator's.
+pub struct Names {
+    entries: Vec<Entry>,
+    wanted: Option<String>,
 }
 
 impl Names {
-    pub fn read(nodes: &[&Member]) -> Result<Names> {
-        Ok(Names { nodes: in_parallel(nodes, |node| Ok(((*node).clone(), node.setting(DIRECTIVE))))? })
-    }
-
     /// Fails if any node has a name other than `wanted`.
-    pub fn check(&self, wanted: Option<&str>) -> Result {
-        for (node, name) in &self.nodes {
-            if let Some(name) = name.as_deref().filter(|name| !name.is_empty() && Some(*name) != wanted) {
+    pub fn check(wanted: Option<&String>, listed: &[&Member], members: &[&Member]) -> Result<Names> {
+        let has = |nodes: &[&Member], node: &Member| nodes.iter().any(|other| other.id == node.id);
+        let nodes = Vec::from_iter(listed.iter().chain(members.iter().filter(|node| !has(listed, node))).copied());
+        let entries = in_parallel(&nodes, |node| {
+            let name = node.setting(DIRECTIVE);
+            if let Some(name) = name.as_ref().filter(|name| !name.is_empty() && Some(*name) != wanted) {
                 return Err(format!(
                     "{node} belongs to the cluster {name}, so nothing was changed: check the hosts. If you mean that \
                      cluster, use --name {name}"
                 ));
             }
+            Ok(Entry { node: (*node).clone(), name, is_listed: has(listed, node), is_member: has(members, node) })
+        })?;
+        Ok(Names { entries, wanted: wanted.cloned() })
+    }
+
+    /// Fails if a name is wanted, but only some of the members are listed and none has it.
+    pub fn check_identified(&self) -> Result {
+        let is_named = self.entries.iter().any(|entry| entry.is_member && entry.name == self.wanted);
+        match (&self.wanted, self.entries.iter().find(|entry| !entry.is_listed)) {
+            (Some(name), Some(Entry { node, .. })) if !is_named => Err(format!(
+                "{node} is not listed, and its cluster has no name, so nothing was changed: check the hosts. If you \
+                 mean that cluster, first run: coreslot cluster config {node} set {DIRECTIVE} {name}"
+            )),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
-    /// Returns whether any of the `members` has a name.
-    pub fn is_named(&self, members: &[&Member]) -> bool {
-        let named = self.nodes.iter().filter(|(_, name)| name.as_ref().is_some_and(|name| !name.is_empty()));
-        named.into_iter().any(|(node, _)| members.iter().any(|member| member.id == node.id))
+    /// Returns a warning if most members are not listed.
+    pub fn mass_removal(&self) -> Option<String> {
+        let unlisted = Vec::from_iter(self.entries.iter().filter(|entry| !entry.is_listed));
+        let members = self.entries.iter().filter(|entry| entry.is_member).count();
+        (2 * unlisted.len() > members).then(|| {
+            format!(
+                "warning: {} of the {members} live members, such as {}, are not listed, and will be drained and reset",
+                unlisted.len(),
+                unlisted[0].node
+            )
+        })
     }
 
-    /// Returns the nodes that can have a name, but have none.
+    /// Returns the nodes that are to get the name.
     pub fn unnamed(self) -> Vec<Member> {
-        self.nodes.into_iter().filter(|(_, name)| name.as_deref() == Some("")).map(|(node, _)| node).collect()
+        if self.wanted.is_none() || self.check_identified().is_err() {
+            return Vec::new();
+        }
+        self.entries.into_iter().filter(|entry| entry.name.as_deref() == Some("")).map(|entry| entry.node).collect()
     }
 }
 

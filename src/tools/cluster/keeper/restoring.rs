@@ -80,8 +80,8 @@ impl<'a> Restoring<'a> {
         let primaries = || Router::new(&entry).map(|router| router.primaries().to_vec());
         if let Some(source) = self.options.get_one::<String>("restore") {
             let wanted = match (chosen, Mark::find(&primaries()?)?) {
-                (_, Some(unfinished)) if unfinished.source == *source => Some(unfinished),
                 (Some(chosen), _) => Some(chosen),
+                (None, Some(unfinished)) if unfinished.source == *source => Some(unfinished),
                 (None, Some(_)) => Some(self.choose_newest(source)?),
                 (None, None) => None,
             };
