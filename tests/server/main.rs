@@ -59,6 +59,7 @@ mod replica_disk;
 mod replication;
 mod resharding;
 mod roles;
+mod saved_config;
 mod script_limits;
 mod service;
 mod several_cores;

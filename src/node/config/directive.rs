@@ -102,6 +102,11 @@ impl Directive {
         !matches!(self.kind, Kind::Line(_))
     }
 
+    /// Returns whether a line builds on the value of earlier lines.
+    pub(super) fn is_cumulative(&self) -> bool {
+        matches!(self.kind, Kind::Save | Kind::OutputLimits)
+    }
+
     /// Adds an older name for the directive.
     pub(super) const fn alias(mut self, alias: &'static str) -> Self {
         self.alias = Some(alias);

@@ -2,7 +2,7 @@
 
 use super::directive::{Directive, Meaning};
 use super::error::ConfigError;
-use super::user_sources::Source;
+use super::sources::Source;
 use super::value::{Value, os_message};
 use super::{Config, include, key, module, table, user};
 use crate::config::value::{Kind, Line};
@@ -10,6 +10,7 @@ use coreslot_base::text_file;
 use coreslot_command::{foreign, spec};
 use coreslot_resp::inline::split_args;
 use rustix::fs::Access;
+use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
@@ -17,28 +18,62 @@ use std::path::Path;
 
 /// The maximum nesting of includes. Redis has no limit, and overflows its stack on a cycle.
 const MAX_DEPTH: usize = 16;
+const BAD_DIRECTIVE: &str = "Bad directive or wrong number of arguments";
 
 impl Config {
     /// Loads the file at `path`, then the lines in `more` as if they were appended to the file. Records `path` for CONFIG
     /// REWRITE.
     pub fn load_file(&mut self, path: &Path, more: &[u8]) -> Result<(), ConfigError> {
         let path = std::path::absolute(path).map_err(|error| cannot_open(path, &error))?;
-        let mut text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
-        text.push(b'\n');
-        let own_lines = text.iter().filter(|byte| **byte == b'\n').count();
-        text.extend(more);
+        let text = self.inputs.read(&path).map_err(|error| cannot_open(&path, &error))?;
         self.file = Some(path);
-        self.load_lines(&text, own_lines)
+        self.inputs.arguments = more.to_vec();
+        self.load_lines(&text, more, None)
     }
 
     /// Loads directives from `text`, which has the format of redis.conf.
     pub fn load_text(&mut self, text: &[u8]) -> Result<(), ConfigError> {
-        self.load_lines(text, usize::MAX)
+        self.inputs.text.extend(text.iter().chain(b"\n"));
+        self.load_lines(text, b"", None)
     }
 
-    fn load_lines(&mut self, text: &[u8], own_lines: usize) -> Result<(), ConfigError> {
-        Loader { config: self, save_seen: false, depth: 0, source: Source::Main, users: Vec::new() }
-            .text(text, own_lines)?;
+    /// Returns what a restart would load if the main file held `main`, and the errors of the lines that were skipped.
+    pub(super) fn load_again(&self, main: &[u8]) -> (Config, Vec<ConfigError>) {
+        let mut next = Config { file: self.file.clone(), inputs: self.inputs.clone(), ..Config::default() };
+        if let Some(dir) = &self.inputs.dir {
+            next.values.insert(key!("dir").name(), dir.clone());
+        }
+        let mut errors = Vec::new();
+        let result = match text_file::decode_config(main.to_vec()) {
+            Ok(main) => next.load_lines(&main, &self.inputs.arguments, Some(&mut errors)),
+            Err(error) => Err(ConfigError::new(error.to_string())),
+        };
+        errors.extend(result.err());
+        (next, errors)
+    }
+
+    fn load_lines(
+        &mut self,
+        main: &[u8],
+        arguments: &[u8],
+        skipped: Option<&mut Vec<ConfigError>>,
+    ) -> Result<(), ConfigError> {
+        if self.inputs.dir.is_none() {
+            self.inputs.dir = Some(self.value(key!("dir")).clone());
+        }
+        let mut loader = Loader {
+            config: self,
+            save_seen: false,
+            depth: 0,
+            source: Source::Main,
+            follows_main: false,
+            users: BTreeSet::new(),
+            skipped,
+        };
+        loader.text(main, 1)?;
+        loader.source = Source::Argument;
+        loader.follows_main = true;
+        loader.text(arguments, 1 + main.split(|byte| *byte == b'\n').count())?;
         self.check_consistency()
     }
 
@@ -62,24 +97,32 @@ struct Loader<'c> {
     save_seen: bool,
     depth: usize,
     source: Source,
+    /// Whether the line is an argument, or is included by one.
+    follows_main: bool,
     /// The users of the current source, which may define each only once.
-    users: Vec<user::Declared>,
+    users: BTreeSet<Vec<u8>>,
+    /// Collects the errors if a running node loads its files again. At startup, the first error is final.
+    skipped: Option<&'c mut Vec<ConfigError>>,
 }
 
 impl Loader<'_> {
-    /// Loads a file of `own_lines` lines, which the command line may follow.
-    fn text(&mut self, text: &[u8], own_lines: usize) -> Result<(), ConfigError> {
+    /// Loads the lines of one source, which are numbered from `first`.
+    fn text(&mut self, text: &[u8], first: usize) -> Result<(), ConfigError> {
         let outer_users = std::mem::take(&mut self.users);
-        for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
-            if index == own_lines {
-                self.users.clear();
-                self.source = Source::Argument;
+        let mut result = Ok(());
+        for (line, number) in text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).zip(first..) {
+            let Err(error) = self.line(line) else { continue };
+            match (&mut self.skipped, &self.source) {
+                // An error ends an include, so that a cycle of includes takes few steps.
+                (Some(skipped), Source::Main | Source::Argument) => skipped.push(error.at(number, line)),
+                _ => {
+                    result = Err(error.at(number, line));
+                    break;
+                }
             }
-            let line = line.trim_ascii();
-            self.line(line).map_err(|error| error.at(index + 1, line))?;
         }
         self.users = outer_users;
-        Ok(())
+        result
     }
 
     fn line(&mut self, line: &[u8]) -> Result<(), ConfigError> {
@@ -93,9 +136,6 @@ impl Loader<'_> {
         let Some((name, args)) = args.split_first() else { return Ok(()) };
         let Some(row) = table::find(name) else { return Err(unknown(name)) };
         self.config.named.insert(row.name);
-        if self.source == Source::Argument {
-            self.config.arguments.insert(row.name);
-        }
         self.config.sizing.record(row.name, args);
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         match row.kind {
@@ -117,6 +157,7 @@ impl Loader<'_> {
         let old = self.config.values.get(row.name).filter(|_| !is_first_save);
         let value = row.read_value(inner.as_deref().unwrap_or(args), old).map_err(ConfigError::new)?;
         check_supported(row, &value).map_err(ConfigError::new)?;
+        self.config.external.record(row, &value, &self.source, self.follows_main);
         self.config.put(row, value);
         Ok(())
     }
@@ -129,14 +170,14 @@ impl Loader<'_> {
             (Line::Include, [pattern]) => self.include(pattern),
             (Line::RenameCommand, [command, name]) => self.rename(command, name).map_err(ConfigError::new),
             (Line::User, [name, rules @ ..]) => {
-                let declared = user::read(name, rules, &self.users).map_err(ConfigError::new)?;
-                self.config.users.add(self.source.clone(), declared.0.clone(), declared.1.clone());
-                self.users.push(declared);
+                let is_duplicate = !self.users.insert(name.to_vec());
+                let rules = user::read(name, rules, is_duplicate).map_err(ConfigError::new)?;
+                self.config.users.add(self.source.clone(), name.to_vec(), rules);
                 Ok(())
             }
             (Line::LoadModule, [path, args @ ..]) => self.module(path, args),
             (Line::Forgotten, [_]) => Ok(()),
-            _ => Err(ConfigError::new("Bad directive or wrong number of arguments")),
+            _ => Err(ConfigError::new(BAD_DIRECTIVE)),
         }
     }
 
@@ -170,15 +211,18 @@ impl Loader<'_> {
         let pattern = Path::new(std::ffi::OsStr::from_bytes(pattern));
         let paths = include::files(self.config.dir(), pattern).map_err(|error| cannot_open(pattern, &error))?;
         for path in paths.into_iter().filter(|path| !path.is_dir()) {
-            let text = text_file::read_config(&path).map_err(|error| cannot_open(&path, &error))?;
+            let inputs = &mut self.config.inputs;
+            let text = if self.skipped.is_none() { inputs.read(&path) } else { inputs.read_again(&path) };
+            let text = text.map_err(|error| cannot_open(&path, &error))?;
             self.depth += 1;
             let outer = std::mem::replace(&mut self.source, Source::Include(path.clone()));
-            self.text(&text, usize::MAX).map_err(|mut error| {
+            let result = self.text(&text, 1);
+            self.source = outer;
+            self.depth -= 1;
+            result.map_err(|mut error| {
                 error.included.get_or_insert(path);
                 error
             })?;
-            self.source = outer;
-            self.depth -= 1;
         }
         Ok(())
     }
@@ -214,9 +258,15 @@ pub(super) fn check_supported(row: &Directive, value: &Value) -> Result<(), Stri
 }
 
 fn unknown(name: &[u8]) -> ConfigError {
-    let mut error = ConfigError::new("Bad directive or wrong number of arguments");
+    let mut error = ConfigError::new(BAD_DIRECTIVE);
     error.hint = table::nearest(name).map(|nearest| format!("Did you mean '{nearest}'?"));
     error
+}
+
+/// Returns whether the error is about a directive that this version does not have.
+pub(super) fn is_unknown(error: &ConfigError) -> bool {
+    let name = error.line.as_ref().and_then(|(_, line)| line.split_whitespace().next());
+    error.reason == BAD_DIRECTIVE && name.is_some_and(|name| table::find(name.as_bytes()).is_none())
 }
 
 fn cannot_open(path: &Path, error: &std::io::Error) -> ConfigError {

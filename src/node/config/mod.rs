@@ -7,7 +7,7 @@
 //! ```text
 //! argv --command_line--> lines --load--> Config --get--------> CONFIG GET
 //!                 redis.conf --^           | ^--set---------- CONFIG SET
-//!                                          | `--rewrite-----> redis.conf
+//!                                          | `--save--------> redis.conf, once verify has loaded it
 //!                                          `----snapshot----> Settings for the data cores
 //! ```
 //!
@@ -35,12 +35,15 @@ pub mod memory;
 mod module;
 mod reference;
 mod rewrite;
+mod save;
 mod server;
 mod set;
 mod snapshot;
+mod sources;
 mod tls;
 mod user;
 mod user_sources;
+mod verify;
 
 pub use crate::config_key as key;
 pub use error::ConfigError;
@@ -68,8 +71,9 @@ pub struct Config {
     file: Option<PathBuf>,
     /// Commands and their new names. An empty name disables the command.
     renames: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The directives set on the command line, which overrides the file at the next start.
-    arguments: BTreeSet<&'static str>,
+    inputs: sources::Inputs,
+    external: sources::External,
+    unsaved: save::Unsaved,
     users: user_sources::UserSources,
     sizing: machine::Sizing,
 }
@@ -81,7 +85,9 @@ impl Default for Config {
             named: BTreeSet::new(),
             file: None,
             renames: Vec::new(),
-            arguments: BTreeSet::new(),
+            inputs: Default::default(),
+            external: Default::default(),
+            unsaved: Default::default(),
             users: Default::default(),
             sizing: Default::default(),
         }
@@ -93,7 +99,7 @@ impl Config {
     /// Records the primary set by REPLICAOF.
     pub fn set_primary(&mut self, primary: Option<(String, u16)>) {
         let primary = primary.map(|(host, port)| (host.into_bytes(), port));
-        self.values.insert(key!("replicaof").name(), Value::ReplicaOf(primary));
+        self.change(key!("replicaof").name(), Value::ReplicaOf(primary));
     }
 
     /// Returns the value of a parameter.
@@ -261,12 +267,31 @@ impl Config {
             .chain(self.named.contains("loadmodule").then(|| module::NOTICE.into()))
             .chain(self.password_warning())
             .chain(self.users.warnings(self.new_users_hear_all()))
+            .chain(table::all().filter(|row| row.sensitive).filter_map(|row| self.replaced_secret_warning(row)))
             .collect()
+    }
+
+    /// Returns a warning if a secret in an include has no effect, so that changing it there would revoke nothing.
+    fn replaced_secret_warning(&self, row: &Directive) -> Option<String> {
+        let included = self.external.included(row.name)?;
+        (included != self.value_of(row) && !self.external.overrides_main(row.name)).then(|| {
+            format!(
+                "WARNING: the main configuration file replaces {} of an include. Delete one of the two lines.",
+                row.name
+            )
+        })
     }
 
     /// Sets a text parameter without validation, to a value that the node has chosen itself.
     pub fn assume(&mut self, key: key::Text, text: impl Into<Vec<u8>>) {
-        self.values.insert(key.name(), Value::Text(text.into()));
+        self.change(key.name(), Value::Text(text.into()));
+    }
+
+    fn change(&mut self, name: &'static str, value: Value) {
+        if self.values.get(name) != Some(&value) {
+            self.unsaved.settings.insert(name);
+            self.values.insert(name, value);
+        }
     }
 
     /// Sets the value of `row` and returns the previous one.

@@ -7,6 +7,7 @@ use super::value::Value;
 use super::{Config, key, no_effect_warning, table};
 use crate::config::value::Kind;
 use coreslot_resp::Error;
+use std::collections::BTreeSet;
 
 /// The context of a CONFIG SET.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,12 +21,16 @@ pub struct Caller {
 /// The changes made by a CONFIG SET. The node either applies them or passes them to [`Config::undo`].
 #[derive(Debug)]
 #[must_use]
-pub struct Changes(Vec<(&'static str, Value)>, Sizing);
+pub struct Changes {
+    values: Vec<(&'static str, Value)>,
+    sizing: Sizing,
+    unsaved: BTreeSet<&'static str>,
+}
 
 impl Changes {
     /// Returns the canonical names of the parameters that changed, or whose files must be reloaded.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.0.iter().map(|(name, _)| *name)
+        self.values.iter().map(|(name, _)| *name)
     }
 
     /// Returns whether `key` is among the changed parameters.
@@ -54,7 +59,8 @@ impl Config {
     /// Sets parameters from `args`, the alternating names and values of CONFIG SET. On error, nothing is changed.
     pub fn set(&mut self, args: &[&[u8]], caller: Caller) -> Result<Changes, Error> {
         let assignments = self.assignments(args, caller)?;
-        let mut changes = Changes(Vec::new(), self.sizing.clone());
+        let mut changes =
+            Changes { values: Vec::new(), sizing: self.sizing.clone(), unsaved: self.unsaved.settings.clone() };
         for assignment in &assignments {
             if let Err(refusal) = self.assign(assignment, &mut changes) {
                 self.undo(changes);
@@ -73,8 +79,11 @@ impl Config {
 
     /// Reverts a [`set`](Config::set) that could not be applied.
     pub fn undo(&mut self, changes: Changes) {
-        changes.0.into_iter().for_each(|(name, value)| _ = self.values.insert(name, value));
-        self.sizing = changes.1;
+        for (name, value) in changes.values {
+            self.values.insert(name, value);
+        }
+        self.sizing = changes.sizing;
+        self.unsaved.settings = changes.unsaved;
         self.derive_sizes();
     }
 
@@ -132,10 +141,11 @@ impl Config {
         let value = row.read_value(&args, old)?;
         check_supported(row, &value)?;
         self.sizing.record(row.name, &args);
+        self.unsaved.settings.insert(row.name);
         if *self.value_of(row) != value || row.of_file {
             let before = self.put(row, value);
             if !changes.has_name(row.name) {
-                changes.0.extend(before.map(|before| (row.name, before)));
+                changes.values.extend(before.map(|before| (row.name, before)));
             }
         }
         Ok(())

@@ -3,16 +3,13 @@
 use super::{Config, key};
 use coreslot_command::acl::{RuleError, User, Users, merge_selectors};
 
-/// A parsed `user` line: the user's name and ACL rules. The arguments of a parenthesized selector are merged into one rule.
-pub type Declared = (Vec<u8>, Vec<Vec<u8>>);
-
-/// Parses `user <name> <rules>`, and rejects a name that is already in `earlier`. As in Redis, rules with unknown commands are
-/// accepted here, and rejected when the users are created at startup.
-pub fn read(name: &[u8], rules: &[&[u8]], earlier: &[Declared]) -> Result<Declared, String> {
+/// Parses `user <name> <rules>`, and merges the arguments of each selector into one rule. As in Redis, rules with unknown commands
+/// are accepted here, and rejected when the users are created at startup.
+pub fn read(name: &[u8], rules: &[&[u8]], is_duplicate: bool) -> Result<Vec<Vec<u8>>, String> {
     let declaration_error = |what: &[u8], error: RuleError| {
         format!("Error in user declaration '{}': {error}", String::from_utf8_lossy(what))
     };
-    if earlier.iter().any(|(known, _)| known == name) {
+    if is_duplicate {
         return Err(declaration_error(name, RuleError::Duplicate));
     }
     let merged = merge_selectors(rules).map_err(|at| declaration_error(rules[at], RuleError::Syntax))?;
@@ -23,7 +20,7 @@ pub fn read(name: &[u8], rules: &[&[u8]], earlier: &[Declared]) -> Result<Declar
             Err(error) => return Err(declaration_error(rule, error)),
         }
     }
-    Ok((name.to_vec(), merged))
+    Ok(merged)
 }
 
 impl Config {
@@ -34,9 +31,18 @@ impl Config {
 
     /// Returns the ACL users that the node starts with. They come from either the ACL file or the `user` lines.
     pub fn initial_users(&self) -> Result<Users, String> {
+        self.initial_users_with(None)
+    }
+
+    pub(super) fn has_acl_file(&self) -> bool {
+        !self.text(key!("aclfile")).is_empty()
+    }
+
+    /// Like `initial_users`, but takes `acl_file` for the contents of that file if it is given.
+    pub(super) fn initial_users_with(&self, acl_file: Option<&[u8]>) -> Result<Users, String> {
         let mut users = Users::new(self.text(key!("requirepass")));
         let declared = self.users.resolve(self.new_users_hear_all())?;
-        if self.path(key!("aclfile")).is_none() {
+        if !self.has_acl_file() {
             users.define(&declared, self.new_users_hear_all())?;
             return Ok(users);
         }
@@ -49,7 +55,7 @@ impl Config {
             );
         }
         // As in Redis, `requirepass` is ignored at startup if there is an ACL file. See `password_warning`.
-        self.users_of_file(&Users::new(b""))
+        self.read_acl_file(&Users::new(b""), acl_file)
             .map_err(|errors| format!("Aborting Redis startup because of ACL errors: {errors}"))
     }
 
@@ -73,9 +79,14 @@ impl Config {
 
     /// Reads the ACL file and returns the table that replaces `users`. On failure, the message lists all errors in the file.
     pub fn users_of_file(&self, users: &Users) -> Result<Users, String> {
+        self.read_acl_file(users, None)
+    }
+
+    fn read_acl_file(&self, users: &Users, text: Option<&[u8]>) -> Result<Users, String> {
         let name = String::from_utf8_lossy(self.text(key!("aclfile"))).into_owned();
         let path = self.path(key!("aclfile")).unwrap_or_default();
-        let text = coreslot_base::text_file::read(&path).map_err(|error| {
+        let text = text.map_or_else(|| coreslot_base::text_file::read(&path), |text| Ok(text.to_vec()));
+        let text = text.map_err(|error| {
             let message = super::value::os_message(&error);
             format!("Error loading ACLs, opening file '{name}': {message}")
         })?;

@@ -17,11 +17,21 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
                        file set) in order to store users in the Redis configuration.";
 
 /// Executes an ACL subcommand. Returns the new user table, if the subcommand modifies it, and the encoded reply.
-pub fn execute(args: &[&[u8]], users: &Users, config: &Config) -> Result<(Option<Users>, String), Error> {
+pub fn execute(args: &[&[u8]], users: &Users, config: &mut Config) -> Result<(Option<Users>, String), Error> {
     let ok = "+OK\r\n".to_owned();
     match args[1].to_ascii_lowercase().as_slice() {
-        b"setuser" => Ok((Some(set_user(users, config, args[2], &args[3..])?), ok)),
-        b"deluser" => delete_users(users, &args[2..]).map(|(users, count)| (Some(users), format!(":{count}\r\n"))),
+        b"setuser" => {
+            let users = set_user(users, config, args[2], &args[3..])?;
+            config.user_changed(args[2]);
+            Ok((Some(users), ok))
+        }
+        b"deluser" => {
+            let (users, count) = delete_users(users, &args[2..])?;
+            for name in &args[2..] {
+                config.user_changed(name);
+            }
+            Ok((Some(users), format!(":{count}\r\n")))
+        }
         b"load" => Ok((Some(load_users(users, config)?), ok)),
         b"save" if args.len() > 2 => save_users(users, config, Some(only(args, "acl|save")?)).map(|()| (None, ok)),
         b"save" => save_users(users, config, None).map(|()| (None, ok)),
@@ -91,6 +101,10 @@ fn save_users(users: &Users, config: &Config, only: Option<&[&[u8]]>) -> Result<
         })?);
         text.push(b'\n');
     }
+    config.verify_acl_file(&text, users, only).map_err(|reason| {
+        log::warn!("ACL SAVE failed: {reason}");
+        Error::new(format!("ERR The ACL file was not changed, because {}", escape::line(&reason)))
+    })?;
     crate::config::replace_file(&path, &text).map_err(|error| {
         log::warn!("Writing ACL file for ACL SAVE: {error}");
         Error::new("ERR There was an error trying to save the ACLs. Please check the server logs for more information")

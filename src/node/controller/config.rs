@@ -48,11 +48,12 @@ impl Controller {
             b"help" => requester.reply_with(command.proto, outgoing, reply_help),
             b"rewrite" if args.len() > 2 => {
                 let names = only(&args, "config|rewrite")?;
-                let overridden = self.config.rewrite_only(names, &user_lines(&self.users, &self.config))?;
-                requester.reply_with(command.proto, outgoing, |reply| reply.bulks(overridden));
+                let remarks = self.config.save_only(names, &user_lines(&self.users, &self.config))?;
+                requester.reply_with(command.proto, outgoing, |reply| reply.bulks(remarks));
             }
             b"rewrite" => {
-                self.config.rewrite(false, user_lines(&self.users, &self.config)).map(|()| requester.ok(outgoing))?
+                self.config.save_all(false, &user_lines(&self.users, &self.config))?;
+                requester.ok(outgoing);
             }
             _ => {
                 let loading = self.loading.is_loading() || self.replication.is_loading();

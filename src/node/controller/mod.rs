@@ -237,7 +237,7 @@ impl Controller {
         self.replication.set_time(now().mono_ms);
         let name = command.args.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
         match name.as_slice() {
-            b"acl" => match acl::execute(&borrowed(&command.args), &self.users, &self.config)? {
+            b"acl" => match acl::execute(&borrowed(&command.args), &self.users, &mut self.config)? {
                 (Some(users), reply) => {
                     self.set_users(users, Some(command.client), Then::Reply(requester, reply.into()), outgoing)
                 }
@@ -337,7 +337,7 @@ impl Controller {
             (b"loadaof", _) => return self.begin_reload(Reload::Aof, requester, outgoing),
             (b"segfault", []) => crash(libc::SIGSEGV),
             (b"panic", []) => crash(libc::SIGABRT),
-            (b"config-rewrite-force-all", []) => self.config.rewrite(true, user_lines(&self.users, &self.config))?,
+            (b"config-rewrite-force-all", []) => self.config.save_all(true, &user_lines(&self.users, &self.config))?,
             (b"change-repl-id", []) => self.replication.change_id(),
             (b"aof-flush-sleep", [time]) => self.aof.sleep_before_writes(parse_number(time)?),
             (b"drop-cluster-packet-filter", [kind]) => {

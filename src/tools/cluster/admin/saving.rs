@@ -19,10 +19,14 @@ impl Changed<'_> {
     /// Fails unless the node could save the change.
     pub fn check(&self, node: &Member, is_dry: bool) -> Result {
         for (command, _) in self.commands(node)?.into_iter().filter(|_| !is_dry) {
-            if write(node, command, &[])?.is_none() {
+            let Some(warnings) = write(node, command, &[])? else {
                 print(format!(
                     "warning: {node} rewrites its whole file, with its arguments and without any pending edits"
                 ));
+                continue;
+            };
+            for warning in warnings.list() {
+                print(format!("warning: {node}: {}", warning.text()));
             }
         }
         Ok(())
