@@ -8,6 +8,7 @@ use crate::node::config::{Caller, Config, table};
 use crate::tools::Result;
 use crate::tools::cluster::member::{Access, Member};
 use crate::tools::cluster::refuse;
+use crate::tools::progress::print;
 use clap::{ArgMatches, Command};
 use std::collections::BTreeMap;
 
@@ -127,6 +128,11 @@ fn change(node: &Member, wanted: &Settings, is_forced: bool) -> Result {
     let mut old = model::settings(node, "*")?;
     old.retain(|name, _| wanted.contains_key(name));
     send(node, wanted)?;
+    if wanted.keys().any(|name| name.starts_with("tls-"))
+        && node.field("INFO tls", "tls_cert_status").is_ok_and(|status| status == "expired")
+    {
+        print(format!("warning: {node} has a certificate or CA that has expired"));
+    }
     match node.connect() {
         Err(error) if !is_forced => {
             send(node, &old).and(Err(format!("the change was reverted, because it locked this tool out: {error}")))
