@@ -2,7 +2,7 @@
 
 use crate::node::simple_client::{Reply, SimpleClient};
 use crate::tls::ClientOptions;
-use clap::{Arg, ArgAction, ArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -23,12 +23,35 @@ pub fn reject_urls(arguments: &[OsString]) -> Result<(), &'static str> {
         let text = argument.to_string_lossy().to_lowercase();
         let value =
             text.strip_prefix("--").and_then(|option| option.split_once('=')).map_or(&*text, |(_, value)| value);
-        value.split_once("://").is_some_and(|(scheme, _)| ["redis", "rediss", "valkey", "valkeys"].contains(&scheme))
+        value
+            .trim()
+            .split_once("://")
+            .is_some_and(|(scheme, _)| ["redis", "rediss", "valkey", "valkeys"].contains(&scheme))
     };
     match arguments.iter().any(is_url) {
         true => Err("an address must be HOST:PORT, not a URL. Use --user, --pass and --tls for the rest"),
         false => Ok(()),
     }
+}
+
+/// Makes every argument of `command` that takes an address or a node ID ignore stray whitespace, such as the carriage returns
+/// of a list of hosts that was written on Windows.
+pub fn trim_addresses(command: Command) -> Command {
+    command.mut_args(|argument| {
+        let name = argument.get_value_names().map_or(argument.get_id().as_str(), |names| names[0].as_str());
+        if ["HOST:PORT", "NODE", "OLD", "NEW"].contains(&name) { argument.value_parser(trim_address) } else { argument }
+    })
+}
+
+fn trim_address(text: &str) -> Result<String, String> {
+    const BYTE_ORDER_MARK: char = '\u{feff}';
+    let is_blank = |c: char| c.is_whitespace() || c == BYTE_ORDER_MARK;
+    // A script may have appended the port to a line of such a list.
+    let address = Vec::from_iter(text.split(':').map(|part| part.trim_matches(is_blank))).join(":");
+    if address.contains(is_blank) || (address.is_empty() && !text.is_empty()) {
+        return Err(format!("{text:?} has stray whitespace. Give one address per argument, and no blank lines"));
+    }
+    Ok(address)
 }
 
 /// The credentials, TLS options and timeout for connecting to the nodes.

@@ -1,5 +1,6 @@
 //! Tests of `coreslot cluster`. The scripts that wrap it are tested in `moving_in` and `slot_migration`.
 
+mod addresses;
 mod admin;
 mod apply;
 mod backup;

@@ -37,7 +37,7 @@ mod survey;
 mod upload;
 
 use super::Result;
-use super::access::{option, reject_urls, switch};
+use super::access::{option, reject_urls, switch, trim_addresses};
 use super::progress::{print, time, unix_ms};
 use crate::base::escape;
 use clap::parser::ValueSource;
@@ -91,7 +91,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         .arg_required_else_help(true)
         .infer_long_args(true)
         .args_override_self(true)
-        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| match command() {
+        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| match trim_addresses(command()) {
             command if READ_ONLY.contains(&command.get_name()) => command,
             command => command.args(Lock::arguments()),
         }))

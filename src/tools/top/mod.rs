@@ -23,7 +23,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         eprintln!("coreslot top: {error}");
         return ExitCode::FAILURE;
     }
-    let matches = match command().try_get_matches_from(arguments) {
+    let matches = match super::access::trim_addresses(command()).try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => error.exit(),
     };
