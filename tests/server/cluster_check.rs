@@ -115,7 +115,7 @@ fn compare_users_with(program: &str, version: &str) {
 #[test]
 fn a_cluster_that_cannot_be_queried_is_never_healthy() {
     let mut node = Node::start(&["--rename-command", "AUTH", "LOGIN"]);
-    assert!(check(&node, "").1.contains("cluster-enabled yes"));
+    assert!(check(&node, "").1.contains("not checked: slots and topology"));
     assert!(check(&node, "-a secret").1.contains("unknown command"));
     assert_eq!(["--ignore nothing", "--timeout 0"].map(|options| check(&node, options).0), [2, 1]);
     node.terminate();

@@ -17,6 +17,7 @@ mod prechecks;
 mod rebalance;
 mod remote;
 mod restart;
+mod standalone;
 mod undo;
 mod versions;
 

@@ -155,9 +155,7 @@ fn lag(node: &Node, Report { info, .. }: &Report) -> Vec<Finding> {
     for replica in info.series("slave").filter(|replica| replica.text("state") == "online") {
         let (bytes, seconds) = (info.number("master_repl_offset") - replica.number("offset"), replica.number("lag"));
         if seconds > MAX_LAG_SECONDS || bytes > MAX_LAG_BYTES.max(MAX_LAG_SECONDS * rate) {
-            let (ip, port) = (replica.text("ip"), replica.text("port"));
-            let address = if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
-            let replica = Node { address, ..Node::default() };
+            let replica = Node { address: replica.address(), ..Node::default() };
             let behind = format!("{:.1} MiB behind {node}", bytes.max(0.0) / MIB);
             let problem = format!("replica {replica} is {behind}, and last acknowledged {seconds} s ago");
             let fix = format!("check its network, disk and slow commands: {}", cli(&replica, "slowlog get"));

@@ -174,6 +174,12 @@ impl Fields {
         })
     }
 
+    /// Joins the fields `ip` and `port`.
+    pub(super) fn address(&self) -> String {
+        let (ip, port) = (self.text("ip"), self.text("port"));
+        if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") }
+    }
+
     /// Sums the field `name` over a [`series`](Fields::series).
     pub fn sum(&self, prefix: &str, name: &str) -> f64 {
         self.series(prefix).fold(0.0, |sum, fields| sum + fields.number(name))
@@ -209,6 +215,12 @@ pub(super) struct User {
 }
 
 impl Report {
+    /// Returns the addresses of the connected replicas.
+    #[doc(hidden)]
+    pub fn replicas(&self) -> Vec<String> {
+        self.info.series("slave").map(|replica| replica.address()).collect()
+    }
+
     /// Adds the reply to INFO or CLUSTER INFO.
     pub fn add_info(&mut self, text: &str) {
         self.info.extend(text.lines(), ':');

@@ -84,7 +84,12 @@ impl<'a> Rollout<'a> {
             return Err("--json applies only to reports: omit it".into());
         }
         let (entry, lock) = (access.entry(options)?, Lock::take(name, options, access)?);
-        Ok(Rollout { options, roster: Roster::connect(&entry)?, _lock: lock })
+        let roster = Roster::connect(&entry)?;
+        roster.warn_about_replicas(match name {
+            "function" => "get the change only by replication. To verify it, use the action list",
+            _ => "are not changed. Run the command on each",
+        })?;
+        Ok(Rollout { options, roster, _lock: lock })
     }
 
     /// Applies a validated change, and saves `changed`. An empty save runs beforehand, so that a read-only file is found before

@@ -2,7 +2,7 @@
 
 use super::{Result, any_node, seconds, value};
 use crate::base::escape;
-use crate::node::health::report::{Contact, Node};
+use crate::node::health::report::{Contact, Node, Report};
 use crate::node::health::survey::{Depth, Surveyor};
 use crate::node::health::{self, Finding, Severity, load};
 use crate::tools::access::{Access, option};
@@ -37,7 +37,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     if timeout.is_zero() || timeout > MAX_TIMEOUT {
         return Err(format!("--timeout must be above 0 and at most {} seconds", MAX_TIMEOUT.as_secs()));
     }
-    let (nodes, findings) = match survey(&address, access.clone().with_timeout(timeout)) {
+    let (nodes, findings) = match survey(options, access.clone().with_timeout(timeout)) {
         Ok((mut surveyor, nodes)) => {
             let ignored = Vec::from_iter(options.get_many::<String>("ignore").into_iter().flatten());
             let applies = |rule: &str| !ignored.iter().any(|ignored| *ignored == rule);
@@ -54,7 +54,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         }
     };
     let report = if options.get_flag("json") {
-        format!("{:#}\n", health::to_json(&nodes, &findings))
+        let mut report = health::to_json(&nodes, &findings);
+        report["not_checked"] = not_checked(&nodes).into();
+        format!("{report:#}\n")
     } else {
         text(&nodes, &findings)
     };
@@ -66,14 +68,30 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     }
 }
 
-fn survey(address: &str, access: Access) -> Result<(Surveyor, Vec<Node>)> {
-    let mut surveyor = Surveyor::new(address.into(), Box::new(move |address| access.connect(address)));
+fn survey(options: &ArgMatches, access: Access) -> Result<(Surveyor, Vec<Node>)> {
+    let own = access.clone();
+    let mut surveyor = Surveyor::new(value(options, "cluster"), Box::new(move |address| own.connect(address)));
     let nodes = surveyor.survey(Depth::Configuration)?;
-    if nodes.iter().any(|node| node.is("myself")) {
-        Ok((surveyor, nodes))
-    } else {
-        Err("it lists no cluster: the check needs cluster-enabled yes and permission for CLUSTER NODES".into())
+    if standalone(&nodes).is_some() {
+        // A proxy port looks standalone too, and would hide the problems of its cluster.
+        access.entry(options)?;
+    } else if !nodes.iter().any(|node| node.is("myself")) {
+        return Err("it lists no cluster: the check needs permission for CLUSTER NODES".into());
     }
+    Ok((surveyor, nodes))
+}
+
+fn standalone(nodes: &[Node]) -> Option<&Report> {
+    nodes.first()?.report().filter(|report| report.info.text("cluster_enabled") != "1")
+}
+
+fn not_checked(nodes: &[Node]) -> Vec<String> {
+    let mut subjects = health::not_checked(nodes);
+    if let Some(report) = standalone(nodes) {
+        subjects.push(format!("slots and topology, because {} is standalone", nodes[0]));
+        subjects.extend(report.replicas().iter().map(|replica| format!("its replica {replica}")));
+    }
+    subjects
 }
 
 /// Surveys a busy cluster again, and returns advice on its load. Skipped during an outage, where it would repeat each timeout.
@@ -94,7 +112,7 @@ fn text(nodes: &[Node], findings: &[Finding]) -> String {
     for finding in findings {
         text += &format!("{finding}\n  fix: {}\n", escape::line(&finding.fix));
     }
-    for subject in health::not_checked(nodes) {
+    for subject in not_checked(nodes) {
         text += &format!("not checked: {}\n", escape::line(&subject));
     }
     if problems(findings) == 0 {

@@ -4,6 +4,7 @@ use super::Result;
 use super::member::Member;
 use super::survey::PROBE_TIMEOUT;
 use crate::base::escape;
+use crate::node::health::report::Report;
 use crate::tools::progress::{Progress, in_parallel};
 use serde_json::{Value, json};
 use std::sync::Mutex;
@@ -40,6 +41,21 @@ impl Roster {
             }
         }
         Ok(roster)
+    }
+
+    /// Warns about the replicas of a standalone server, which are not members. `consequence` says what to do about them.
+    pub fn warn_about_replicas(&self, consequence: &str) -> Result {
+        for server in self.members.iter().filter(|member| !member.is_cluster()) {
+            let mut report = Report::default();
+            report.add_info(&server.call("INFO replication")?.text());
+            let replicas = report.replicas();
+            if !replicas.is_empty() {
+                let replicas = replicas.join(" ");
+                let warning = format!("warning: {server} is standalone, so its replicas {consequence}: {replicas}");
+                eprintln!("{}", escape::line(&warning));
+            }
+        }
+        Ok(())
     }
 
     pub fn members(&self) -> &[Member] {

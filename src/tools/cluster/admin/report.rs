@@ -45,6 +45,7 @@ pub fn run(
 ) -> Result {
     Progress::redirect_to_stderr();
     let mut roster = Roster::connect(&access.entry(options)?)?;
+    roster.warn_about_replicas("are not read. Run the command on each")?;
     let all = roster.each(read)?;
     let (nodes, mut secrets, mut items) =
         (Vec::from_iter(roster.members().iter().map(Member::to_string)), IndexSet::new(), Vec::new());
