@@ -8,6 +8,7 @@ mod compare;
 mod concurrent;
 mod files;
 mod fleet;
+mod full_shard;
 mod guard;
 mod import;
 mod keys;

@@ -69,6 +69,18 @@ pub fn lost_capacity(reference: &Info, node: &Member) -> Result<Option<String>> 
     Ok(memory_shortfall(node, &info, 0).filter(|_| bytes(&info) < bytes(reference) / 20 * 19))
 }
 
+/// Returns an error message if `node` lacks the memory for `more` bytes, which complete its copy of a node that reported
+/// `original`. If that one is full, a copy with the same limit is no worse off, and far better than none. Both allow for 5%.
+pub fn copy_shortfall(original: &Info, node: &Member, info: &Info, more: i64) -> Option<String> {
+    if let Some(((old_limit, old_name), (new_limit, new_name))) = limit(original).zip(limit(info)) {
+        let nearly = old_limit / 20 * 19;
+        if used(original) >= nearly && new_name == old_name && new_limit >= nearly {
+            return None;
+        }
+    }
+    memory_shortfall(node, info, more)
+}
+
 /// Returns a node's lowest memory limit, and its name.
 fn limit(info: &Info) -> Option<(u64, &'static str)> {
     let limits = [("maxmemory", "maxmemory"), ("cgroup_memory_limit", "memory limit"), ("total_system_memory", "RAM")];

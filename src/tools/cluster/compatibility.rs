@@ -1,18 +1,27 @@
 //! Checks whether a node can take over another node's keys and clients.
 
 use super::Result;
-use super::capacity::{data_size, memory_shortfall};
+use super::capacity::{copy_shortfall, data_size};
 use super::formats::{check_snapshots, check_values};
 use super::member::{Info, Member, keyed};
 use crate::data::types::value::Kind;
 use crate::node::simple_client::Reply;
 use crate::tools::progress::{Progress, print};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 /// The oldest version of Redis with which replication and the cluster bus are tested.
 const OLDEST_SOURCE: (u32, u32) = (6, 2);
 
 pub const OTHER_PASSWORD: &str = "has another password";
+
+static SETTINGS_ARE_DECLARED: OnceLock<()> = OnceLock::new();
+
+/// States that this process rolls out settings that the operator has declared. Nodes then differ on purpose in how clients connect.
+/// If that kept a new node out of the cluster, the rollout that removes the difference would wait for that node forever.
+pub fn accept_declared_settings() {
+    SETTINGS_ARE_DECLARED.get_or_init(|| ());
+}
 
 /// The ACL rules of each enabled user.
 pub type Users = BTreeMap<String, BTreeSet<String>>;
@@ -51,7 +60,7 @@ pub fn replica_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
     let (mut problems, old_info, info) = (serving_problems(old, new)?, old.info()?, new.info()?);
     let has_data = info.text("master_link_status") == "up" && new.myself()?.primary.as_ref() == Some(&old.id);
     let more = if has_data { 0 } else { data_size(&old_info) as i64 - data_size(&info) as i64 };
-    problems.extend(memory_shortfall(new, &info, more));
+    problems.extend(copy_shortfall(&old_info, new, &info, more));
     problems.extend(login_problem(old, new));
     problems.extend(version_problem(old, &old_info).filter(|_| info.is_coreslot()));
     Ok(problems)
@@ -89,23 +98,31 @@ pub fn serving_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
             Err(error) => print(format!("warning: the types of the keys were not checked: {error}")),
         }
     }
-    for name in ["port", "tls-port", "proxy-port"] {
-        let is_open = |node: &Member| node.setting(name).is_some_and(|port| port != "0");
-        if is_open(old) && !is_open(new) && new.setting("port").is_some() {
-            problems.push(format!("{old} has a {name}, but {new} has none: set it"));
-        }
-    }
     for (name, default) in [("ack-policy", "memory"), ("read-policy", "local")] {
         if !new_info.is_coreslot() && old.setting(name).is_some_and(|policy| policy != default) {
             problems.push(format!("{old} would reject commands once {new} joins: set its {name} to {default}"));
         }
     }
-    let has_tls = old.setting("tls-port").is_some_and(|port| port != "0");
-    if has_tls && is_set(new, "tls-auth-clients") && !is_set(old, "tls-auth-clients") {
-        problems.push(format!("{new} requires client certificates, but {old} does not: change its tls-auth-clients"));
+    if SETTINGS_ARE_DECLARED.get().is_none() {
+        problems.extend(connection_problems(old, new));
     }
     problems.extend(user_problems(old, new)?);
     Ok(problems)
+}
+
+/// Returns the settings of `new` that would keep clients of `old` from connecting.
+fn connection_problems(old: &Member, new: &Member) -> Vec<String> {
+    let is_open = |node: &Member, name| node.setting(name).is_some_and(|port| port != "0");
+    let mut problems = Vec::new();
+    for name in ["port", "tls-port", "proxy-port"] {
+        if is_open(old, name) && !is_open(new, name) && new.setting("port").is_some() {
+            problems.push(format!("{old} has a {name}, but {new} has none: set it"));
+        }
+    }
+    if is_open(old, "tls-port") && is_set(new, "tls-auth-clients") && !is_set(old, "tls-auth-clients") {
+        problems.push(format!("{new} requires client certificates, but {old} does not: change its tls-auth-clients"));
+    }
+    problems
 }
 
 fn is_set(node: &Member, name: &str) -> bool {

@@ -11,7 +11,7 @@ mod rollout;
 use super::apply::{self, Goal};
 use super::member::{Access, Member};
 use super::survey::PROBE_TIMEOUT;
-use super::{Result, option, value};
+use super::{Result, compatibility, option, switch, value};
 use crate::tools::guard::{self, Permit, Step};
 use crate::tools::progress::{in_parallel, print};
 use api::{Api, SecretData, StatefulSet};
@@ -36,6 +36,7 @@ pub fn command() -> Command {
             option("restore", "FOLDER", "A backup, or a series of backups, to load into a new cluster"),
             option("values", "DIGEST", "Not ready until the StatefulSet has this annotation checksum/values"),
             option("ready-file", "FILE", "Exists while there is nothing to do").required(true),
+            switch("own-size", "Only become an owner of the StatefulSet's size, for the chart's hook").hide(true),
         ])
         .args(apply::arguments())
 }
@@ -45,6 +46,10 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         return Err("keep has no dry run: use coreslot cluster apply --dry-run".into());
     }
     let keeper = Keeper { api: Api::in_pod()?, name: value(options, "NAME"), options, access };
+    if options.get_flag("own-size") {
+        return keeper.api.own_size(&keeper.name);
+    }
+    compatibility::accept_declared_settings();
     let mut restoring = Restoring::new(&keeper.api, keeper.state_name(), options);
     let ready_file = value::<String>(options, "ready-file");
     let mut reported = None;

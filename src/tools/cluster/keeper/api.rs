@@ -1,12 +1,13 @@
 //! The Kubernetes API, as seen from a pod: its service account, and objects of its own namespace.
 
+mod https;
+
 use crate::tools::Result;
 use crate::tools::guard::Permit;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use ureq::tls::{PemItem, RootCerts, TlsConfig, TlsProvider};
 
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -53,28 +54,25 @@ fn text(value: &Value) -> String {
 
 impl Api {
     pub fn in_pod() -> Result<Api> {
-        let authorities = account_file("ca.crt")?;
-        let authorities = ureq::tls::parse_pem(authorities.as_bytes()).filter_map(|item| match item {
-            Ok(PemItem::Certificate(certificate)) => Some(certificate),
-            _ => None,
-        });
-        let roots = RootCerts::new_with_certs(&Vec::from_iter(authorities));
-        let tls = TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(roots).build();
-        let config = ureq::Agent::config_builder().tls_config(tls).proxy(None).max_redirects(0);
+        let namespace = account_file("namespace")?;
         let variable =
             |name: &str| std::env::var(name).map_err(|_| format!("${name} is not set: run this command in a pod"));
         let host = variable("KUBERNETES_SERVICE_HOST")?;
         let host = if host.contains(':') { format!("[{host}]") } else { host };
         Ok(Api {
-            agent: config.http_status_as_error(false).timeout_global(Some(TIMEOUT)).build().into(),
+            agent: https::agent(format!("{ACCOUNT}/ca.crt").into(), TIMEOUT),
             server: format!("https://{host}:{}", variable("KUBERNETES_SERVICE_PORT")?),
-            namespace: account_file("namespace")?,
+            namespace,
         })
     }
 
     fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value> {
         let group = if path.starts_with("statefulsets/") { "apis/apps" } else { "api" };
-        let kind = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        let kind = match method {
+            "PATCH" if path.contains("?fieldManager=") => "application/apply-patch+yaml",
+            "PATCH" => "application/merge-patch+json",
+            _ => "application/json",
+        };
         let explain = |error: &dyn std::fmt::Display| format!("Kubernetes: {method} {path}: {error}");
         let request = ureq::http::Request::builder()
             .method(method)
@@ -129,6 +127,17 @@ impl Api {
     fn scale(&self, name: &str, replicas: usize) -> Result {
         self.request("PATCH", &format!("statefulsets/{name}/scale"), &json!({ "spec": { "replicas": replicas } }))
             .map(drop)
+    }
+
+    /// Becomes an owner of the StatefulSet's size, without changing it. Kubernetes resets a field that its only owner stops applying.
+    pub fn own_size(&self, name: &str) -> Result {
+        let set = self.request("GET", &format!("statefulsets/{name}"), &Value::Null)?;
+        // Without `force`, this fails if the size has changed meanwhile.
+        let scale = json!({
+            "apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": { "name": name },
+            "spec": { "replicas": set["spec"]["replicas"] },
+        });
+        self.request("PATCH", &format!("statefulsets/{name}/scale?fieldManager=coreslot-keeper"), &scale).map(drop)
     }
 
     /// Deletes a pod if its disruption budget allows that, which takes turns with the drains of machines.

@@ -1,6 +1,7 @@
 //! Replaces the pods that have an outdated template. The StatefulSet controller would not know which are a shard's only copy.
 //!
-//! Invariant: a running pod is stopped only as a replica or outside the cluster, and a ready one only if all pods are ready.
+//! Invariant: a running pod is stopped only as a replica or outside the cluster, and a ready one only if all pods of all
+//! shards are ready.
 
 use super::api::{Api, Pod, StatefulSet};
 use crate::tools::Result;
@@ -45,10 +46,7 @@ pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, 
         print(format!("replacing {}, which does not answer", pod.name));
         return api.evict(permit, pod);
     }
-    let is_up = |ordinal: &usize| members.contains_key(ordinal) && set.pods[ordinal].is_ready;
-    if let Some(ordinal) = (0..set.replicas).find(|ordinal| !is_up(ordinal)) {
-        return Err(format!("pod {ordinal} is not ready"));
-    }
+    let has_spare_pods = await_shards(set, members)?;
     let Some((ordinal, pod)) = outdated.iter().min_by_key(|(ordinal, _)| is_primary(ordinal)) else { return Ok(()) };
     let member = &members[ordinal];
     let cluster = Survey::take_settled(member)?;
@@ -71,9 +69,28 @@ pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, 
     if !restart::step_down(options, &mut Monitor::new(&cluster, HEALTH_TIMEOUT), &member.id)?.1 {
         let permit = shard::may_restart(member, options.get_flag("force"))?;
         print(format!("replacing {}", pod.name));
-        api.evict(permit, pod)?;
+        // A spare pod is not ready, and uses up the disruption budget. No drain can evict a pod then, and neither can the keeper.
+        if has_spare_pods { api.delete(permit, pod)? } else { api.evict(permit, pod)? }
     }
     Ok(())
+}
+
+/// Fails unless every pod is ready or spare, and returns whether any is spare. A spare pod is in no shard. It must not be awaited,
+/// because the settings that the rollout replaces may be what keeps it from joining.
+fn await_shards(set: &StatefulSet, members: &BTreeMap<usize, Member>) -> Result<bool> {
+    let mut has_spare_pods = false;
+    for ordinal in 0..set.replicas {
+        let unready = || format!("pod {ordinal} is not ready");
+        let member = members.get(&ordinal).ok_or_else(unready)?;
+        if !set.pods[&ordinal].is_ready {
+            let row = member.myself()?;
+            if row.primary.is_some() || !row.slots.is_empty() {
+                return Err(unready());
+            }
+            has_spare_pods = true;
+        }
+    }
+    Ok(has_spare_pods)
 }
 
 /// Returns the number of slots by ordinal. A survey would fail at a node that a bad setting has made unusable.
