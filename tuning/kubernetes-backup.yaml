@@ -3,6 +3,8 @@
 #   kubectl create secret generic coreslot-backup --from-literal=FOLDER=s3://BUCKET/PATH --from-literal=AWS_REGION=... \
 #     --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
 #   kubectl apply -f tuning/kubernetes-backup.yaml
+#
+# On OpenShift, delete runAsUser and fsGroup.
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: coreslot-backup}

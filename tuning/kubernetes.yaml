@@ -4,6 +4,7 @@
 #   kubectl apply -f tuning/kubernetes.yaml
 #
 # Cluster clients connect to coreslot:6379. The Helm chart in tuning/helm also scales, and checks each step of a rollout.
+# On OpenShift, delete each runAsUser and fsGroup.
 apiVersion: v1
 kind: Service
 metadata: {name: coreslot}
@@ -63,6 +64,7 @@ spec:
           image: coreslot
           args:
             - --cluster-enabled=yes
+            - --cluster-name=$(NAMESPACE)/coreslot
             - --cluster-announce-hostname=$(POD).coreslot-nodes.$(NAMESPACE).svc
             - --cluster-announce-machine=$(MACHINE)
             - --availability-zone=$(ZONE)
@@ -154,7 +156,9 @@ spec:
           args:
             - >-
               while sleep 10; do REDISCLI_AUTH=$(</secret/password)
-              coreslot cluster apply --add-only --shards=3 --replicas=1 coreslot-{0..5}.coreslot-nodes:6379; done
+              coreslot cluster apply --name=$(NAMESPACE)/coreslot --add-only --shards=3 --replicas=1
+              coreslot-{0..5}.coreslot-nodes:6379; done
+          env: [{name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}]
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

@@ -1,5 +1,8 @@
 # docs/kubernetes.md explains how to install and change a release.
 
+# Replaces the release's name in the names of all objects. It cannot change later.
+fullnameOverride: ""
+
 image:
   # Required. Build the Dockerfile, and push it to your registry.
   repository: ""
@@ -8,7 +11,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The release has shards * (replicas + 1) nodes.
+# The release has shards * (replicas + 1) nodes. The minimum is 3 shards with 1 replica each.
 shards: 3
 replicas: 1
 
@@ -47,11 +50,13 @@ nodeSelector: {}
 tolerations: []
 podAnnotations: {}
 priorityClassName: ""
+# The user and group of all pods. `auto` leaves them to a platform that assigns them, such as OpenShift.
+runAsUser: 999
 # For io_uring, install tuning/seccomp.json on the machines, and select it with the type Localhost.
 seccompProfile: {type: RuntimeDefault}
 # Has to cover a failover and the final snapshot.
 terminationGracePeriodSeconds: 120
-# Limits other pods to the client and HTTP ports.
+# Limits other pods to the client, proxy and HTTP ports.
 networkPolicy: true
 
 keeper:

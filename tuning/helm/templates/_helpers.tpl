@@ -1,15 +1,55 @@
 {{- define "coreslot.name" -}}
-{{- if gt (len .Release.Name) 40 }}{{ fail "Choose a release name of at most 40 characters." }}{{ end -}}
-{{ .Release.Name }}
+{{- $name := .Values.fullnameOverride | default .Release.Name }}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" $name) }}
+{{- fail (printf "%s cannot name a Service. Choose a release name or fullnameOverride of at most 40 letters, digits and hyphens, starting with a letter." $name) }}
+{{- end -}}
+{{ $name }}
+{{- end }}
+
+{{/*
+The name of the clients' Service, and of the other objects that a parent chart is likely to have too. None of them leads to data.
+A dependency without `enabled` may be from 0.4.0, which rejected that value, and rendered manifests cannot look for its objects.
+*/}}
+{{- define "coreslot.service" -}}
+{{- $name := include "coreslot.name" . }}
+{{- if and (contains "/charts/" .Template.BasePath) (hasKey .Values "enabled") (not .Values.fullnameOverride) }}
+{{- $owner := lookup "v1" "Service" .Release.Namespace $name | dig "spec" "selector" dict }}
+{{- if ne (toJson $owner) (include "coreslot.labels" (list . "node")) }}{{ $name = print $name "-coreslot" }}{{ end }}
+{{- end -}}
+{{ $name }}
+{{- end }}
+
+{{/* The cluster's name. It is empty for an image of 0.4 or earlier, which has no such directive. */}}
+{{- define "coreslot.clusterName" -}}
+{{- if hasKey (.Values.settings | default dict) "cluster-name" }}
+{{- include "coreslot.text" (get .Values.settings "cluster-name") }}
+{{- else if not (regexMatch "^v?0[.][0-4]([^0-9]|$)" (toString .Values.image.tag)) }}
+{{- .Release.Namespace }}/{{ include "coreslot.name" . }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the value of a setting. */}}
+{{- define "coreslot.text" -}}
+{{ if kindIs "bool" . }}{{ ternary "yes" "no" . }}{{ else if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}
+{{- end }}
+
+{{/* The ports that clients may use, by name. */}}
+{{- define "coreslot.clientPorts" -}}
+client: 6379
+{{- range $name := list "proxy" "proxy-tls" }}
+{{- with get ($.Values.settings | default dict) (print $name "-port") | int }}
+{{ $name }}: {{ . }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "coreslot.checksum" -}}
-{{ list .Values .Chart.Version | toJson | sha256sum | trunc 10 }}
+{{ list (omit .Values "global") .Chart.Version | toJson | sha256sum | trunc 10 }}
 {{- end }}
 
 {{/* Takes the root and a component. */}}
 {{- define "coreslot.labels" -}}
-{{ dict "app.kubernetes.io/name" "coreslot" "app.kubernetes.io/instance" (first .).Release.Name "app.kubernetes.io/component" (last .) | toJson }}
+{{ dict "app.kubernetes.io/name" "coreslot" "app.kubernetes.io/instance" (include "coreslot.name" (first .)) "app.kubernetes.io/component" (last .) | toJson }}
 {{- end }}
 
 {{/* Takes the root, a suffix of the name, and a component. */}}
@@ -19,12 +59,21 @@ namespace: {{ (first .).Release.Namespace | quote }}
 labels: {{ include "coreslot.labels" . }}
 {{- end }}
 
+{{- define "coreslot.serviceMetadata" -}}
+name: {{ include "coreslot.service" . | quote }}
+namespace: {{ .Release.Namespace | quote }}
+labels: {{ include "coreslot.labels" (list . "node") }}
+{{- end }}
+
 {{- define "coreslot.pod" -}}
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 999
-  fsGroup: 999
+  {{- /* With --reuse-values, a release of 0.4.0 has no such value. */}}
+  {{- with .Values.runAsUser | default 999 | int }}
+  runAsUser: {{ . }}
+  fsGroup: {{ . }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {{ toJson .Values.seccompProfile }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -55,7 +104,7 @@ securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
 {name: REDISCLI_AUTH, valueFrom: {secretKeyRef: {name: {{ required "Set auth.secret to a Secret with the key password." .Values.auth.secret | quote }}, key: password}}}
 {{- end }}
 
-{{/* The directives of a node, except for its logins. */}}
+{{/* The directives of a node, except for its logins and settings. */}}
 {{- define "coreslot.directives" -}}
 - --cluster-enabled=yes
 - --cluster-announce-hostname=$(POD).{{ include "coreslot.name" . }}-nodes.{{ .Release.Namespace }}.svc
@@ -75,13 +124,17 @@ securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
 - --tls-auth-clients={{ ternary "yes" "no" .Values.tls.authClients }}
 - --tls-auto-reload-interval=5
 {{- end }}
-{{- range $name, $value := .Values.settings }}
+{{- end }}
+
+{{- define "coreslot.settings" -}}
+{{- with include "coreslot.clusterName" . }}
+- {{ include "coreslot.literal" (print "--cluster-name=" .) }}
+{{- end }}
+{{- range $name, $value := omit (.Values.settings | default dict) "cluster-name" }}
 {{- if regexMatch "^(port|bind|dir|include|user|aclfile|requirepass|daemonize|(master|primary)(auth|user)|(replica|slave)of|shutdown-on-sigterm|availability-zone|http-(port|bind)|cluster-(enabled|port|config-file|announce-.*|preferred-endpoint-type)|tls-(port|cluster|replication|auth-clients|.*-file))$" $name }}
 {{- fail (printf "Remove settings.%s: the chart sets it, or depends on its default." $name) }}
 {{- end }}
-{{- $text := kindIs "string" $value | ternary $value (toJson $value) }}
-{{- if kindIs "bool" $value }}{{ $text = ternary "yes" "no" $value }}{{ end }}
-- {{ include "coreslot.literal" (printf "--%s=%s" $name $text) }}
+- {{ include "coreslot.literal" (printf "--%s=%s" $name (include "coreslot.text" $value)) }}
 {{- end }}
 {{- end }}
 
@@ -99,6 +152,7 @@ securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
   args:
     - --check-config
     {{- include "coreslot.directives" . | nindent 4 }}
+    {{- include "coreslot.settings" . | indent 4 }}
   env:
     {{- include "coreslot.place" . | nindent 4 }}
   resources: {{ toJson .Values.keeper.resources }}
@@ -123,4 +177,15 @@ securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
 - --key=/tls/tls.key
 - --cacert=/tls/ca.crt
 {{- end }}
+{{- end }}
+
+{{/* The arguments that every run of the keeper needs. */}}
+{{- define "coreslot.keep" -}}
+- cluster
+- keep
+- {{ include "coreslot.name" . | quote }}
+- --shards={{ .Values.shards }}
+- --replicas={{ .Values.replicas }}
+- --secret={{ .Values.auth.secret }}
+- --ready-file=/tmp/ready
 {{- end }}

@@ -32,7 +32,7 @@ spec:
               args:
                 - cluster
                 - backup
-                - {{ $name }}:6379
+                - {{ include "coreslot.service" . }}:6379
                 - {{ include "coreslot.literal" .Values.backup.folder }}
                 - --keep={{ .Values.backup.keep }}
                 - --from-replicas

@@ -59,14 +59,11 @@ spec:
         - name: keeper
           {{- include "coreslot.container" . | nindent 10 }}
           args:
-            - cluster
-            - keep
-            - {{ quote $name }}
-            - --shards={{ .Values.shards }}
-            - --replicas={{ .Values.replicas }}
-            - --secret={{ .Values.auth.secret }}
+            {{- include "coreslot.keep" . | nindent 12 }}
             - --values={{ include "coreslot.checksum" . }}
-            - --ready-file=/tmp/ready
+            {{- with include "coreslot.clusterName" . }}
+            - {{ include "coreslot.literal" (print "--name=" .) }}
+            {{- end }}
             {{- if $restores }}
             - {{ include "coreslot.literal" (print "--restore=" .Values.restore.folder) }}
             {{- end }}
