@@ -47,6 +47,9 @@ class Authority:
 class Release:
     def __init__(self, name: str, authority: Authority, trusted: Path) -> None:
         self.name = name
+        self.chart = CHART
+        # What the keys of the values start with, if the chart is a dependency.
+        self.prefix = ""
         self.authority = authority
         self.trusted = trusted
         self.password = "first $(word)"
@@ -55,12 +58,31 @@ class Release:
         self.values |= {"backup.resources.requests.cpu": "10m", "backup.folder": "/backup/nightly", "storage.claim": "backups"}
 
     def helm(self, *command: str, **changes: str) -> str:
-        settings = [f"--set={key}={value}" for key, value in (self.values | changes).items()]
-        return run("helm", *command, self.name, CHART, *settings)
+        settings = [f"--set={self.prefix}{key}={value}" for key, value in (self.values | changes).items()]
+        return run("helm", *command, self.name, self.chart, *settings)
 
     def upgrade(self, changes: dict[str, str], wait: bool = True) -> None:
         self.values |= changes
         self.helm("upgrade", "--install", f"--timeout={TIMEOUT}s", *(["--wait"] if wait else []))
+
+    def apply_rendered(self, changes: dict[str, str]) -> None:
+        manifest = self.helm("template", "--no-hooks", **changes)
+        run("kubectl", "apply", "--server-side", "--force-conflicts", "--field-manager=helm", "--filename=-", text=manifest)
+
+    def revision(self) -> str:
+        history = json.loads(run("helm", "history", self.name, "--output=json"))
+        return str(max(entry["revision"] for entry in history if entry["status"] == "deployed"))
+
+    def roll_back(self, revision: str) -> None:
+        run("helm", "rollback", self.name, revision, "--wait", f"--timeout={TIMEOUT}s")
+
+    def uninstall(self) -> None:
+        """Removes the release and its pods. The claims stay."""
+        run("helm", "uninstall", self.name, "--wait", "--cascade=foreground")
+
+    def back_up(self, job: str) -> None:
+        run("kubectl", "create", "job", job, f"--from=cronjob/{self.name}-backup")
+        run("kubectl", "wait", "--for=condition=complete", f"job/{job}", f"--timeout={TIMEOUT}s")
 
     def pods(self) -> dict[str, Any]:
         selector = f"--selector=app.kubernetes.io/instance={self.name},app.kubernetes.io/component=node"
@@ -86,6 +108,28 @@ class Release:
 
     def node(self, pod: Any, **changes: object) -> Any:
         return redis.Redis(pod["status"]["podIP"], **self.options() | changes)
+
+    def client(self) -> Any:
+        return redis.RedisCluster(self.service(), **self.options())
+
+    def settings(self, name: str) -> set[str]:
+        """Returns the values that a directive has on the nodes."""
+        return {self.node(pod).config_get(name)[name] for pod in self.pods().values()}
+
+    def fill(self, count: int) -> None:
+        """Writes keys of 10 kB each."""
+        with self.client() as client:
+            for number in range(count):
+                client.set(f"filler{number}", "x" * 10_000)
+
+    def filled(self) -> int:
+        """Returns how many keys of `fill` the primaries have. Nodes that do not answer count as empty."""
+        count = 0
+        for pod in self.pods().values():
+            with suppress(KeyError, redis.RedisError), self.node(pod) as node:
+                if node.info("replication")["role"] == "master":
+                    count += len(node.keys("filler*"))
+        return count
 
     def pod_with_role(self, role: str) -> str:
         return next(name for name, pod in self.pods().items() if self.node(pod).info("replication")["role"] == role)
@@ -141,5 +185,5 @@ class Writer(threading.Thread):
     def lost(self, release: Release, until: float) -> set[int]:
         expected = {number for at, number in self.acknowledged if at < until}
         assert expected, f"no write to {self.key} was acknowledged"
-        with redis.RedisCluster(release.service(), **release.options()) as client:
+        with release.client() as client:
             return expected - set(map(int, client.lrange(self.key, 0, -1)))

@@ -2,6 +2,9 @@
 
 import json
 import os
+import re
+import shlex
+import shutil
 import sys
 import tempfile
 import time
@@ -10,11 +13,16 @@ from contextlib import suppress
 from pathlib import Path
 
 from lib.gate.results import record
-from lib.helm_release import TIMEOUT, Authority, Release, Writer, get, put_secret, redis, run
+from lib.helm_release import CHART, TIMEOUT, Authority, Release, Writer, get, put_secret, redis, run
 from lib.node import ROOT, SLOTS
 
 MAX_PLANNED_PAUSE = 2
 WRITERS = 6
+FILLERS = 2000
+# The commit of 0.4.0.
+PREVIOUS_RELEASE = "5b4db372"
+PARENT = """{apiVersion: v2, name: shop, version: 1.0.0,
+  dependencies: [{name: coreslot, version: "*", condition: coreslot.enabled}]}"""
 CLAIM = """---
 {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: backups},
   spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}"""
@@ -61,6 +69,12 @@ class Scenarios:
     def await_whole(self, shards: int = 3) -> None:
         wait_until(f"{shards} shards are whole", lambda: self.release.is_whole(shards))
 
+    def another(self, name: str) -> Release:
+        """Returns a release that shares the Secrets of the main one, and is not installed yet."""
+        release = Release(name, self.release.authority, self.release.trusted)
+        release.password = self.release.password
+        return release
+
     def install(self) -> None:
         run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
         run("kubectl", "create", "--filename=-", text=CLAIM)
@@ -68,6 +82,7 @@ class Scenarios:
         self.put_certificate(self.authorities[0], self.authorities[0].ca)
         self.release.upgrade({})
         assert self.release.is_whole(3) and self.all_accept(username="app", password="app")
+        assert self.release.settings("cluster-name") == {"default/cache"}
         self.writers = [Writer(self.release, SLOTS * index // WRITERS) for index in range(WRITERS)]
         wait_until("all writers have started", lambda: all(writer.acknowledged for writer in self.writers))
 
@@ -78,18 +93,86 @@ class Scenarios:
         assert get("statefulset", "cache")["metadata"]["generation"] == before
 
     def grow_and_roll_back(self) -> None:
-        revision = json.loads(run("helm", "history", "cache", "--output=json"))
-        good = max(entry["revision"] for entry in revision if entry["status"] == "deployed")
+        good = self.release.revision()
         self.release.upgrade({"shards": "4"})
         assert self.release.is_whole(4)
-        run("helm", "rollback", "cache", str(good), "--wait", f"--timeout={TIMEOUT}s")
+        self.release.roll_back(good)
         self.release.values["shards"] = "3"
 
     def grow_and_shrink_without_helm(self) -> None:
         for shards in (4, 3):
-            manifest = self.release.helm("template", "--no-hooks", shards=str(shards))
-            run("kubectl", "apply", "--server-side", "--force-conflicts", "--field-manager=helm", "--filename=-", text=manifest)
+            self.release.apply_rendered({"shards": str(shards)})
             self.await_whole(shards)
+
+    def grow_while_locking_out_some_clients(self) -> None:
+        self.release.upgrade({"tls.authClients": "false", "settings.proxy-port": "6380"})
+        with redis.Redis(self.release.service(), 6380, password=self.release.password) as proxy:
+            assert proxy.mset({"a": 1, "b": 2}) and proxy.delete("a", "b") == 2
+        self.release.upgrade({"shards": "4", "tls.authClients": "true", "settings.proxy-port": "0"})
+        assert self.release.is_whole(4) and self.release.settings("tls-auth-clients") == {"yes"}
+        self.release.upgrade({"shards": "3"})
+
+    def grow_while_renaming(self) -> None:
+        """The new pods cannot join until the rollout has ended."""
+        self.release.upgrade({"shards": "4", "settings.cluster-name": "renamed"})
+        assert self.release.is_whole(4) and self.release.settings("cluster-name") == {"renamed"}
+        self.release.upgrade({"shards": "3"})
+
+    def require_a_replica_that_a_rollout_would_stop(self) -> None:
+        good = self.release.revision()
+        self.release.helm("upgrade", **{"settings.min-replicas-to-write": "1"})
+        wait_until("the rollout stops", lambda: "min-replicas-to-write" in self.release.keeper_log())
+        self.release.roll_back(good)
+        assert self.release.settings("min-replicas-to-write") == {"0"}
+
+    def enlarge_volumes(self) -> None:
+        before = self.release.uids()
+        run("kubectl", "delete", "statefulset", "cache", "--cascade=orphan")
+        self.release.upgrade({"volume.size": "20Gi"})
+        (claim,) = get("statefulset", "cache")["spec"]["volumeClaimTemplates"]
+        assert claim["spec"]["resources"]["requests"]["storage"] == "20Gi"
+        assert self.release.uids() == before
+        # The size must be in no revision, or leaving it or returning to it would stop pods.
+        recreated = self.release.revision()
+        assert "replicas: 6" not in run("helm", "get", "manifest", "cache")
+        self.release.upgrade({"backup.keep": "8"})
+        self.release.roll_back(recreated)
+        assert self.release.uids() == before
+
+    def evict_after_rendering_a_misspelled_setting(self) -> None:
+        self.release.apply_rendered({"settings.maxmemroy": "1gb"})
+        pod = self.release.pod_with_role("slave")
+        uid = self.release.uids()[pod]
+        wait_until(f"{pod} is evicted", lambda: not fails(lambda: evict(pod)))
+        wait_until(f"{pod} is back", lambda: self.release.uids().get(pod, uid) != uid)
+        self.await_whole()
+        assert "last valid settings" in run("kubectl", "logs", pod)
+        assert self.release.settings("maxmemory") == {str(1536 << 20)}
+        uid = self.release.uids()[pod]
+        self.release.apply_rendered({})
+        wait_until(f"{pod} is replaced", lambda: self.release.uids().get(pod, uid) != uid)
+
+    def run_the_recovery_command(self) -> None:
+        (command,) = re.findall(r"^ +(kubectl exec .* recover .*)", (ROOT / "docs/kubernetes.md").read_text(), re.MULTILINE)
+        assert "nothing to recover" in run(*shlex.split(command))
+
+    def change_the_ca_of_the_api_server(self) -> None:
+        def put_ca(file: Path) -> None:
+            put_secret("api", {"ca.crt": file.read_text(), "namespace": "default"})
+
+        # Kubernetes would reset its own ca.crt, so the keeper gets another volume in place of its service account's.
+        put_ca(self.authorities[0].ca)
+        sources = [{"serviceAccountToken": {"path": "token"}}, {"secret": {"name": "api"}}]
+        mount = {"name": "api", "mountPath": "/var/run/secrets/kubernetes.io/serviceaccount"}
+        pod = {"volumes": [{"name": "api", "projected": {"sources": sources}}]}
+        patch = {"spec": {"template": {"spec": pod | {"containers": [{"name": "keeper", "volumeMounts": [mount]}]}}}}
+        run("kubectl", "patch", "deployment/cache-keeper", f"--patch={json.dumps(patch)}")
+        wait_until("the wrong CA is reported", lambda: "does not verify the server" in self.release.keeper_log())
+        put_ca(Path(os.environ["MACHINE"]) / "intermediate.crt")
+        wait_until("the keeper is ready", lambda: "up to date" in self.release.keeper_log())
+        assert "does not verify the server" in self.release.keeper_log(), "the keeper has restarted"
+        run("kubectl", "delete", "deployment/cache-keeper", "--cascade=foreground")
+        self.release.upgrade({})
 
     def upgrade_image(self) -> None:
         self.release.upgrade({"image.tag": "2"})
@@ -147,7 +230,8 @@ class Scenarios:
         time.sleep(10)
         assert before.items() <= self.release.uids().items()
         assert all(fails(lambda: evict(pod)) for pod in before)  # noqa: B023
-        (Path(os.environ["VOLUMES"]) / get("pvc", f"data-{broken}")["spec"]["volumeName"] / "appendonlydir").unlink()
+        volume = get("pvc", f"data-{broken}")["spec"]["volumeName"]
+        (Path(os.environ["MACHINE"]) / "lib" / volume / "appendonlydir").unlink()
         self.release.upgrade({})
         assert not before.items() & self.release.uids().items()
 
@@ -156,18 +240,85 @@ class Scenarios:
 
     def back_up_and_restore(self) -> None:
         started = time.monotonic()
-        run("kubectl", "create", "job", "backup", "--from=cronjob/cache-backup")
-        run("kubectl", "wait", "--for=condition=complete", "job/backup", f"--timeout={TIMEOUT}s")
-        copy = Release("copy", self.release.authority, self.release.trusted)
-        copy.password = self.release.password
+        self.release.back_up("backup")
+        copy = self.another("copy")
         # The first attempts fail, and meanwhile the new release's own backup joins the series.
         copy.upgrade({"restore.folder": "/backup/nightly", "settings.maxmemory": "1"}, wait=False)
         wait_until("the restore fails", lambda: "stopped for the reasons above" in copy.keeper_log())
-        run("kubectl", "create", "job", "empty", "--from=cronjob/copy-backup")
-        run("kubectl", "wait", "--for=condition=complete", "job/empty", f"--timeout={TIMEOUT}s")
+        time.sleep(20)
+        assert 1 <= copy.keeper_log().count("restoring /backup") <= 5, "each attempt downloads the backup"
+        copy.back_up("empty")
         copy.upgrade({"settings.maxmemory": "100mb"})
         assert not any(writer.lost(copy, started) for writer in self.writers)
-        run("helm", "uninstall", "copy", "--wait")
+        copy.uninstall()
+
+    def install_again_during_a_restore(self) -> None:
+        started = time.monotonic()
+        self.release.fill(FILLERS)
+        self.release.back_up("filled")
+        again = self.another("again")
+        # This restore cannot finish, so it is certain to be interrupted.
+        too_small = {"settings.maxmemory": "5mb", "keeper.args[0]": "--force"}
+        again.upgrade({"restore.folder": "/backup/nightly"} | too_small, wait=False)
+        wait_until("the restore has begun", again.filled)
+        assert again.filled() < FILLERS
+        again.uninstall()
+        again = self.another("again")
+        again.upgrade({"restore.folder": "/backup/nightly"})
+        assert again.filled() == FILLERS and not any(writer.lost(again, started) for writer in self.writers)
+        again.uninstall()
+
+    def install_again_with_too_few_shards(self) -> None:
+        few = self.another("few")
+        few.upgrade({})
+        # The pods that the next install omits are then a whole shard.
+        few.upgrade({"shards": "4"})
+        few.fill(FILLERS)
+        few.uninstall()
+        few.upgrade({"shards": "3"})
+        assert "--discard-lost-slots" not in few.keeper_log()
+        wait_until("the fourth shard has left", lambda: few.is_whole(3))
+        assert few.filled() == FILLERS
+        few.uninstall()
+
+    def lose_the_replica_of_a_full_shard(self) -> None:
+        full = self.another("full")
+        # OpenShift assigns a user that the image does not know.
+        full.upgrade({"settings.maxmemory": "5mb", "runAsUser": "12345"})
+        with full.client() as client:
+            client.eval("for i = 1, 700 do redis.call('set', KEYS[1] .. i, ('x'):rep(10000)) end", 1, "filler{a}")
+            assert fails(lambda: client.set("{a}", 1), redis.exceptions.OutOfMemoryError)
+        nodes = {name: full.node(pod) for name, pod in full.pods().items()}
+
+        def copies() -> list[str]:
+            return [name for name, node in nodes.items() if node.info()["role"] == "slave" and node.dbsize() == 700]
+
+        wait_until("the replica has the keys", copies)
+        (pod,) = copies()
+        run("kubectl", "delete", "pvc", f"data-{pod}", "--wait=false")
+        run("kubectl", "delete", "pod", pod)
+        wait_until("the shard has a replica again", lambda: full.is_whole(3))
+        assert full.filled() == 700
+        full.uninstall()
+
+    def upgrade_a_dependency_from_the_previous_chart(self) -> None:
+        shop = self.another("shop")
+        shop.chart, shop.prefix = self.folder / "shop", "coreslot."
+        dependency = shop.chart / "charts/coreslot"
+        dependency.mkdir(parents=True)
+        (shop.chart / "Chart.yaml").write_text(PARENT)
+        run("git", "-C", ROOT, "archive", f"--output={self.folder}/chart.tar", f"{PREVIOUS_RELEASE}:tuning/helm")
+        run("tar", "-xf", self.folder / "chart.tar", "-C", dependency)
+        shop.upgrade({"image.tag": "0.4.0"})
+        shop.fill(FILLERS)
+        service = shop.service()
+        shutil.rmtree(dependency)
+        shutil.copytree(CHART, dependency)
+        assert fails(lambda: shop.helm("upgrade", fullnameOverride="renamed"))
+        shop.upgrade({"image.tag": "1", "enabled": "true"})
+        assert shop.is_whole(3) and shop.filled() == FILLERS
+        assert shop.service() == service and shop.settings("cluster-name") == {"default/shop"}
+        shop.uninstall()
 
     def plain_manifest_repairs_a_lost_volume(self) -> None:
         run("kubectl", "create", "secret", "generic", "coreslot", "--from-literal=password=secret")
@@ -199,6 +350,13 @@ SCENARIOS = [
     Scenarios.reject_bad_values,
     Scenarios.grow_and_roll_back,
     Scenarios.grow_and_shrink_without_helm,
+    Scenarios.grow_while_locking_out_some_clients,
+    Scenarios.grow_while_renaming,
+    Scenarios.require_a_replica_that_a_rollout_would_stop,
+    Scenarios.enlarge_volumes,
+    Scenarios.evict_after_rendering_a_misspelled_setting,
+    Scenarios.run_the_recovery_command,
+    Scenarios.change_the_ca_of_the_api_server,
     Scenarios.upgrade_image,
     Scenarios.undo_a_setting_that_locks_out_clients,
     Scenarios.rotate_password,
@@ -208,6 +366,10 @@ SCENARIOS = [
     Scenarios.roll_with_an_unready_replica,
     Scenarios.delete_all_pods,
     Scenarios.back_up_and_restore,
+    Scenarios.install_again_during_a_restore,
+    Scenarios.install_again_with_too_few_shards,
+    Scenarios.lose_the_replica_of_a_full_shard,
+    Scenarios.upgrade_a_dependency_from_the_previous_chart,
     Scenarios.plain_manifest_repairs_a_lost_volume,
 ]
 # The scenarios in which clients cannot be served.
@@ -224,7 +386,9 @@ def main() -> None:
             for scenario in [Scenarios.install, *(known[name] for name in sys.argv[1:] or known)]:
                 scenarios.play(scenario)
         except Exception:
-            print(run("kubectl", "get", "pods", "--output=wide"), scenarios.release.keeper_log(), flush=True)
+            print(run("kubectl", "get", "pods", "--output=wide"), flush=True)
+            for name in run("helm", "list", "--short").split():
+                print(f"the keeper of {name}:", scenarios.another(name).keeper_log(), sep="\n", flush=True)
             raise
 
 

@@ -72,6 +72,13 @@ kubernetes_configure() {
   mount --make-rshared /
   ip -batch - <<<$'link set lo up\nlink add node up type bridge\naddr add 10.0.0.1/24 dev node\nroute add 10.96.0.0/16 dev node'
   openssl genrsa -out sa.key 2048
+  # The API server's certificate comes from an intermediate CA, as on RKE2.
+  issue() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$1" -keyout "$1.key" -out "$1.crt" "${@:2}"; }
+  issue root 2>/dev/null
+  issue intermediate -CA root.crt -CAkey root.key 2>/dev/null
+  issue api -CA intermediate.crt -CAkey intermediate.key -addext basicConstraints=CA:FALSE \
+    -addext subjectAltName=IP:10.0.0.1,IP:10.96.0.1 2>/dev/null
+  cat intermediate.crt >>api.crt
   token=$(openssl rand -hex 16)
   echo "$token,admin,1,system:masters" >tokens
   cat >config <<END
@@ -122,32 +129,33 @@ kubernetes_boot() {
   run() { setsid "$@" &>"$1.log" </dev/null & }
   run etcd --data-dir /run/etcd
   run containerd -c containerd.toml
-  run kube-apiserver --etcd-servers http://127.0.0.1:2379 --cert-dir certs --advertise-address 10.0.0.1 --token-auth-file tokens \
+  run kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address 10.0.0.1 --token-auth-file tokens \
+    --tls-cert-file api.crt --tls-private-key-file api.key \
     --service-account-{key,signing-key}-file=sa.key --service-account-issuer local --service-cluster-ip-range 10.96.0.0/16 \
     --kubelet-preferred-address-types InternalIP --feature-gates PodTopologyLabelsAdmission=true --authorization-mode RBAC
   timeout 180 sh -c 'until kubectl get --raw /readyz >/dev/null 2>&1; do sleep 2; done'
   run kube-controller-manager --kubeconfig config --leader-elect=false --secure-port 0 --flex-volume-plugin-dir plugins \
-    --root-ca-file certs/apiserver.crt
+    --root-ca-file root.crt
   run kube-scheduler --kubeconfig config --leader-elect=false --secure-port 0
   run kubelet --kubeconfig config --config kubelet.yaml --node-ip 10.0.0.1 --node-labels topology.kubernetes.io/zone=a
   run kube-proxy --kubeconfig config --proxy-mode nftables --conntrack-max-per-core 0 --conntrack-tcp-timeout-{established,close-wait}=0s
   run coredns
-  for number in {1..40}; do
+  for number in {1..99}; do
     mkdir "/var/lib/pv$number"
     echo "---
-{apiVersion: v1, kind: PersistentVolume, metadata: {name: pv$number}, spec: {capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce],
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: pv$number}, spec: {capacity: {storage: 20Gi}, accessModes: [ReadWriteOnce],
  local: {path: /var/lib/pv$number}, nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/os, operator: Exists}]}]}}}}"
   done | kubectl create -f - >/dev/null
 }
 
-# kubernetes_import BINARY: creates the images pause:1, coreslot:1 and coreslot:2. The last two imitate the Dockerfile's.
+# kubernetes_import BINARY TAG...: creates the image pause:1, and images coreslot:TAG that imitate the Dockerfile's.
 kubernetes_import() (
   mkdir -p "$K/image/own/usr/local/bin"
   strip -o "$K/image/own/usr/local/bin/coreslot" "$1"
   cd "$K/image" || exit
   cp "${root:?}"/tuning/container/* own/usr/local/bin
   tar -cf own.tar -C own usr
-  ln -s "$kubernetes_cache/base.tar" .
+  ln -sf "$kubernetes_cache/base.tar" .
   import() {
     local ids
     ids=$(sha256sum "${@:3}" | awk '{print "\"sha256:" $1 "\""}' | paste -sd,)
@@ -156,11 +164,11 @@ kubernetes_import() (
     tar -ch manifest.json config.json "${@:3}" | on_machine ctr -n k8s.io images import - >/dev/null
   }
   import '"pause:1"' '{"Entrypoint":["/bin/sleep","infinity"]}' base.tar
-  import '"coreslot:1","coreslot:2"' \
+  import "$(printf '"coreslot:%s"\n' "${@:2}" | paste -sd,)" \
     '{"User":"999","WorkingDir":"/data","Entrypoint":["coreslot-entrypoint"],"Env":["PATH=/usr/local/bin:/usr/bin"]}' base.tar own.tar
 )
 
 # kubernetes_client COMMAND...: runs a command in the machine's network, with kubectl.
 kubernetes_client() {
-  nsenter --net -t "$init" env KUBECONFIG="$K/state/config" KUBECACHEDIR="$K/cache" VOLUMES="$K/state/lib" PATH="$PATH:$K/env/bin" "$@"
+  nsenter --net -t "$init" env KUBECONFIG="$K/state/config" KUBECACHEDIR="$K/cache" MACHINE="$K/state" PATH="$PATH:$K/env/bin" "$@"
 }
