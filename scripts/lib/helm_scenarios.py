@@ -240,10 +240,11 @@ class Scenarios:
 
     def back_up_and_restore(self) -> None:
         started = time.monotonic()
+        self.release.fill(FILLERS)
         self.release.back_up("backup")
         copy = self.another("copy")
         # The first attempts fail, and meanwhile the new release's own backup joins the series.
-        copy.upgrade({"restore.folder": "/backup/nightly", "settings.maxmemory": "1"}, wait=False)
+        copy.upgrade({"restore.folder": "/backup/nightly", "settings.maxmemory": "5mb"}, wait=False)
         wait_until("the restore fails", lambda: "stopped for the reasons above" in copy.keeper_log())
         time.sleep(20)
         assert 1 <= copy.keeper_log().count("restoring /backup") <= 5, "each attempt downloads the backup"
