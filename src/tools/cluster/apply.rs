@@ -4,11 +4,11 @@
 //! Invariant: unless every declared host has answered, no cluster is formed, and no node is removed.
 
 mod layout;
-mod name;
 mod observe;
 
 use super::lock::Lock;
 use super::member::{Access, Member};
+use super::name::{self, Names};
 use super::rebalance::tuning;
 use super::roles::take_over;
 use super::survey::{Node, Survey};
@@ -19,7 +19,6 @@ use crate::base::limits::SLOTS;
 use crate::tools::progress::{POLL_INTERVAL, Progress, print, wait_at_most};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use layout::{Layout, Shape, Step};
-use name::Names;
 use observe::Observation;
 use std::time::{Duration, Instant};
 

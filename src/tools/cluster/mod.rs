@@ -22,6 +22,7 @@ mod lost;
 mod mark;
 mod member;
 mod move_in;
+mod name;
 mod rebalance;
 mod recover;
 mod remove;
