@@ -121,6 +121,27 @@ fn unix_socket_and_pid_file_are_removed_on_exit() {
 }
 
 #[test]
+fn every_number_can_take_its_largest_value() {
+    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
+    let mut client = node.connect();
+    let mut accepted = 0;
+    for pair in client.run("CONFIG GET *").strings().chunks(2) {
+        let (name, old) = (&pair[0], &pair[1]);
+        if old.parse::<i128>().is_err() || name == "data-cores" {
+            continue;
+        }
+        for value in [u64::MAX, u64::MAX >> 1, u32::MAX.into(), u64::from(u32::MAX >> 1)] {
+            if client.run(&format!("CONFIG SET {name} {value}")) == "+OK\r\n" {
+                accepted += 1;
+                assert!(client.run("INFO everything").contains("role:master"), "{name} {value}");
+                client.run_all(&format!("CONFIG SET {name} {old}"));
+            }
+        }
+    }
+    assert!(accepted > 100, "only {accepted} values were accepted");
+}
+
+#[test]
 fn a_cluster_name_is_one_printable_word() {
     let node = Node::start(&[]);
     let mut client = node.connect();

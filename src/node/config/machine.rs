@@ -78,6 +78,7 @@ impl Config {
             self.sizing.dir = (self.dir().to_owned(), is_in_memory(self.dir()));
         }
         let is_derived = |name| self.sizing.is_explicit(name) == Some(false);
+        let disk_size = (memory.saturating_mul(2).min(i64::MAX as u64) / MIB).max(4096) * MIB;
         if is_derived(BACKLOG) {
             self.values.insert(BACKLOG, Value::Number(((memory / 200 / MIB).clamp(1, 10 * cores) * MIB).into()));
         }
@@ -88,7 +89,7 @@ impl Config {
             *replica = OutputLimit { hard, soft: hard / 4, ..*replica };
         }
         if is_derived(ROLLBACK) {
-            self.values.insert(ROLLBACK, Value::Number(((2 * memory / MIB).max(4096) * MIB).into()));
+            self.values.insert(ROLLBACK, Value::Number(disk_size.into()));
         }
         if is_derived(SPOOL) {
             // Spool only if the replica output limits are at least Redis's defaults. A lower limit means that the user wants slow
@@ -96,8 +97,7 @@ impl Config {
             // would only bypass the limits.
             let [_, OutputLimit { hard, soft, .. }, _] = self.output_limits();
             let spools = hard >= 256 * MIB && (soft == 0 || soft >= 64 * MIB) && !self.sizing.dir.1;
-            self.values
-                .insert(SPOOL, Value::Number(if spools { ((2 * memory / MIB).max(4096) * MIB).into() } else { 0 }));
+            self.values.insert(SPOOL, Value::Number(if spools { disk_size.into() } else { 0 }));
         }
     }
 

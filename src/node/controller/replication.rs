@@ -77,7 +77,7 @@ fn replica_command_error(registry: &Registry, args: &[&[u8]]) -> Option<ReplicaC
 }
 
 pub fn options(config: &Config) -> Options {
-    let seconds = |key| config.number::<u64>(key) * 1000;
+    let seconds = |key| config.number::<u64>(key).saturating_mul(1000);
     let read_delay = 2 * std::time::Duration::from_micros(config.number(key!("batch-wait-us")));
     Options {
         // A node that replicates over TLS announces its TLS port.
