@@ -151,6 +151,10 @@ impl Files {
         }
     }
 
+    fn restore_include(&self) {
+        fs::write(self.path(INCLUDES[0]), "").unwrap();
+    }
+
     fn is_overridden(&self, item: Item) -> bool {
         !is_user(item) && self.setup.arguments.iter().chain(&self.late).any(|(own, _)| *own == item)
     }
@@ -248,8 +252,13 @@ impl History {
         if reply.starts_with(b"-") {
             assert_eq!(contents(&self.files), old, "a failed save changed a file");
             let has_diverged = self.has_edits && reply.contains("both at runtime and in its include");
-            assert!(before.is_none() || has_diverged, "the save failed without a reason: {reply:?}");
+            let is_broken = before.is_none() && command != "ACL SAVE";
+            assert!(is_broken || has_diverged, "the save failed without a reason: {reply:?}");
             return;
+        }
+        if command == "ACL SAVE" && before.is_none() {
+            // Only a missing include stops a node that has an ACL file.
+            self.files.restore_include();
         }
         let after = self.files.after_restart().expect("the node starts after a save");
         let saved = Vec::from_iter(items.iter().copied().filter(|item| is_only || self.unsaved.contains(item)));

@@ -120,12 +120,17 @@ impl Config {
 
     /// Checks that with `text` as the ACL file, the next start has `users`, or `only` some of them.
     pub(crate) fn verify_acl_file(&self, text: &[u8], users: &Users, only: Option<&[&[u8]]>) -> Result<(), String> {
-        let mut next = match self.read_main() {
-            Ok(Some(main)) => self.next_start(&main)?.next,
+        let next = match self.read_main() {
+            Ok(Some(main)) => self.next_start(&main).map(|verified| verified.next),
             // CONFIG REWRITE would restore it.
-            Ok(None) => self.clone(),
-            Err(error) => return Err(format!("the configuration file cannot be read: {}", os_message(&error))),
+            Ok(None) => Ok(self.clone()),
+            Err(error) => Err(format!("the configuration file cannot be read: {}", os_message(&error))),
         };
+        // This save cannot cause or repair such a fault. If it failed, a revoked user would return after the repair.
+        let mut next = next.unwrap_or_else(|error| {
+            log::warn!("WARNING: {error}");
+            self.clone()
+        });
         // A new `dir` can be saved only once the ACL file is there.
         if self.unsaved.settings.contains(key!("dir").name()) {
             next.assume(key!("dir"), self.text(key!("dir")));

@@ -2,7 +2,7 @@
 
 use super::fleet::*;
 use super::tool;
-use crate::common::{Node, program};
+use crate::common::{Node, eventually, program};
 use std::fs;
 use std::process::Command;
 
@@ -153,6 +153,18 @@ fn nothing_is_saved_for_a_node_that_would_not_start() {
     fs::write(files.path("main.conf"), "").unwrap();
     assert!(node.connect().run("ACL SAVE").contains("would not read this file"));
     assert!(fs::read_to_string(files.path("users")).unwrap().ends_with("nonsense"));
+}
+
+#[test]
+fn a_revocation_reaches_the_acl_file_despite_an_error_in_another_file() {
+    let files = Files::new("aclfile USERS\n", "user app on >old");
+    let node = files.start(&[]);
+    let main = fs::read_to_string(files.path("main.conf")).unwrap();
+    fs::write(files.path("main.conf"), format!("{main}maxmemory nonsense\n")).unwrap();
+    node.connect().run_all("ACL DELUSER app; ACL SAVE");
+    eventually("the error is logged", || node.log().contains("the node would not start"));
+    fs::write(files.path("main.conf"), main).unwrap();
+    assert!(!logs_in(&files.start(&[]), "app old"));
 }
 
 #[test]
