@@ -84,15 +84,15 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         obsolete(total)?.iter().for_each(|backup| print(format!("would then delete {}", backup.folder)));
         return Ok(());
     }
-    // A user for backups need not be allowed to list functions.
-    let is_restoring = keep.is_some() && Mark::find(router.primaries()).is_ok_and(|mark| mark.is_some());
-    if is_restoring {
-        print("warning: the cluster has an unfinished restore, so this backup lacks keys");
-    }
     let started = started.as_second() as u64;
     let mut destination =
         Destination::begin(&folder, Manifest { started: time(started), origin: origin.clone(), parts: None })?;
-    let parts = save_all(options, router, &folder, &mut destination)?;
+    let saved = save_all(options, router, &folder, &mut destination)?;
+    let is_restoring = saved.iter().any(|saved| saved.is_restoring);
+    if is_restoring {
+        print("warning: the cluster has an unfinished restore, so this backup lacks keys");
+    }
+    let parts = Vec::from_iter(saved.into_iter().map(|saved| saved.part));
     let (keys, bytes) = parts.iter().fold((0, 0), |(keys, bytes), part| (keys + part.keys, bytes + part.size));
     destination.complete(parts)?;
     print(format!("the backup is complete: {keys} keys, {}, in {folder}", size(bytes)));
@@ -121,12 +121,19 @@ fn origin(options: &ArgMatches, entry: &Member) -> Result<Vec<String>> {
     })
 }
 
+/// One snapshot of a backup.
+struct Saved {
+    part: Part,
+    /// Whether it has the [`Mark`] of an unfinished restore.
+    is_restoring: bool,
+}
+
 fn save_all(
     options: &ArgMatches,
     mut router: Router,
     folder: &Location,
     destination: &mut Destination,
-) -> Result<Vec<Part>> {
+) -> Result<Vec<Saved>> {
     let (mut parts, mut missing) = (Vec::new(), SlotSet::from_iter(Slot::all()));
     let mut backoff = Duration::ZERO;
     for round in 0..MAX_ROUNDS {
@@ -138,14 +145,15 @@ fn save_all(
         let owners = retry(value(options, "wait"), || Owner::find_all(&mut router, &missing))?;
         let jobs = Vec::from_iter(owners.into_iter().map(|owner| (owner, destination.new_name())));
         let prefers_replica = options.get_flag("from-replicas") && round < REPLICA_ROUNDS;
-        for part in in_parallel(&jobs, |(owner, name)| save(owner.clone(), prefers_replica, folder, name))?
+        for saved in in_parallel(&jobs, |(owner, name)| save(owner.clone(), prefers_replica, folder, name))?
             .into_iter()
             .flatten()
         {
+            let part = &saved.part;
             print(format!("{}: {} slots with {} keys from {}", part.name, part.slots.len(), part.keys, part.node));
             assert!(part.slots.without(&missing).is_empty(), "a slot is saved once");
             missing = missing.without(&part.slots);
-            parts.push(part);
+            parts.push(saved);
             backoff = Duration::ZERO;
         }
         if missing.is_empty() {
@@ -168,7 +176,7 @@ fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result
 }
 
 /// Saves one snapshot. Returns `None` after a retryable failure.
-fn save(mut owner: Owner, prefers_replica: bool, folder: &Location, name: &str) -> Result<Option<Part>> {
+fn save(mut owner: Owner, prefers_replica: bool, folder: &Location, name: &str) -> Result<Option<Saved>> {
     let give_up = |error: String| {
         print(format!("warning: {error}"));
         Ok(None)
@@ -201,7 +209,9 @@ fn save(mut owner: Owner, prefers_replica: bool, folder: &Location, name: &str) 
     }
     let (keys, node_id) = (partition.keys().map_err(unreadable)?, node.is_cluster().then(|| node.id.clone()));
     output.finish().map_err(|error| file.explain(error))?;
-    Ok(Some(Part { name: name.into(), node: node.to_string(), node_id, slots: owner.slots, keys, size, checksum }))
+    let is_restoring = partition.libraries().iter().any(|code| Mark::from_code(code).is_some());
+    let part = Part { name: name.into(), node: node.to_string(), node_id, slots: owner.slots, keys, size, checksum };
+    Ok(Some(Saved { part, is_restoring }))
 }
 
 fn temporary_beside(path: &Path) -> Result<tempfile::NamedTempFile> {

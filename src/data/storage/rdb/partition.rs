@@ -23,6 +23,7 @@ pub struct Partition {
     input_checksum: Checksum,
     checksums: Vec<Checksum>,
     keys: u64,
+    libraries: Vec<Vec<u8>>,
 }
 
 impl Partition {
@@ -38,6 +39,7 @@ impl Partition {
             input_checksum: Checksum::default(),
             checksums: vec![Checksum::default(); parts],
             keys: 0,
+            libraries: Vec::new(),
         }
     }
 
@@ -70,6 +72,12 @@ impl Partition {
         if self.parser.is_ended() { Ok(self.keys) } else { Err(Error::Truncated) }
     }
 
+    /// Returns the code of the function libraries so far.
+    #[doc(hidden)]
+    pub fn libraries(&self) -> &[Vec<u8>] {
+        &self.libraries
+    }
+
     fn step(&mut self, input: &mut Input<'_>, parts: &mut [Vec<u8>]) -> Result<(), Fault> {
         let is_opcode = self.parser.expects_opcode();
         if is_opcode {
@@ -91,7 +99,10 @@ impl Partition {
                 None => self.attributes.clear(),
             },
         }
-        result.map(drop)
+        if let Some(Item::Function(code)) = result? {
+            self.libraries.push(code);
+        }
+        Ok(())
     }
 }
 
@@ -129,6 +140,7 @@ mod tests {
                 assert_eq!(partition.keys(), Err(Error::Truncated));
                 parts.iter_mut().zip(partition.push(block).unwrap()).for_each(|(part, bytes)| part.extend(bytes));
             }
+            assert_eq!(partition.libraries(), [b"code"]);
             assert_eq!(parts, [0, 1].map(|part| file(|slot| part_of(slot) == Some(part))));
         }
         *whole.iter_mut().nth_back(20).unwrap() ^= 1;

@@ -111,7 +111,7 @@ impl<'a> Restoring<'a> {
         if let Some(failure) = self.failure.as_ref().filter(|failure| failure.at.elapsed() < failure.backoff) {
             return Err(failure.error.clone());
         }
-        mark.set(primaries)?;
+        mark.set(primaries).map_err(|error| format!("the restore cannot begin: {error}"))?;
         print(format!("restoring {}", mark.folder));
         let words = vec![entry.to_string(), mark.folder.clone()];
         invoke((restore::command, restore::run), words, self.options, entry.access()).map_err(|error| {
