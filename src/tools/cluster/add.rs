@@ -6,7 +6,7 @@ use super::member::{Access, Member, wait_for_membership};
 use super::rebalance::{Rebalance, tuning};
 use super::roles::attach_replicas;
 use super::survey::{Node, Survey, spread};
-use super::{Result, any_node, force, option, refuse, switch, value};
+use super::{Result, any_node, force, name, option, refuse, switch, value};
 use crate::slot::set::SlotSet;
 use crate::tools::progress::print;
 use clap::{Arg, ArgMatches, Command};
@@ -68,6 +68,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
 /// Joins the `new` nodes to the cluster with CLUSTER MEET, and waits until all nodes know each other.
 pub fn join(cluster: &Survey, new: &[Member]) -> Result {
     let mut all = cluster.members();
+    name::pass_on(&all, new)?;
     new.iter().try_for_each(|member| all[0].meet(member))?;
     all.extend(new);
     wait_for_membership(&all)

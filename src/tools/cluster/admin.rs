@@ -9,7 +9,7 @@ pub mod function;
 mod model;
 mod report;
 mod safety;
-mod saving;
+pub mod saving;
 pub mod words;
 
 use super::lock::Lock;

@@ -158,10 +158,12 @@ impl Run<'_> {
         loop {
             let is_last = start.elapsed() >= self.goal.wait;
             let result = match self.look() {
-                Ok((seen, cluster)) => match self.identify(&seen, cluster.as_ref())? {
-                    Some(action) => Ok(Some(action)),
-                    None => self.decide_now(&seen, is_last),
-                },
+                Ok((seen, cluster)) => {
+                    let unnamed = self.identify(&seen, cluster.as_ref())?;
+                    // Only a valid plan shows that all the hosts belong together.
+                    let next = self.decide_now(&seen, is_last);
+                    next.map(|next| if unnamed.is_empty() { next } else { Some(Action::Name(unnamed)) })
+                }
                 Err(error) => Err(error),
             };
             match result {
@@ -179,23 +181,20 @@ impl Run<'_> {
         Ok((seen, cluster))
     }
 
-    /// Fails if the hosts lead to another cluster than the operator means, which no waiting mends. Returns a step that names them.
-    fn identify(&mut self, seen: &Observation, cluster: Option<&Survey>) -> Result<Option<Action>> {
+    /// Fails if the hosts lead to another cluster than the operator means, which no waiting mends. Returns the members to name.
+    fn identify(&mut self, seen: &Observation, cluster: Option<&Survey>) -> Result<Vec<Member>> {
         let members = cluster.map_or(Vec::new(), Survey::members);
         let names = Names::check(self.options.get_one("name"), &seen.members(), &members)?;
         if !self.goal.is_manual {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        if self.goal.may_remove {
-            names.check_identified()?;
-            if let Some(warning) = names.mass_removal().filter(|_| !self.is_warned) {
-                self.is_warned = true;
-                print(warning);
-            }
+        names.check_identified()?;
+        if let Some(warning) = names.removal_warning().filter(|_| self.goal.may_remove && !self.is_warned) {
+            self.is_warned = true;
+            print(warning);
         }
         // Until all hosts answer, it is unknown which cluster they lead to.
-        let unnamed = names.unnamed();
-        Ok((!self.is_named && seen.silent.is_empty() && !unnamed.is_empty()).then_some(Action::Name(unnamed)))
+        Ok(if self.is_named || !seen.silent.is_empty() { Vec::new() } else { names.unnamed() })
     }
 
     /// `is_last` is whether the time to wait is over.

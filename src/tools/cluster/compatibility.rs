@@ -1,9 +1,9 @@
 //! Checks whether a node can take over another node's keys and clients.
 
-use super::Result;
 use super::capacity::{copy_shortfall, data_size};
 use super::formats::{check_snapshots, check_values};
 use super::member::{Info, Member, keyed};
+use super::{Result, name};
 use crate::data::types::value::Kind;
 use crate::node::simple_client::Reply;
 use crate::tools::progress::{Progress, print};
@@ -102,6 +102,9 @@ pub fn serving_problems(old: &Member, new: &Member) -> Result<Vec<String>> {
         if !new_info.is_coreslot() && old.setting(name).is_some_and(|policy| policy != default) {
             problems.push(format!("{old} would reject commands once {new} joins: set its {name} to {default}"));
         }
+    }
+    if let Some((ours, theirs)) = name::of(old).zip(name::of(new)).filter(|(ours, theirs)| ours != theirs) {
+        problems.push(format!("{new} belongs to the cluster {theirs}, not to {ours}: change its cluster-name"));
     }
     if SETTINGS_ARE_DECLARED.get().is_none() {
         problems.extend(connection_problems(old, new));

@@ -1,9 +1,12 @@
-//! Makes sure that `apply` changes the cluster that its operator means. One wrong address can lead it to another.
+//! The cluster's name, which makes sure that `apply` changes the cluster that its operator means. One wrong address can lead it
+//! to another.
 //!
 //! A cluster's name is the `cluster-name` of any of its nodes, so a new or reconfigured node without one changes nothing.
+//! Invariant: only a member of a cluster, or an empty node that is joining it, gets its name.
 
-use crate::tools::Result;
-use crate::tools::cluster::member::Member;
+use super::Result;
+use super::admin::saving::Changed;
+use super::member::Member;
 use crate::tools::progress::{in_parallel, print};
 
 const DIRECTIVE: &str = "cluster-name";
@@ -16,10 +19,23 @@ pub fn parse(text: &str) -> Result<String> {
     }
 }
 
+/// Returns a node's name, which may be empty. Redis, Valkey and earlier releases have `None`.
+fn read(node: &Member) -> Result<Option<String>> {
+    match node.call(&format!("CONFIG GET {DIRECTIVE}")) {
+        Ok(reply) => Ok(reply.field(DIRECTIVE).map(|name| name.text())),
+        Err(error) if node.info()?.is_coreslot() => Err(format!("the cluster's name cannot be checked: {error}")),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Returns a node's name, if it has one that can be read.
+pub fn of(node: &Member) -> Option<String> {
+    node.setting(DIRECTIVE).filter(|name| !name.is_empty())
+}
+
 struct Entry {
     node: Member,
-    /// Redis, Valkey and earlier releases have `None`.
-    name: Option<String>,
+    name: Result<Option<String>>,
     is_listed: bool,
     is_member: bool,
 }
@@ -36,12 +52,11 @@ impl Names {
         let has = |nodes: &[&Member], node: &Member| nodes.iter().any(|other| other.id == node.id);
         let nodes = Vec::from_iter(listed.iter().chain(members.iter().filter(|node| !has(listed, node))).copied());
         let entries = in_parallel(&nodes, |node| {
-            let name = node.setting(DIRECTIVE);
-            if let Some(name) = name.as_ref().filter(|name| !name.is_empty() && Some(*name) != wanted) {
-                return Err(format!(
-                    "{node} belongs to the cluster {name}, so nothing was changed: check the hosts. If you mean that \
-                     cluster, use --name {name}"
-                ));
+            let name = read(node);
+            match &name {
+                Ok(Some(name)) if !name.is_empty() && Some(name) != wanted => return Err(mismatch(node, name)?),
+                Err(error) if wanted.is_some() => return Err(format!("{error}. Allow that command, or omit --name")),
+                _ => {}
             }
             Ok(Entry { node: (*node).clone(), name, is_listed: has(listed, node), is_member: has(members, node) })
         })?;
@@ -50,42 +65,73 @@ impl Names {
 
     /// Fails if a name is wanted, but only some of the members are listed and none has it.
     pub fn check_identified(&self) -> Result {
-        let is_named = self.entries.iter().any(|entry| entry.is_member && entry.name == self.wanted);
-        match (&self.wanted, self.entries.iter().find(|entry| !entry.is_listed)) {
-            (Some(name), Some(Entry { node, .. })) if !is_named => Err(format!(
-                "{node} is not listed, and its cluster has no name, so nothing was changed: check the hosts. If you \
-                 mean that cluster, first run: coreslot cluster config {node} set {DIRECTIVE} {name}"
-            )),
-            _ => Ok(()),
+        let (Some(wanted), Some(Entry { node, .. })) = (&self.wanted, self.unlisted().next()) else { return Ok(()) };
+        let names = Vec::from_iter(self.members().filter_map(|entry| entry.name.as_ref().ok()?.as_ref()));
+        if names.contains(&wanted) {
+            return Ok(());
         }
+        let remedy = match names.is_empty() {
+            true => "omit --name, or first add a node with that name: its servers cannot be named".into(),
+            false => format!("first run: coreslot cluster config {} set {DIRECTIVE} {wanted}", self.unnamed()[0]),
+        };
+        Err(format!(
+            "{node} is not listed, and its cluster has no name, so nothing was changed: check the hosts. If you mean \
+             that cluster, {remedy}"
+        ))
     }
 
-    /// Returns a warning if most members are not listed.
-    pub fn mass_removal(&self) -> Option<String> {
-        let unlisted = Vec::from_iter(self.entries.iter().filter(|entry| !entry.is_listed));
-        let members = self.entries.iter().filter(|entry| entry.is_member).count();
-        (2 * unlisted.len() > members).then(|| {
-            format!(
-                "warning: {} of the {members} live members, such as {}, are not listed, and will be drained and reset",
-                unlisted.len(),
-                unlisted[0].node
-            )
-        })
+    /// Returns a warning if most members are not listed, or if one is whose name is unknown.
+    pub fn removal_warning(&self) -> Option<String> {
+        let (first, unlisted, members) = (self.unlisted().next()?, self.unlisted().count(), self.members().count());
+        if 2 * unlisted <= members {
+            return first.name.as_ref().err().map(|error| format!("warning: {error}"));
+        }
+        Some(format!(
+            "warning: {unlisted} of the {members} live members, such as {}, are not listed, and will be drained and reset",
+            first.node
+        ))
     }
 
-    /// Returns the nodes that are to get the name.
-    pub fn unnamed(self) -> Vec<Member> {
-        if self.wanted.is_none() || self.check_identified().is_err() {
-            return Vec::new();
-        }
-        self.entries.into_iter().filter(|entry| entry.name.as_deref() == Some("")).map(|entry| entry.node).collect()
+    /// Returns the members that are to get the name.
+    pub fn unnamed(&self) -> Vec<Member> {
+        let is_due = |entry: &&Entry| self.wanted.is_some() && entry.name == Ok(Some(String::new()));
+        self.members().filter(is_due).map(|entry| entry.node.clone()).collect()
     }
+
+    fn members(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| entry.is_member)
+    }
+
+    fn unlisted(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| !entry.is_listed)
+    }
+}
+
+/// Explains that `node` has the unexpected `name`.
+fn mismatch(node: &Member, name: &str) -> Result<String> {
+    let is_spare = node.rows()?.len() == 1 && node.myself()?.slots.is_empty();
+    let remedy = match is_spare {
+        true => format!("If that empty node is free to use, clear its {DIRECTIVE}"),
+        false => format!("If you mean that cluster, use --name {name}"),
+    };
+    Ok(format!("{node} belongs to the cluster {name}, so nothing was changed: check the hosts. {remedy}"))
+}
+
+/// Gives the name of `members` to the `new` nodes, so that it outlasts the replacement of every node.
+pub fn pass_on(members: &[&Member], new: &[Member]) -> Result {
+    let Some(name) = in_parallel(members, |node| Ok(of(node)))?.into_iter().flatten().next() else { return Ok(()) };
+    for node in new.iter().filter(|node| node.setting(DIRECTIVE).as_deref() == Some("")) {
+        if let Err(error) = assign(node, &name) {
+            print(format!("warning: {error}"));
+        }
+    }
+    Ok(())
 }
 
 /// Gives a node the name, and saves that if it can.
 pub fn assign(node: &Member, name: &str) -> Result {
     node.call(&format!("CONFIG SET {DIRECTIVE} {name}"))?;
-    if let Err(error) = node.call("CONFIG REWRITE") {
+    if let Err(error) = (Changed { settings: &[DIRECTIVE], ..Changed::default() }).save(node) {
         print(format!("warning: {error}. Start {node} with {DIRECTIVE} {name}, or it loses the name at a restart"));
     }
     Ok(())

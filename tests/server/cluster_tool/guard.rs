@@ -17,6 +17,10 @@ fn list(nodes: &[&Node]) -> String {
     Vec::from_iter(nodes.iter().copied().map(plain)).join(" ")
 }
 
+fn name(node: &Node) -> String {
+    node.connect().run("CONFIG GET cluster-name").strings().remove(1)
+}
+
 fn keys(node: &Node) -> i64 {
     node.connect().run("DBSIZE").int()
 }
@@ -118,7 +122,6 @@ fn apply_changes_only_the_cluster_of_its_name() {
     let own = format!("apply --shards 2 --replicas 1 {}", list(&Vec::from_iter(&production)));
     let mistaken =
         format!("apply --shards 2 --replicas 1 {}", list(&[&empty[0], &empty[1], &empty[2], &production[3]]));
-    let name = |node: &Node| node.connect().run("CONFIG GET cluster-name").strings().remove(1);
 
     prints(run(&format!("{mistaken} --dry-run")), "warning: 3 of the 4 live members");
     fails(run(&format!("{mistaken} --name staging")), "its cluster has no name");
@@ -141,6 +144,41 @@ fn apply_changes_only_the_cluster_of_its_name() {
     fails(run(&format!("{grown} {}", plain(&empty[2]))), "belongs to the cluster staging");
     prints(run(&format!("{grown} {}", plain(&empty[0]))), "changed the cluster");
     assert_eq!([&production[1], &empty[0]].map(name), ["production"; 2]);
+}
+
+#[test]
+fn a_name_reaches_only_the_members_of_its_cluster() {
+    let (staging, production, empty) = (cluster(1, 1), cluster(1, 1), Node::start(&ARGS));
+    let apply = |options: &str, hosts: &[&Node]| {
+        run(&format!("apply --wait 0 --shards 1 --replicas {} {options} {}", hosts.len() - 1, list(hosts)))
+    };
+    fails(apply("--name staging", &[&staging[0], &staging[1], &production[1]]), "Check the addresses");
+    fails(apply("--name staging --add-only", &[&production[1], &empty]), "its cluster has no name");
+    assert_eq!([&staging[0], &production[0], &production[1], &empty].map(name), [""; 4]);
+
+    prints(apply("--name staging", &[&staging[0], &staging[1]]), "name 2 nodes staging");
+    prints(run(&format!("replace {}", list(&[&staging[0], &staging[1], &empty]))), "has replaced");
+    assert_eq!(name(&empty), "staging");
+    fails(apply("--existing", &[&production[0], &production[1], &staging[1]]), "clear its cluster-name");
+    prints(apply("--name production", &[&production[0], &production[1]]), "name 2 nodes production");
+    fails(run(&format!("add {}", list(&[&production[0], &staging[1]]))), "staging, not to production");
+
+    for node in &production {
+        node.connect().run_all("ACL SETUSER default -config");
+    }
+    fails(apply("--name staging", &[&production[0], &production[1]]), "the cluster's name cannot be checked");
+    prints(apply("--dry-run", &[&production[0]]), "warning: the cluster's name cannot be checked");
+}
+
+#[test]
+fn naming_a_node_keeps_the_pending_edits_of_its_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "user revoked on >word +@all\n").unwrap();
+    let node = Node::start_with_file(file.path().to_str().unwrap(), &ARGS);
+    std::fs::write(&file, "timeout 500\n").unwrap();
+    prints(run(&format!("apply --shards 1 --replicas 0 --name own {}", plain(&node))), "name 1 nodes own");
+    let text = std::fs::read_to_string(&file).unwrap().replace('"', "");
+    assert_eq!(Vec::from_iter(text.lines().filter(|line| !line.starts_with('#'))), ["timeout 500", "cluster-name own"]);
 }
 
 #[test]
@@ -199,7 +237,8 @@ fn a_backup_of_an_unfinished_restore_replaces_no_other() {
     let backup = format!("backup {} {} --keep 1", plain(&nodes[0]), series.path().display());
     run(&backup).unwrap();
     nodes[0].connect().call(&["FUNCTION", "LOAD", MARK]);
-    fails(run(&backup), "no older backup was deleted");
+    nodes[0].connect().run_all("ACL SETUSER backup on >word +psync +replconf +info +cluster|myid +cluster|nodes");
+    fails(run(&format!("{backup} --user backup --pass word")), "no older backup was deleted");
     let folders = || Vec::from_iter(std::fs::read_dir(series.path()).unwrap().map(|entry| entry.unwrap().path()));
     assert_eq!(folders().len(), 2);
 
