@@ -194,10 +194,19 @@ impl Survey {
 
     /// Fails unless `new` is already a member, or is empty and knows no nodes outside this cluster.
     pub fn check_new_node(&self, new: &Member) -> Result {
-        let is_foreign = |row: &Row| !row.is("handshake") && row.id != new.id && self.get(&row.id).is_none();
-        if self.get(&new.id).is_none()
-            && (new.rows()?.iter().any(is_foreign) || !new.myself()?.slots.is_empty() || new.has_keys()?)
-        {
+        if self.get(&new.id).is_some() {
+            return Ok(());
+        }
+        let mut strangers = new.rows()?;
+        strangers.retain(|row| !row.is("handshake") && row.id != new.id && self.get(&row.id).is_none());
+        // The handshakes of an interrupted run may have ended since this survey.
+        for member in self.members() {
+            if !strangers.is_empty() {
+                let known = member.rows()?;
+                strangers.retain(|stranger| known.iter().all(|row| row.id != stranger.id));
+            }
+        }
+        if !strangers.is_empty() || !new.myself()?.slots.is_empty() || new.has_keys()? {
             return Err(format!("{new} has keys, slots or peers: {}", new.describe_use()?));
         }
         Ok(())
