@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from lib.interrupt.gate import Run, Step
 from lib.interrupt.scenarios import Job
-from lib.interrupt.testbed import Testbed, Violation, expect
+from lib.interrupt.testbed import Host, Testbed, Violation, expect
 
 RUN_SECONDS = 240
 CHECK_SECONDS = 0.5
@@ -44,6 +44,9 @@ class Driver:
                     continue
                 if is_after:
                     self._bed.delay_syncs(STALLED_SECONDS_PER_KEY)
+                    if step.name == "CLUSTER-MIGRATESLOTS":
+                        # A migration ignores that delay, but waits for a save that is running.
+                        self._host_of(step).call("BGSAVE", "SCHEDULE")
                     self._is_stalled = True
                     self._perform(step)
                     # The step leaves meanwhile, and the tool's next command waits at the gate.
@@ -107,12 +110,16 @@ class Driver:
     def _perform(self, step: Step) -> None:
         self._log(f"{self.steps[-1]} on {step.subject}: {step.arguments}")
         if step.name == "restart":
-            (host,) = (host for host in self._bed.hosts if host.ip == step.subject)
+            host = self._host_of(step)
             self._bed.excuse(host)
             host.shut_down()
             self._check()
             host.start()
         step.allow()
+
+    def _host_of(self, step: Step) -> Host:
+        (host,) = (host for host in self._bed.hosts if host.ip == step.subject)
+        return host
 
     def _note_syncs(self) -> None:
         self.has_met_sync = self.has_met_sync or any(host.is_syncing() for host in self._bed.hosts)
