@@ -236,7 +236,10 @@ class Scenarios:
         assert not before.items() & self.release.uids().items()
 
     def delete_all_pods(self) -> None:
-        run("kubectl", "delete", "pods", "--selector=app.kubernetes.io/instance=cache")
+        before = self.release.uids()
+        # kubectl can wait forever for a pod that is recreated under the same name.
+        run("kubectl", "delete", "pods", "--selector=app.kubernetes.io/instance=cache", "--wait=false")
+        wait_until("the pods have stopped", lambda: not before.items() & self.release.uids().items())
 
     def back_up_and_restore(self) -> None:
         started = time.monotonic()
