@@ -181,7 +181,7 @@ impl Run<'_> {
         Ok((seen, cluster))
     }
 
-    /// Fails if the hosts lead to another cluster than the operator means, which no waiting mends. Returns the members to name.
+    /// Fails, without a retry, if the hosts belong to a cluster that the operator does not mean. Returns the members to name.
     fn identify(&mut self, seen: &Observation, cluster: Option<&Survey>) -> Result<Vec<Member>> {
         let members = cluster.map_or(Vec::new(), Survey::members);
         let names = Names::check(self.options.get_one("name"), &seen.members(), &members)?;
