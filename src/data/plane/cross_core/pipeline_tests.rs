@@ -220,3 +220,19 @@ fn any_keyed_command_can_begin_a_pipeline_that_returns_to_its_core() {
     node.settle();
     assert_eq!(count_replies(&node.take_replies(client)), 4);
 }
+
+#[test]
+fn a_logged_reply_leaves_no_work_in_its_reused_batch() {
+    let mut settings = Settings::default();
+    settings.large_replies.from = 1;
+    for seed in 0..20 {
+        let mut node = Node::new(3, seed, settings.clone());
+        let client = node.connect(0);
+        let [b, c] = [1, 2].map(|core| node.key_of(core));
+        node.call(client, &format!("SET {b} 1"));
+        node.call(client, &format!("SET {c} 2"));
+        node.send(client, &pipeline(&format!("MGET {b} {c}")));
+        node.settle();
+        assert_eq!(node.take_replies(client), b"*2\r\n$1\r\n1\r\n$1\r\n2\r\n");
+    }
+}

@@ -244,7 +244,9 @@ impl HopBatch {
         self.ends.clear();
         let Envelope { flags, round, stamp, has_begun, .. } = &mut self.envelope;
         (*flags, *round, *stamp, *has_begun) = (0, None, None, false);
-        if self.envelope.is_special || self.arguments.bytes.capacity().max(self.replies.capacity()) > keep {
+        // Logging a plain batch's replies also fills `work`.
+        let is_plain = !self.envelope.is_special && self.work.is_empty();
+        if !is_plain || self.arguments.bytes.capacity().max(self.replies.capacity()) > keep {
             self.reset_rare_fields(keep);
         }
     }

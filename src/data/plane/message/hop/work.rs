@@ -112,6 +112,7 @@ impl WorkList {
     /// Sets the work of the batch's newest command.
     #[inline]
     pub(super) fn push(&mut self, index: usize, work: Work) {
+        debug_assert!(self.0.len() <= index, "a reused batch has no earlier work");
         if !matches!(work, Work::Command(None)) {
             self.fill(index);
             self.0.push(work);
