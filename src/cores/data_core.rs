@@ -8,19 +8,16 @@ use super::clock;
 use super::sockets::{Sockets, client_of, socket_of};
 use super::wake::{WakeSocket, Waker};
 use crate::acceptor::Acceptor;
-use crate::commit::{Crowding, GroupCommit};
-use crate::log_barrier;
+use crate::commit::GroupCommit;
 use bumpalo::Bump;
 use coreslot_base::limits;
-use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_base::simulation::Threshold;
 use coreslot_mesh::Endpoint;
 use coreslot_plane::Plane;
-use coreslot_plane::message::hop::HopBatch;
 use coreslot_plane::message::{Message, Notice, ThreadId};
 use coreslot_plane::output::Action;
 use coreslot_ring::{Completion, Ring, SendBuffer, Socket, Wait};
 use coreslot_tls::Identity;
-use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
@@ -35,9 +32,8 @@ const ACCEPT_TOKEN: u16 = 1;
 /// The I/O driver of one `Plane`. It must be created on the thread that runs it, because its *ring* (the interface to io_uring
 /// or epoll) cannot move between threads.
 pub struct DataCore {
-    plane: Plane,
+    state: Box<CoreState>,
     ring: Ring,
-    port: Endpoint<Message>,
     sockets: Sockets,
     acceptor: Acceptor,
     /// Whether accepting is suspended until loading finishes or turns out to be slow.
@@ -50,36 +46,17 @@ pub struct DataCore {
     rings: Vec<RawFd>,
     bus_waker: Waker,
     wake_socket: WakeSocket,
-    bump: Bump,
     send_buffer: SendBuffer,
     completions: VecDeque<Completion>,
     reaped: Vec<Completion>,
     input_budget: input_budget::InputBudget,
-    /// Messages to retry because their mesh queue was full.
-    backlog: Vec<(ThreadId, Message)>,
-    /// Whether the unsent messages include a round of cross-core commands, or lock requests. All cores must receive those in
-    /// the same order, which requires an ordered mesh flush. The flag can stay set for several turns, because a full queue or
-    /// the reply gate can delay the messages.
-    has_round: bool,
-    reply_gate: ReplyGate,
-    group_commit: Arc<GroupCommit>,
-    /// The highest log position whose writes this core's replies and messages may reveal.
-    revealed: u64,
-    /// The number of consecutive commits for which this core has found the log locked.
-    unabsorbed_turns: u32,
-    crowding: Crowding,
-    /// The number of socket reads and hop batches that this turn has handled.
-    inputs: usize,
     next_tick_ns: u64,
-    /// The monotonic time (ns) at which the last turn finished its work.
-    idle_since: u64,
     /// A monotonic time (ns) by which all writes acknowledged in this turn had been logged. It is `u64::MAX` until the turn has
     /// submitted its last log batch.
     logged_by: u64,
     stopping: bool,
     /// The number of clients that this core has added to the node-wide client count.
     clients_counted: usize,
-    policy: WaitPolicy,
     /// Sockets to close once this turn's replies are sent.
     to_close: Vec<Socket>,
     handoffs: ReplicaHandoffs,
@@ -122,9 +99,8 @@ impl DataCore {
         parts.plane.discovery.watch_log(move || Some(log.submitter().position()).filter(|end| *end <= log.committed()));
         parts.group_commit.add_core(parts.plane.core(), parts.waker);
         DataCore {
-            plane: parts.plane,
+            state: Box::new(CoreState::new(parts.plane, parts.port, parts.group_commit)),
             ring: parts.ring,
-            port: parts.port,
             sockets: Sockets::new(parts.sockets),
             acceptor: parts.acceptor,
             accept_paused: true,
@@ -133,25 +109,14 @@ impl DataCore {
             rings: parts.rings,
             bus_waker: parts.bus_waker,
             wake_socket: parts.wake_socket,
-            bump: Bump::new(),
             send_buffer: SendBuffer::default(),
             completions: VecDeque::new(),
             reaped: Vec::new(),
             input_budget: input_budget::InputBudget::default(),
-            backlog: Vec::new(),
-            has_round: false,
-            reply_gate: ReplyGate::default(),
-            group_commit: parts.group_commit,
-            revealed: 0,
-            unabsorbed_turns: 0,
-            crowding: Crowding::default(),
-            inputs: 0,
             next_tick_ns: 0,
-            idle_since: u64::MAX,
             logged_by: u64::MAX,
             stopping: false,
             clients_counted: 0,
-            policy: WaitPolicy::default(),
             to_close: Vec::new(),
             handoffs: ReplicaHandoffs::default(),
             links: links::LinkSockets::new(parts.tiny_io),
@@ -174,26 +139,27 @@ impl DataCore {
     fn turn(&mut self) -> io::Result<()> {
         let started = clock::monotonic_ns();
         // This system call costs about 0.5 µs, so make it only for the latency monitor.
-        let cpu = (self.plane.settings.latency_monitor_threshold > 0).then(clock::thread_cpu_ns);
-        if self.plane.settings.batch_wait_us > 0 {
-            self.policy.activity.advance_to(started, clock::thread_cpu_ns);
+        let cpu = (self.state.plane.settings.latency_monitor_threshold > 0).then(clock::thread_cpu_ns);
+        if self.state.plane.settings.batch_wait_us > 0 {
+            self.state.policy.activity.advance_to(started, clock::thread_cpu_ns);
         }
-        (self.logged_by, self.inputs) = (u64::MAX, 0);
-        self.set_clocks(started);
+        (self.logged_by, self.state.inputs) = (u64::MAX, 0);
+        self.state.plane.stats.probe.begin_turn(started, self.next_tick_ns);
+        self.state.set_clocks(started);
         if !self.completions.is_empty() {
-            self.policy.record_event(started);
+            self.state.policy.record_event(started);
         }
-        self.plane.measure_changed_clients();
+        self.state.plane.measure_changed_clients();
         // Handle mesh messages before client input, so that a command sees every change that its client observed before sending
         // it. Input received during a mid-turn flush may depend on newer messages, so it waits for the next turn.
         let completed = self.completions.len();
         if self.take_messages()? {
-            if self.plane.replication.confirmations.has_confirmed() && completed > 1 {
+            if self.state.plane.replication.confirmations.has_confirmed() && completed > 1 {
                 // Send the replies whose `ack-policy` is now met. Otherwise they would also wait for this turn's writes.
-                self.plane.replication.confirmations.postpone();
+                self.state.plane.replication.confirmations.postpone();
                 self.send_in_mid_turn()?;
             }
-            self.plane.set_stamp(self.port.stamp_at(started));
+            self.state.plane.set_stamp(self.state.port.stamp_at(started));
             if completed > 1 {
                 self.prefetch_inputs();
             }
@@ -211,41 +177,41 @@ impl DataCore {
             }
         }
         self.start_accepting();
-        self.plane.expire_blocked();
-        self.plane.expire_migrations(&self.bump);
-        let mut more = self.plane.has_end_of_turn_work();
+        self.state.plane.expire_blocked();
+        self.state.plane.expire_migrations(&self.state.bump);
+        let mut more = self.state.plane.has_end_of_turn_work();
         if more {
-            self.plane.run_end_of_turn_work(&self.bump);
+            self.state.plane.run_end_of_turn_work(&self.state.bump);
         }
-        self.plane.measure_changed_clients();
-        if self.plane.has_long_work() && !self.plane.output.replies.segments.is_empty() {
+        self.state.plane.measure_changed_clients();
+        if self.state.plane.has_long_work() && !self.state.plane.output.replies.segments.is_empty() {
             // Send the replies before the next long step of background work, because the previous step has already delayed
             // these clients.
             self.send_in_mid_turn()?;
-            self.plane.continue_turn(started);
+            self.state.plane.continue_turn(started);
         }
         more |= self.cron(started);
         self.serve_links();
-        self.plane.publish_usage();
+        self.state.plane.publish_usage();
         self.execute_actions();
         self.postpone_confirmations();
         self.commit_and_flush_messages();
-        self.idle_since = clock::monotonic_ns();
-        self.logged_by = self.idle_since;
-        self.plane.options.common.busy.set(self.plane.core(), None);
-        let elapsed = self.idle_since.saturating_sub(started);
-        self.plane.stats.counters.took_turn(elapsed, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
-        self.plane.stats.probe.end_turn(self.idle_since, elapsed);
-        self.plane.cross_core.migrations.end_turn(elapsed / 1_000_000);
+        self.state.idle_since = clock::monotonic_ns();
+        self.logged_by = self.state.idle_since;
+        self.state.plane.options.common.busy.set(self.state.plane.core(), None);
+        let elapsed = self.state.idle_since.saturating_sub(started);
+        self.state.plane.stats.counters.took_turn(elapsed, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
+        self.state.plane.stats.probe.end_turn(self.state.idle_since, elapsed);
+        self.state.plane.cross_core.migrations.end_turn(elapsed / 1_000_000);
         if elapsed > limits::STOP_NS {
-            self.check_suspension(started, self.idle_since);
+            self.state.check_suspension(started, self.state.idle_since);
         }
         // Clients that were unblocked late in this turn still need to run, and no event will wake the core for them.
-        self.send_and_wait(more || self.plane.has_end_of_turn_work())?;
-        if self.bump.allocated_bytes() > limits::KEEP_ARENA {
-            self.bump = Bump::new();
+        self.send_and_wait(more || self.state.plane.has_end_of_turn_work())?;
+        if self.state.bump.allocated_bytes() > limits::KEEP_ARENA {
+            self.state.bump = Bump::new();
         } else {
-            self.bump.reset();
+            self.state.bump.reset();
         }
         Ok(())
     }
@@ -263,34 +229,7 @@ impl DataCore {
 
     #[inline]
     fn takes_input(&self) -> bool {
-        !self.reply_gate.is_full() || self.plane.has_busy_script()
-    }
-
-    /// Gives the plane the time at which this turn has `started`.
-    #[inline]
-    fn set_clocks(&mut self, started: u64) {
-        self.plane.now.mono_ns = started;
-        self.plane.stats.probe.begin_turn(started, self.next_tick_ns);
-        self.plane.options.common.busy.set(self.plane.core(), Some(started));
-        self.plane.now.unix_ms = clock::unix_us() / 1000;
-        if self.plane.splits.begin_turn(self.plane.now.unix_ms) {
-            self.port.fence();
-        }
-        self.plane.cross_core.migrations.begin_turn(self.plane.now.unix_ms);
-        if self.plane.options.common.heartbeat.is_overdue(started) {
-            self.plane.bus_core_is_overdue();
-        } else if started.saturating_sub(self.idle_since) > limits::STOP_NS {
-            self.check_suspension(self.idle_since, started);
-        }
-    }
-
-    /// If the process may have been suspended in this interval, holds writes until the bus core has checked for a failover.
-    #[cold]
-    fn check_suspension(&mut self, since_ns: u64, now_ns: u64) {
-        self.plane.now.unix_ms = clock::unix_us() / 1000;
-        if !self.plane.options.common.heartbeat.covers(since_ns, now_ns) {
-            self.plane.was_stopped();
-        }
+        !self.state.reply_gate.is_full() || self.state.plane.has_busy_script()
     }
 
     /// Prefetches the keys that the received commands will access into the CPU cache.
@@ -301,19 +240,19 @@ impl DataCore {
             }
             _ => None,
         });
-        self.plane.prefetch_inputs(inputs, &self.bump);
+        self.state.plane.prefetch_inputs(inputs, &self.state.bump);
     }
 
     fn complete(&mut self, completion: Completion) -> io::Result<()> {
         match completion {
             Completion::Received(socket, buffer, length) => {
-                self.policy.activity.record_input(socket.slot);
-                self.inputs += 1;
+                self.state.policy.activity.record_input(socket.slot);
+                self.state.inputs += 1;
                 if self.secure.has(socket) {
                     self.received_secure(socket, &buffer, length);
                 } else {
                     let bytes = self.ring.buffer(&buffer, length);
-                    feed_input(&mut self.plane, &mut self.handoffs, &self.bump, socket, bytes);
+                    feed_input(&mut self.state.plane, &mut self.handoffs, &self.state.bump, socket, bytes);
                 }
                 self.ring.release(buffer);
                 if length == self.ring.buffer_size() {
@@ -328,7 +267,7 @@ impl DataCore {
             Completion::ReceiveEnded(socket, result) => {
                 self.sockets.receive_ended(&mut self.ring, socket);
                 match result {
-                    _ if self.handoffs.has(socket) || self.plane.is_relocating(client_of(socket)) => {
+                    _ if self.handoffs.has(socket) || self.state.plane.is_relocating(client_of(socket)) => {
                         self.ring.install(socket)
                     }
                     // The receive ran out of buffers or was cancelled. Rearm it, unless the socket is paused or closing.
@@ -338,8 +277,8 @@ impl DataCore {
                     Ok(_) => {
                         self.end_handshake(socket);
                         let client = client_of(socket);
-                        if self.plane.clients.get(client).is_some() {
-                            self.plane.input_ended(client.index);
+                        if self.state.plane.clients.get(client).is_some() {
+                            self.state.plane.input_ended(client.index);
                         }
                     }
                     Err(_) => {
@@ -351,7 +290,7 @@ impl DataCore {
             Completion::Sent(socket, bytes, result) => {
                 self.sockets.sent(&mut self.ring, socket);
                 let client = client_of(socket);
-                if let Some(client) = self.plane.clients.get_mut(client) {
+                if let Some(client) = self.state.plane.clients.get_mut(client) {
                     client.backlog.in_flight = client.backlog.in_flight.saturating_sub(bytes.len());
                     if result.is_err() {
                         // Discard the client's output, but still read its remaining input.
@@ -359,7 +298,7 @@ impl DataCore {
                     } else {
                         self.send_rest(socket);
                     }
-                    self.plane.output_sent(client_of(socket), &self.bump);
+                    self.state.plane.output_sent(client_of(socket), &self.state.bump);
                 }
             }
             Completion::Installed(socket, fd) if self.handoffs.has(socket) => self.finish_handoff(socket, fd),
@@ -377,9 +316,9 @@ impl DataCore {
     /// Handles a connection that is broken in both directions.
     fn connection_lost(&mut self, socket: Socket) {
         let client = client_of(socket);
-        if self.plane.clients.get(client).is_some() {
-            self.plane.clients[client.index].silence();
-            self.plane.input_ended(client.index);
+        if self.state.plane.clients.get(client).is_some() {
+            self.state.plane.clients[client.index].silence();
+            self.state.plane.input_ended(client.index);
         }
     }
 
@@ -387,78 +326,52 @@ impl DataCore {
     /// messages remain.
     #[inline(never)]
     fn take_messages(&mut self) -> io::Result<bool> {
-        self.port.look();
+        self.state.port.look();
         let mut cut = None;
-        for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
-            let Some(from) = self.port.advance().map(ThreadId::at) else {
-                self.plane.stats.count_deferred(&mut self.plane.now);
-                if self.plane.grant_when_drained(&mut self.port, &mut cut, &self.bump) {
+        for _ in 0..Threshold::MessagesPerTurn.get() * self.state.port.nodes() {
+            let Some(from) = self.state.port.advance().map(ThreadId::at) else {
+                self.state.plane.stats.count_deferred(&mut self.state.plane.now);
+                if self.state.plane.grant_when_drained(&mut self.state.port, &mut cut, &self.state.bump) {
                     continue;
                 }
                 return Ok(true);
             };
-            self.plane.set_stamp(self.port.stamp());
-            if let Some(Message::Hop(batch)) = self.port.current().take_if(|it| matches!(it, Message::Hop(_))) {
-                self.inputs += 1;
-                self.note_batch(&batch);
-                self.plane.hop_received(from, batch, &self.bump);
-            } else if let Some(Message::HopDone(batch)) =
-                self.port.current().take_if(|it| matches!(it, Message::HopDone(_)))
+            if let Some(message) = self.state.take_message(from)
+                && !self.take_other(from, message)?
             {
-                self.note_batch(&batch);
-                self.note_revealed();
-                self.plane.hop_returned(from, batch, &self.bump);
-            } else if !self.take_other(from)? {
                 return Ok(false);
             }
             self.flush_large_output()?;
         }
-        self.plane.stats.count_deferred(&mut self.plane.now);
+        self.state.plane.stats.count_deferred(&mut self.state.plane.now);
         Ok(false)
-    }
-
-    #[inline(always)]
-    fn note_batch(&mut self, batch: &HopBatch) {
-        if !batch.is_short() {
-            self.policy.activity.record_long_batch();
-        }
     }
 
     /// Handles a message that is not a hop. Returns false if it must be the last of this turn.
     #[inline(never)]
-    fn take_other(&mut self, from: ThreadId) -> io::Result<bool> {
-        let Some(message) = self.port.current().take() else { return Ok(true) };
-        self.plane.stats.count_deferred(&mut self.plane.now);
-        self.note_revealed();
-        if matches!(message, Message::Reassign(_)) {
-            // The core may get keys from any other.
-            self.revealed = self.group_commit.submitter().position();
-        }
-        if from != ThreadId::BUS {
-            self.policy.activity.record_core_request();
-        }
+    fn take_other(&mut self, from: ThreadId, message: Message) -> io::Result<bool> {
         match message {
             Message::Accept(listener, kind) => self.help_accept(&listener, kind),
             Message::Adopt(new) => self.adopt(*new),
             Message::Admitted(new) => self.adopt_admitted(*new),
             Message::Relocate(connection) => self.take_connection(from, *connection),
             Message::Attach(link, ring) => {
-                self.port.attach(*link);
+                self.state.port.attach(*link);
                 self.rings.push(ring);
                 return Ok(false);
             }
             Message::Listen(share) => self.acceptor.replace(share),
             Message::Notice(Notice::Stop) => self.stopping = true,
-            Message::Notice(Notice::Written(number)) => self.reply_gate.written(number),
-            Message::Notice(Notice::HoldWrites(full)) => self.plane.set_aof_backpressure(full),
+            Message::Notice(Notice::Written(number)) => self.state.reply_gate.written(number),
+            Message::Notice(Notice::HoldWrites(full)) => self.state.plane.set_aof_backpressure(full),
             Message::Notice(batch @ (Notice::Publish(_) | Notice::Published(_))) => {
                 // Many subscribers multiply the batch's size.
-                let mut messages = batch.messages(self.plane.core());
-                while self.plane.receive_run(&mut messages) {
+                let mut messages = batch.messages(self.state.plane.core());
+                while self.state.plane.receive_run(&mut messages) {
                     self.flush_large_output()?;
                 }
             }
-            message => self.plane.message(from, message, &self.bump),
+            message => self.state.plane.message(from, message, &self.state.bump),
         }
         Ok(true)
     }
@@ -466,7 +379,7 @@ impl DataCore {
     /// Flushes mid-turn if the output exceeds its limit.
     #[inline(always)]
     fn flush_large_output(&mut self) -> io::Result<()> {
-        if self.plane.output.replies.size() <= Threshold::FlushOutput.get() {
+        if self.state.plane.output.replies.size() <= Threshold::FlushOutput.get() {
             return Ok(());
         }
         self.send_in_mid_turn()
@@ -474,49 +387,41 @@ impl DataCore {
 
     #[cold]
     fn send_in_mid_turn(&mut self) -> io::Result<()> {
-        self.plane.stats.count_deferred(&mut self.plane.now);
+        self.state.plane.stats.count_deferred(&mut self.state.plane.now);
         self.commit_and_flush_messages();
         self.flush(Wait::Poll)?;
-        self.plane.read_clocks();
+        self.state.plane.read_clocks();
         Ok(())
-    }
-
-    /// Delays subsequent replies until this core's server log lines are written.
-    fn issue_log_barrier(&mut self) {
-        if log_barrier::take() {
-            let number = self.reply_gate.issue_barrier();
-            self.plane.outbox.queue().push((ThreadId::BUS, Message::Notice(Notice::LogBarrier(number))));
-        }
     }
 
     /// Runs due background work. Returns whether more is pending.
     fn cron(&mut self, now: u64) -> bool {
         self.report_client_count();
         if now < self.next_tick_ns {
-            return self.plane.idle_work();
+            return self.state.plane.idle_work();
         }
-        self.next_tick_ns = now + 1_000_000_000 / u64::from(self.plane.settings.hz.max(1));
+        self.next_tick_ns = now + 1_000_000_000 / u64::from(self.state.plane.settings.hz.max(1));
         if std::mem::take(&mut self.accept_failed) {
             self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN);
         }
-        if self.plane.has_busy_script() {
-            self.pass_busy_script();
+        if self.state.plane.has_busy_script() {
+            self.state.pass_busy_script();
         }
         if now / 1_000_000_000 != self.next_tick_ns / 1_000_000_000 {
             self.trim_buffers();
         }
-        self.plane.publish_waits(self.reply_gate.oldest_ns(), self.next_tick_ns);
-        self.plane.stats.counters.mesh_bytes = self.port.memory() as u64;
-        self.plane.tick(&self.bump)
+        self.state.plane.publish_waits(self.state.reply_gate.oldest_ns(), self.next_tick_ns);
+        self.state.plane.stats.counters.mesh_bytes = self.state.port.memory() as u64;
+        self.state.plane.tick(&self.state.bump)
     }
 
     /// Executes the plane's pending actions.
     #[inline]
     fn execute_actions(&mut self) {
-        if self.plane.output.actions.is_empty() {
+        if self.state.plane.output.actions.is_empty() {
             return;
         }
-        for action in std::mem::take(&mut self.plane.output.actions) {
+        for action in std::mem::take(&mut self.state.plane.output.actions) {
             match action {
                 Action::Close(client) => self.to_close.push(socket_of(client)),
                 Action::SetReadPaused(client, pause) => self.sockets.pause(&mut self.ring, socket_of(client), pause),
@@ -526,46 +431,13 @@ impl DataCore {
 
     /// Submits the pending log batches, flushes messages to the mesh, and wakes parked receivers.
     fn commit_and_flush_messages(&mut self) {
-        self.issue_log_barrier();
-        self.has_round |= self.plane.end_turn();
-        self.commit();
-        self.port.set_tag(self.revealed);
-        let bus = ThreadId::BUS;
-        self.reply_gate.messages(self.plane.outbox.queue(), bus, &mut self.backlog);
-        if self.has_round {
-            self.port.order_next_flush();
-        }
-        // Replicated batches are applied in groups, and the bus core needs a wakeup only when a whole group is applied. The
-        // batches of a group share an `Arc`, so the core that drops the last reference sends the wakeup.
-        let (mut groups, mut is_lazy) = (SmallVec::<[_; 4]>::new(), true);
-        for (_, message) in self.backlog.iter_mut().filter(|(to, _)| *to == bus) {
-            match message {
-                Message::Applied(batch) => groups.push(batch.group.take()),
-                _ => is_lazy = false,
-            }
-        }
-        self.port.set_passive(self.backlog.iter().all(|(_, message)| message.is_passive()));
-        let fits = self.port.push_list_with(&mut self.backlog, Message::put);
-        self.plane.stats.counters.mesh_overflows += u64::from(!fits);
-        RarePath::MeshOverflow.reached_if(!fits);
-        let is_backlogged = !self.backlog.is_empty() || self.reply_gate.has_messages();
-        self.has_round &= is_backlogged;
-        self.plane.outbox.set_backlogged(is_backlogged);
+        self.state.end_turn();
+        self.state.commit(self.completions.is_empty());
         let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
-        self.port.flush_except(is_lazy.then(|| bus.into()), |peer| {
-            match rings.get(usize::from(ThreadId::at(peer).0)) {
-                Some(target) => ring.wake(*target),
-                None => waker.ring(),
-            }
+        self.state.flush_messages(|peer| match rings.get(usize::from(peer.0)) {
+            Some(target) => ring.wake(*target),
+            None => waker.ring(),
         });
-        // Also wake the bus core if a queue is full, because the queued messages may all have been sent without a wakeup.
-        let is_due = groups
-            .into_iter()
-            .fold(!fits, |is_due, group| is_due | group.is_none_or(|it| Arc::into_inner(it).is_some()));
-        if is_due && self.port.needs_lazy_wakeup(bus.into()) {
-            self.bus_waker.ring();
-        }
-        self.plane.hold_writes(self.backlog.len() > Threshold::MaxUnsent.get());
     }
 }
 
@@ -581,12 +453,12 @@ mod relocation;
 mod replica_handoff;
 mod reply_gate;
 mod secure;
+mod state;
 mod wait_policy;
 mod waiting;
 
 use crate::data_core::replica_handoff::ReplicaHandoffs;
-use crate::data_core::reply_gate::ReplyGate;
-use crate::data_core::wait_policy::WaitPolicy;
+use crate::data_core::state::CoreState;
 use secure::TlsSessions;
 
 /// Passes received bytes to the plane or to a pending replica handoff.

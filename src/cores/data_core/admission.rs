@@ -27,11 +27,11 @@ impl DataCore {
     /// Starts accepting once loading has finished, or is slow enough that clients should get LOADING errors.
     #[inline]
     pub(super) fn start_accepting(&mut self) {
-        if self.plane.now.mono_ns >= self.standby_until {
+        if self.state.plane.now.mono_ns >= self.standby_until {
             self.standby_until = u64::MAX;
             self.acceptor.watch_shared(true);
         }
-        let disk = &self.plane.role.state().disk;
+        let disk = &self.state.plane.role.state().disk;
         if self.accept_paused && (!disk.loading || disk.loads_long) {
             self.accept_paused = false;
             self.ring.watch(self.acceptor.raw_fd(), ACCEPT_TOKEN);
@@ -39,17 +39,17 @@ impl DataCore {
     }
 
     fn is_busy(&self, core: CoreId) -> bool {
-        let duration = self.plane.options.common.busy.duration_ns(core, self.plane.now.mono_ns);
-        core != self.plane.core() && duration > Threshold::LongTurnNs.get() as u64
+        let duration = self.state.plane.options.common.busy.duration_ns(core, self.state.plane.now.mono_ns);
+        core != self.state.plane.core() && duration > Threshold::LongTurnNs.get() as u64
     }
 
     /// Accepts pending connections.
     pub(super) fn accept_pending(&mut self) {
-        let cores = self.plane.options.owners.active();
-        let is_standby = self.plane.core() == CoreId(1);
+        let cores = self.state.plane.options.owners.active();
+        let is_standby = self.state.plane.core() == CoreId(1);
         let stands_by = is_standby && !self.is_busy(CoreId(0));
         if stands_by {
-            self.standby_until = self.standby_until.min(self.plane.now.mono_ns + limits::LONG_TURN_NS / 2);
+            self.standby_until = self.standby_until.min(self.state.plane.now.mono_ns + limits::LONG_TURN_NS / 2);
             self.acceptor.watch_shared(false);
         }
         let mut result = Ok(());
@@ -66,7 +66,7 @@ impl DataCore {
                 Ok(true) if may_request_help => {
                     let requests =
                         (1..cores as u16).map(|core| (ThreadId(core), Message::Accept(listener.clone(), kind)));
-                    self.plane.outbox.queue().extend(requests);
+                    self.state.plane.outbox.queue().extend(requests);
                 }
                 Ok(_) => {}
                 Err(error) => result = result.and(self.acceptor.failed(&listener, error)),
@@ -85,9 +85,9 @@ impl DataCore {
     /// Accepts up to `max_count` connections, within this turn's limits. Returns whether more may be pending.
     fn accept_from(&mut self, listener: &OwnedFd, kind: ListenerKind, max_count: usize) -> io::Result<bool> {
         let deadline = clock::monotonic_ns() + ADMISSION_NS;
-        for _ in 0..max_count.min(self.plane.options.common.admission.accepts()) {
+        for _ in 0..max_count.min(self.state.plane.options.common.admission.accepts()) {
             let admit = |fd| {
-                if let Some((fd, kind)) = reject_if_reserved(&mut self.plane, fd, kind) {
+                if let Some((fd, kind)) = reject_if_reserved(&mut self.state.plane, fd, kind) {
                     self.accepted(kind, fd);
                 }
             };
@@ -111,19 +111,19 @@ impl DataCore {
     /// Assigns a new connection to a core: in turn to those that are not busy if it arrived on a shared port, and otherwise to
     /// this core.
     fn accepted(&mut self, kind: ListenerKind, fd: OwnedFd) {
-        let (new, options) = (describe(fd, kind), &self.plane.options);
+        let (new, options) = (describe(fd, kind), &self.state.plane.options);
         if !kind.is_shared {
             return self.adopt(new);
         }
         let active = options.owners.active() as u64;
         let mut turns = (0..active).map(|_| CoreId((options.common.connections.take() % active) as u8));
-        let core = ThreadId::from(turns.find(|core| !self.is_busy(*core)).unwrap_or(self.plane.core()));
-        if !options.common.admitted.try_take(self.plane.settings.maxclients) {
+        let core = ThreadId::from(turns.find(|core| !self.is_busy(*core)).unwrap_or(self.state.plane.core()));
+        if !options.common.admitted.try_take(self.state.plane.settings.maxclients) {
             self.refuse_as_full(new);
-        } else if core == self.plane.core().into() {
+        } else if core == self.state.plane.core().into() {
             self.adopt_admitted(new);
         } else {
-            self.plane.outbox.queue().push((core, Message::Admitted(Box::new(new))));
+            self.state.plane.outbox.queue().push((core, Message::Admitted(Box::new(new))));
         }
     }
 
@@ -135,18 +135,23 @@ impl DataCore {
 
     /// Updates this core's contribution to the node-wide client count.
     pub(super) fn report_client_count(&mut self) {
-        let clients = self.plane.clients.len();
-        self.plane.options.common.admitted.replace(std::mem::replace(&mut self.clients_counted, clients), clients);
+        let clients = self.state.plane.clients.len();
+        self.state
+            .plane
+            .options
+            .common
+            .admitted
+            .replace(std::mem::replace(&mut self.clients_counted, clients), clients);
     }
 
     pub(super) fn adopt(&mut self, new: NewClient) {
         // TLS clients are checked later, because they can receive the protected mode error only after the handshake.
-        if !new.ends.tls && is_protected(&self.plane, new.ends.local) {
+        if !new.ends.tls && is_protected(&self.state.plane, new.ends.local) {
             refuse(new, PROTECTED);
             return;
         }
-        let settings = &self.plane.settings;
-        let has_room = self.plane.clients.len() < settings.maxclients;
+        let settings = &self.state.plane.settings;
+        let has_room = self.state.plane.clients.len() < settings.maxclients;
         let Some(socket) = has_room.then(|| self.sockets.open()).flatten() else { return self.refuse_as_full(new) };
         let number = new.fd.as_raw_fd();
         let keepalive = settings.tcp_keepalive;
@@ -158,12 +163,12 @@ impl DataCore {
             self.sockets.close(&mut self.ring, socket);
             return;
         }
-        self.plane.connected(client_of(socket), new.ends, number);
+        self.state.plane.connected(client_of(socket), new.ends, number);
         self.sockets.receive(&mut self.ring, socket);
     }
 
     fn refuse_as_full(&mut self, new: NewClient) {
-        self.plane.stats.counters.rejected_connections += 1;
+        self.state.plane.stats.counters.rejected_connections += 1;
         refuse(new, MAX_CLIENTS_ERROR);
     }
 

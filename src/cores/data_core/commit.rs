@@ -5,7 +5,7 @@
 //!
 //! **Invariant:** a primary that knows of its replacement acknowledges no write that a hung disk has delayed. The fault sweep checks it.
 
-use super::DataCore;
+use super::CoreState;
 use crate::clock;
 use coreslot_base::ids::ClientRef;
 use coreslot_base::limits;
@@ -18,23 +18,22 @@ use coreslot_replication::commit::{ConfirmRequest, Effort};
 /// their memory while the holder is descheduled.
 const MAX_UNABSORBED_TURNS: u32 = 4096;
 
-impl DataCore {
+impl CoreState {
     /// Submits this turn's writes to the commit log, along with any requests to be notified when an `ack-policy` is met.
     #[inline]
-    pub(super) fn commit(&mut self) {
+    pub(super) fn commit(&mut self, has_no_input: bool) {
         if !self.plane.replication.log.is_empty() || self.plane.replication.confirmations.is_used() {
-            self.submit();
+            self.submit(has_no_input);
         }
         if self.reply_gate.must_wait(self.revealed) {
             self.reply_gate.logged(self.group_commit.committed());
         }
     }
 
-    fn submit(&mut self) {
+    fn submit(&mut self, has_no_input: bool) {
         let (core, now_ns, submitter) = (self.plane.core(), self.plane.now.mono_ns, self.group_commit.submitter());
         // Fsync on this thread only when serving a single client, because the fsync would delay any other work.
-        let is_alone =
-            self.inputs == 1 && self.completions.is_empty() && self.revealed <= self.group_commit.committed();
+        let is_alone = self.inputs == 1 && has_no_input && self.revealed <= self.group_commit.committed();
         let mut is_due = false;
         // The core that completes a round also interleaves it, which would make the keeper the bottleneck.
         let mut has_round = false;

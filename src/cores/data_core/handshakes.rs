@@ -56,7 +56,9 @@ impl DataCore {
     #[cold]
     pub(super) fn run_handshakes(&mut self) {
         let deadline = clock::monotonic_ns() + ADMISSION_NS;
-        for (has_started, limit) in [(true, usize::MAX), (false, self.plane.options.common.admission.handshakes())] {
+        for (has_started, limit) in
+            [(true, usize::MAX), (false, self.state.plane.options.common.admission.handshakes())]
+        {
             for _ in 0..limit {
                 let Some(socket) = self.secure.handshakes.next(has_started) else { break };
                 self.run_handshake(socket);

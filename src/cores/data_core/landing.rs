@@ -14,7 +14,7 @@ impl DataCore {
     /// Cancels the multishot receive if a large part of a long argument has yet to arrive. Called after a receive has filled
     /// its buffer.
     pub(super) fn look_for_long_argument(&mut self, socket: Socket) {
-        if self.may_land(socket) && self.plane.awaits_long_argument(client_of(socket)) {
+        if self.may_land(socket) && self.state.plane.awaits_long_argument(client_of(socket)) {
             self.sockets.expect_long(&mut self.ring, socket);
         }
     }
@@ -24,7 +24,7 @@ impl DataCore {
         let may_land = self.may_land(socket);
         let share = landing_share(self.ring.landing_bytes());
         let take_buffer = || {
-            let (bytes, wanted) = may_land.then(|| self.plane.lend_long_argument(client_of(socket)))??;
+            let (bytes, wanted) = may_land.then(|| self.state.plane.lend_long_argument(client_of(socket)))??;
             Some((bytes, wanted.min(share)))
         };
         self.sockets.receive_or_land(&mut self.ring, socket, take_buffer);
@@ -32,9 +32,9 @@ impl DataCore {
 
     /// Handles a completed direct receive by passing the long argument's buffer back to the plane.
     pub(super) fn landed(&mut self, socket: Socket, mut landing: Box<Landing>) {
-        self.policy.activity.record_input(socket.slot);
+        self.state.policy.activity.record_input(socket.slot);
         let bytes = std::mem::take(&mut landing.bytes);
-        self.plane.long_argument_landed(client_of(socket), bytes, landing.tail(), &self.bump);
+        self.state.plane.long_argument_landed(client_of(socket), bytes, landing.tail(), &self.state.bump);
     }
 
     fn may_land(&self, socket: Socket) -> bool {

@@ -44,18 +44,18 @@ impl DataCore {
     /// Executes the plane's pending link operations.
     #[inline]
     pub(super) fn serve_links(&mut self) {
-        if self.plane.has_link_orders() {
+        if self.state.plane.has_link_orders() {
             self.run_link_orders();
         }
     }
 
     fn run_link_orders(&mut self) {
-        for order in self.plane.take_link_orders() {
+        for order in self.state.plane.take_link_orders() {
             match order {
                 Order::Dial(link, address) => {
                     if let Err(error) = self.dial(link, address) {
                         log::debug!("Can't connect to {address}: {error}");
-                        self.plane.link_lost(link, &self.bump);
+                        self.state.plane.link_lost(link, &self.state.bump);
                     }
                 }
                 Order::Send(link) => self.send_for_link(link),
@@ -72,7 +72,7 @@ impl DataCore {
     /// Starts a nonblocking connect. The first send on the socket completes only after the connect, and fails if the connect
     /// did.
     fn dial(&mut self, link: LinkId, address: SocketAddr) -> io::Result<()> {
-        let session = self.plane.settings.proxy.tls.then(|| self.secure.identity.connect()).transpose();
+        let session = self.state.plane.settings.proxy.tls.then(|| self.secure.identity.connect()).transpose();
         let session = session.map_err(|error| io::Error::other(error.to_string()))?;
         let stream = socket2::Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None)?;
         if is_reserved_descriptor(&stream) {
@@ -90,7 +90,7 @@ impl DataCore {
             _ => stream.set_nonblocking(false)?,
         }
         let fd = OwnedFd::from(stream);
-        set_tcp_options(&fd, self.plane.settings.tcp_keepalive);
+        set_tcp_options(&fd, self.state.plane.settings.tcp_keepalive);
         let socket = self.sockets.open().filter(|socket| self.register_with_ring(*socket, fd));
         let socket = socket.ok_or_else(|| io::Error::other("this core has reached its socket limit"))?;
         self.links.sockets.insert(link, (socket, session));
@@ -104,10 +104,10 @@ impl DataCore {
         if self.sockets.is_sending(*socket) {
             return;
         }
-        let mut bytes = self.plane.take_link_output(link);
+        let mut bytes = self.state.plane.take_link_output(link);
         if let Some(session) = session {
             if session.send(&std::mem::take(&mut bytes)).is_err() {
-                return self.plane.link_lost(link, &self.bump);
+                return self.state.plane.link_lost(link, &self.state.bump);
             }
             session.take_output(&mut bytes);
         }
@@ -125,11 +125,11 @@ impl DataCore {
                     is_alive = session.receive(bytes, &mut plain).is_ok();
                     bytes = &plain;
                     if session.has_output() {
-                        self.plane.send_later(link);
+                        self.state.plane.send_later(link);
                     }
                 }
                 if !bytes.is_empty() {
-                    self.plane.link_received(link, bytes, &self.bump);
+                    self.state.plane.link_received(link, bytes, &self.state.bump);
                 }
                 self.ring.release(buffer);
                 is_alive
@@ -145,17 +145,17 @@ impl DataCore {
             }
             Completion::Sent(socket, _, result) => {
                 self.sockets.sent(&mut self.ring, socket);
-                self.plane.send_later(link);
+                self.state.plane.send_later(link);
                 let session = self.links.sockets.get(&link).and_then(|(_, session)| session.as_ref());
                 if result.is_ok() && !session.is_some_and(Session::is_handshaking) {
-                    self.plane.link_connected(link);
+                    self.state.plane.link_connected(link);
                 }
                 result.is_ok()
             }
             _ => true,
         };
         if !is_alive {
-            self.plane.link_lost(link, &self.bump);
+            self.state.plane.link_lost(link, &self.state.bump);
         }
         self.flush_large_output()
     }

@@ -24,40 +24,42 @@ const KEPT_BYTES: usize = 64 * 1024;
 impl DataCore {
     /// Returns the memory of past bursts. Called about once a second.
     pub(super) fn trim_buffers(&mut self) {
-        self.plane.trim_buffers(KEPT_BYTES);
+        self.state.plane.trim_buffers(KEPT_BYTES);
         self.send_buffer.clear(KEPT_BYTES);
         self.ring.trim();
-        if self.bump.allocated_bytes() > KEPT_BYTES {
-            self.bump = bumpalo::Bump::new();
+        if self.state.bump.allocated_bytes() > KEPT_BYTES {
+            self.state.bump = bumpalo::Bump::new();
         }
     }
 
     /// Sends all releasable replies, then waits according to `wait`. Completions are queued for the next turn.
     pub(super) fn flush(&mut self, mut wait: Wait) -> io::Result<()> {
-        let awaited = self.awaited();
-        if self.plane.role.take_replacement() {
-            self.drop_stuck_replies();
+        let awaited = self.state.awaited();
+        if self.state.plane.role.take_replacement() {
+            self.state.drop_stuck_replies();
         }
-        let is_late = awaited > 0 && self.was_commit_stuck();
+        let is_late = awaited > 0 && self.state.was_commit_stuck();
         if is_late {
             wait = Wait::Poll;
         }
         // A reply must not overtake its command's mesh messages, or the client could next read stale state on another core.
-        let must_hold = !self.backlog.is_empty() || is_late;
-        if (must_hold || self.reply_gate.must_wait(awaited)) && !self.plane.output.replies.segments.is_empty() {
+        let must_hold = !self.state.backlog.is_empty() || is_late;
+        if (must_hold || self.state.reply_gate.must_wait(awaited))
+            && !self.state.plane.output.replies.segments.is_empty()
+        {
             self.withhold(awaited);
         }
         while !must_hold
-            && let Some(since) = self.reply_gate.oldest_ns()
-            && let Some(out) = self.reply_gate.next_ready(awaited, self.plane.now.mono_ns)
+            && let Some(since) = self.state.reply_gate.oldest_ns()
+            && let Some(out) = self.state.reply_gate.next_ready(awaited, self.state.plane.now.mono_ns)
         {
-            self.plane.stats.record_commit(since, self.plane.now.mono_ns);
+            self.state.plane.stats.record_commit(since, self.state.plane.now.mono_ns);
             for segment in &out.segments {
-                self.plane.ungate_replies(segment.client, out.size_of(segment), since);
+                self.state.plane.ungate_replies(segment.client, out.size_of(segment), since);
             }
-            let newer = std::mem::replace(&mut self.plane.output.replies, out);
+            let newer = std::mem::replace(&mut self.state.plane.output.replies, out);
             self.send(Wait::Poll)?;
-            self.plane.output.replies = newer;
+            self.state.plane.output.replies = newer;
             if self.has_finished_clients() {
                 wait = Wait::Poll;
             }
@@ -71,18 +73,18 @@ impl DataCore {
 
     /// Withholds the replies so far until position `awaited` is committed.
     fn withhold(&mut self, awaited: u64) {
-        let mut out = self.plane.output.replies.split_off();
+        let mut out = self.state.plane.output.replies.split_off();
         out.close();
         for segment in &out.segments {
-            if let Some(client) = self.plane.clients.get_mut(segment.client) {
+            if let Some(client) = self.state.plane.clients.get_mut(segment.client) {
                 client.segment = coreslot_plane::client::NO_SEGMENT;
                 client.answered_ns = u64::MAX;
-                client.session.activity.active = self.plane.now.unix_ms;
+                client.session.activity.active = self.state.plane.now.unix_ms;
             }
-            self.plane.gate_replies(segment.client, out.size_of(segment));
+            self.state.plane.gate_replies(segment.client, out.size_of(segment));
         }
         self.join_fsync_group(&out);
-        self.reply_gate.replies(awaited, out, self.plane.now.mono_ns);
+        self.state.reply_gate.replies(awaited, out, self.state.plane.now.mono_ns);
     }
 
     fn send(&mut self, wait: Wait) -> io::Result<()> {
@@ -92,7 +94,7 @@ impl DataCore {
         self.ring.turn(&self.send_buffer, if self.completions.is_empty() { wait } else { Wait::Poll })?;
         self.sockets.turn_over();
         self.ring.completions(&mut self.reaped)?;
-        let (overflows, counters) = (self.ring.take_overflows(), &mut self.plane.stats.counters);
+        let (overflows, counters) = (self.ring.take_overflows(), &mut self.state.plane.stats.counters);
         counters.submission_overflows += overflows.submissions;
         counters.completion_overflows += overflows.completions;
         counters.receive_buffer_shortages += overflows.buffers;
@@ -111,36 +113,37 @@ impl DataCore {
     /// Returns whether a client will be closed or handed off once this turn's replies are sent. If so, the core must not sleep.
     #[inline]
     pub(super) fn has_finished_clients(&self) -> bool {
-        let is_done =
-            |client: &&ClientRef| self.plane.clients.get(**client).is_some() && self.plane.may_close(client.index);
-        let closing = self.plane.output.closing.iter().filter(is_done).copied();
+        let is_done = |client: &&ClientRef| {
+            self.state.plane.clients.get(**client).is_some() && self.state.plane.may_close(client.index)
+        };
+        let closing = self.state.plane.output.closing.iter().filter(is_done).copied();
         let mut finished = closing.chain(self.to_close.iter().copied().map(client_of));
-        finished.any(|client| !self.reply_gate.has_replies_for(client))
+        finished.any(|client| !self.state.reply_gate.has_replies_for(client))
     }
 
     /// Plans a send for each segment (one client's range of the reply buffer). If the client's socket is busy, appends the
     /// segment to the client's backlog instead.
     fn plan_sends(&mut self) {
-        self.plane.output.replies.close();
-        std::mem::swap(&mut self.plane.output.replies.bytes, &mut self.send_buffer.bytes);
-        let segments = std::mem::take(&mut self.plane.output.replies.segments);
-        let mut attachments = std::mem::take(&mut self.plane.output.replies.attachments);
-        self.plane.output.replies.clear();
-        let now_ns = if self.logged_by == u64::MAX { self.plane.now.mono_ns } else { self.logged_by };
+        self.state.plane.output.replies.close();
+        std::mem::swap(&mut self.state.plane.output.replies.bytes, &mut self.send_buffer.bytes);
+        let segments = std::mem::take(&mut self.state.plane.output.replies.segments);
+        let mut attachments = std::mem::take(&mut self.state.plane.output.replies.attachments);
+        self.state.plane.output.replies.clear();
+        let now_ns = if self.logged_by == u64::MAX { self.state.plane.now.mono_ns } else { self.logged_by };
         for segment in &segments {
             let (socket, attached) = (socket_of(segment.client), attachments.bytes_of(segment.client));
             let length = segment.end - segment.start + attached;
-            self.plane.stats.counters.writes += 1;
-            self.plane.stats.counters.net_output += length as u64;
-            let is_truncated = self.plane.output.truncated.contains(&segment.client);
-            if let Some(client) = self.plane.clients.get_mut(segment.client) {
+            self.state.plane.stats.counters.writes += 1;
+            self.state.plane.stats.counters.net_output += length as u64;
+            let is_truncated = self.state.plane.output.truncated.contains(&segment.client);
+            if let Some(client) = self.state.plane.clients.get_mut(segment.client) {
                 client.segment = coreslot_plane::client::NO_SEGMENT;
                 client.answered_ns = self.logged_by;
-                self.plane.stats.record_replies(client, now_ns);
-                client.session.activity.active = self.plane.now.unix_ms;
+                self.state.plane.stats.record_replies(client, now_ns);
+                client.session.activity.active = self.state.plane.now.unix_ms;
                 let has_parcels = attached > 0 || client.backlog.needs_parcels(length);
-                if is_truncated || self.plane.enforce_output_limit(segment.client.index, length) {
-                    self.plane.output.truncated.insert(segment.client);
+                if is_truncated || self.state.plane.enforce_output_limit(segment.client.index, length) {
+                    self.state.plane.output.truncated.insert(segment.client);
                     continue;
                 }
                 if has_parcels {
@@ -155,8 +158,8 @@ impl DataCore {
             self.plan_send(socket, part);
         }
         self.plan_handshakes();
-        self.plane.output.replies.segments = segments;
-        self.plane.output.replies.segments.clear();
+        self.state.plane.output.replies.segments = segments;
+        self.state.plane.output.replies.segments.clear();
     }
 
     /// Sends a chain and the segment that follows it. If the socket is idle and they are small enough, they join this turn's sends.
@@ -164,10 +167,11 @@ impl DataCore {
     fn send_long(&mut self, segment: &Segment, mut chain: Chain) {
         let Segment { client, start, end } = *segment;
         if chain.is_cut() {
-            self.plane.output.truncated.insert(client);
-            return self.plane.evict_client(client.index);
+            self.state.plane.output.truncated.insert(client);
+            return self.state.plane.evict_client(client.index);
         }
-        let (socket, backlog_is_empty) = (socket_of(client), self.plane.clients[client.index].backlog.bytes() == 0);
+        let (socket, backlog_is_empty) =
+            (socket_of(client), self.state.plane.clients[client.index].backlog.bytes() == 0);
         let is_free = backlog_is_empty && self.sockets.is_usable(socket) && !self.sockets.is_sending(socket);
         let fits = is_free
             && chain.len() <= Threshold::AttachedFrom.scale(limits::ATTACHED_AT_ONCE)
@@ -183,20 +187,20 @@ impl DataCore {
             self.secure.seal_parcels(socket, &parts, &mut self.send_buffer.bytes);
             return self.plan_send(socket, start..self.send_buffer.bytes.len());
         }
-        self.plane.clients[client.index].backlog.add_chain(chain);
-        self.plane.memory.clients.mark_changed(client);
+        self.state.plane.clients[client.index].backlog.add_chain(chain);
+        self.state.plane.memory.clients.mark_changed(client);
         self.send_rest(socket);
     }
 
     /// Plans to send a range of the send buffer.
     pub(super) fn plan_send(&mut self, socket: Socket, mut part: Range<usize>) {
         let bytes = &mut self.send_buffer.bytes;
-        if let Some(client) = self.plane.clients.get_mut(client_of(socket)) {
+        if let Some(client) = self.state.plane.clients.get_mut(client_of(socket)) {
             if client.backlog.in_flight > 0
                 || client.awaits_round() && client.backlog.unsent.len() + part.len() < Threshold::HeldReplies.get()
             {
                 client.backlog.unsent.extend_from_slice(&bytes[part]);
-                return self.plane.memory.clients.mark_changed(client_of(socket));
+                return self.state.plane.memory.clients.mark_changed(client_of(socket));
             }
             if !client.backlog.unsent.is_empty() {
                 let start = bytes.len();
@@ -214,15 +218,15 @@ impl DataCore {
     /// could not be sent in full.
     fn truncate(&mut self, socket: Socket) {
         if self.sockets.is_usable(socket) {
-            self.plane.output.truncated.insert(client_of(socket));
+            self.state.plane.output.truncated.insert(client_of(socket));
         }
     }
 
     /// Handles a short or failed send.
     fn sent_short(&mut self, index: u32, result: io::Result<usize>) {
         let send = *self.send_buffer.sends.get(index as usize).expect("a short send is reported in its own turn");
-        self.plane.stats.counters.short_sends += 1;
-        let Some(client) = self.plane.clients.get_mut(client_of(send.socket)) else {
+        self.state.plane.stats.counters.short_sends += 1;
+        let Some(client) = self.state.plane.clients.get_mut(client_of(send.socket)) else {
             return self.truncate(send.socket);
         };
         match result {
@@ -233,14 +237,14 @@ impl DataCore {
             // Discard the client's output, but still read its remaining input.
             Err(_) => return client.silence(),
         }
-        self.plane.memory.clients.mark_changed(client.reference);
+        self.state.plane.memory.clients.mark_changed(client.reference);
         self.send_rest(send.socket);
     }
 
     /// Sends the next part of a slow client's backlog. The `unsent` bytes go first. They are followed by `parcels` (the first
     /// attachment and all replies after it), one chunk per call.
     pub(super) fn send_rest(&mut self, socket: Socket) {
-        let Some(client) = self.plane.clients.get_mut(client_of(socket)) else { return };
+        let Some(client) = self.state.plane.clients.get_mut(client_of(socket)) else { return };
         if client.backlog.in_flight > 0 {
             return;
         }
@@ -255,34 +259,34 @@ impl DataCore {
             std::mem::replace(&mut client.backlog.unsent, rest).into()
         };
         client.begin_send(&bytes);
-        client.session.activity.active = self.plane.now.unix_ms;
+        client.session.activity.active = self.state.plane.now.unix_ms;
         self.sockets.send_owned(&mut self.ring, socket, bytes);
-        self.plane.enforce_output_limit(client_of(socket).index, 0);
+        self.state.plane.enforce_output_limit(client_of(socket).index, 0);
     }
 
     /// Closes the finished clients whose replies have been sent. Replication connections are handed off to the bus core
     /// instead.
     fn close_finished(&mut self) {
-        for client in std::mem::take(&mut self.plane.output.closing) {
-            if self.plane.clients.get(client).is_none() {
+        for client in std::mem::take(&mut self.state.plane.output.closing) {
+            if self.state.plane.clients.get(client).is_none() {
                 continue;
             }
-            if self.plane.may_close(client.index) && !self.reply_gate.has_replies_for(client) {
-                match self.plane.depart(client) {
+            if self.state.plane.may_close(client.index) && !self.state.reply_gate.has_replies_for(client) {
+                match self.state.plane.depart(client) {
                     Some(handoff) => self.begin_handoff(socket_of(client), handoff),
-                    None => self.plane.close(client.index),
+                    None => self.state.plane.close(client.index),
                 }
             } else {
-                self.plane.output.closing.push(client);
+                self.state.plane.output.closing.push(client);
             }
         }
         self.execute_actions();
         for socket in std::mem::take(&mut self.to_close) {
-            if self.reply_gate.has_replies_for(client_of(socket)) {
+            if self.state.reply_gate.has_replies_for(client_of(socket)) {
                 self.to_close.push(socket);
                 continue;
             }
-            self.plane.output.truncated.remove(&client_of(socket));
+            self.state.plane.output.truncated.remove(&client_of(socket));
             self.handoffs.take_duplicate(socket);
             self.end_session(socket);
             self.sockets.close(&mut self.ring, socket);

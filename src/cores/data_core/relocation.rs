@@ -14,8 +14,8 @@ use std::os::fd::OwnedFd;
 impl DataCore {
     /// Stops reading from relocating clients whose replies are sent.
     pub(super) fn begin_relocations(&mut self) {
-        let (core, is_sent) = (self.plane.core(), |client| !self.reply_gate.has_replies_for(client));
-        while let Some(client) = self.plane.relocations.begin(&mut self.plane.clients, core, is_sent) {
+        let (core, is_sent) = (self.state.plane.core(), |client| !self.state.reply_gate.has_replies_for(client));
+        while let Some(client) = self.state.plane.relocations.begin(&mut self.state.plane.clients, core, is_sent) {
             if self.sockets.stop(&mut self.ring, socket_of(client)) {
                 self.ring.install(socket_of(client));
             }
@@ -26,25 +26,25 @@ impl DataCore {
     /// core kept no duplicate of the descriptor, cancels the move.
     pub(super) fn send_connection(&mut self, socket: Socket, fd: io::Result<OwnedFd>) {
         let client = client_of(socket);
-        if !self.plane.is_relocating(client) {
+        if !self.state.plane.is_relocating(client) {
             return;
         }
         let Some(fd) = fd.ok().or_else(|| self.handoffs.take_duplicate(socket)) else {
             self.sockets.pause(&mut self.ring, socket, false);
-            return self.plane.release(client.index, StallReason::Relocation, &self.bump);
+            return self.state.plane.release(client.index, StallReason::Relocation, &self.state.bump);
         };
         let tls = self.secure.take(socket).map(|session| session as Box<dyn Any + Send>);
-        self.plane.send_client(client.index, fd, tls);
+        self.state.plane.send_client(client.index, fd, tls);
     }
 
     /// Serves a connection that comes from another core.
     pub(super) fn take_connection(&mut self, from: ThreadId, Relocated { fd, tls, client, former }: Relocated) {
-        self.plane.outbox.queue().push((from, Message::Notice(Notice::Relocated(former))));
+        self.state.plane.outbox.queue().push((from, Message::Notice(Notice::Relocated(former))));
         let Some(socket) = self.sockets.open().filter(|socket| self.register_with_ring(*socket, fd)) else { return };
         if let Some(session) = tls.and_then(|tls| tls.downcast::<Session>().ok()) {
             self.secure.put(socket, session);
         }
         self.sockets.receive(&mut self.ring, socket);
-        self.plane.take_client(client_of(socket), client, &self.bump);
+        self.state.plane.take_client(client_of(socket), client, &self.state.bump);
     }
 }

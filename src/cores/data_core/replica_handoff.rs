@@ -68,7 +68,7 @@ impl DataCore {
                 handoff.fd = Some(fd);
                 handoff.tls = self.secure.take(socket).map(|session| session as Box<dyn Any + Send>);
                 let bus = ThreadId::BUS;
-                self.plane.outbox.queue().push((bus, Message::Depart(handoff)));
+                self.state.plane.outbox.queue().push((bus, Message::Depart(handoff)));
             }
             Err(error) => log::warn!("Failed to detach a replica connection from the ring: {error}"),
         }

@@ -129,7 +129,7 @@ impl DataCore {
         let Some(input) = self.secure.handshakes.take(socket) else { return };
         let Some(Some(session)) = self.secure.sessions.get_mut(socket.slot as usize) else { return };
         let result = session.receive(&input, &mut self.secure.plain);
-        self.plane.read_clocks();
+        self.state.plane.read_clocks();
         self.decrypted(socket, result, true);
     }
 
@@ -149,47 +149,51 @@ impl DataCore {
         }
         if was_handshaking
             && !in_handshake
-            && let Some(field) = self.plane.settings.server.certificate_user
-            && self.plane.clients.get(client_of(socket)).is_some()
+            && let Some(field) = self.state.plane.settings.server.certificate_user
+            && self.state.plane.clients.get(client_of(socket)).is_some()
         {
-            let client = &mut self.plane.clients[client_of(socket).index];
-            self.plane.access.authenticate_by_certificate(client, &session.peer_names(field), self.plane.now);
+            let client = &mut self.state.plane.clients[client_of(socket).index];
+            self.state.plane.access.authenticate_by_certificate(
+                client,
+                &session.peer_names(field),
+                self.state.plane.now,
+            );
         }
         if was_handshaking && !in_handshake && self.enforce_protected_mode(socket) {
             return;
         }
         if !plain.is_empty() {
-            feed_input(&mut self.plane, &mut self.handoffs, &self.bump, socket, &plain);
+            feed_input(&mut self.state.plane, &mut self.handoffs, &self.state.bump, socket, &plain);
             plain.clear();
             plain.shrink_to(limits::KEEP_INPUT);
         }
         self.secure.plain = plain;
-        if self.plane.clients.get(client_of(socket)).is_none() {
+        if self.state.plane.clients.get(client_of(socket)).is_none() {
             return;
         }
         if let Err(error) = result {
             if in_handshake {
                 log::warn!(
                     "Error accepting a client connection: {error} ({})",
-                    self.plane.clients[client_of(socket).index].describe_for_log(self.plane.now.unix_ms)
+                    self.state.plane.clients[client_of(socket).index].describe_for_log(self.state.plane.now.unix_ms)
                 );
             }
             self.connection_lost(socket);
         } else if is_closed {
-            self.plane.input_ended(client_of(socket).index);
+            self.state.plane.input_ended(client_of(socket).index);
         }
     }
 
     /// Enforces protected mode after the handshake. Returns whether the client was closed.
     fn enforce_protected_mode(&mut self, socket: Socket) -> bool {
-        let client = self.plane.clients.get(client_of(socket));
-        let denied = client.is_some_and(|client| is_protected(&self.plane, client.session.ends.local));
+        let client = self.state.plane.clients.get(client_of(socket));
+        let denied = client.is_some_and(|client| is_protected(&self.state.plane, client.session.ends.local));
         if denied {
             if let Some(Some(session)) = self.secure.sessions.get_mut(socket.slot as usize) {
                 // Best effort: the client is closed anyway.
                 let _ = session.send(PROTECTED.as_bytes());
             }
-            self.plane.close(client_of(socket).index);
+            self.state.plane.close(client_of(socket).index);
         }
         denied
     }
@@ -202,8 +206,8 @@ impl DataCore {
                 continue;
             }
             // Enforce the output limit here too, because a client can trigger unbounded TLS output without reading it.
-            if self.plane.clients.get(client_of(socket)).is_some()
-                && self.plane.enforce_output_limit(client_of(socket).index, 0)
+            if self.state.plane.clients.get(client_of(socket)).is_some()
+                && self.state.plane.enforce_output_limit(client_of(socket).index, 0)
             {
                 continue;
             }
