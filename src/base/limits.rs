@@ -321,6 +321,14 @@ pub const LAYOUT_SLACK: usize = 80;
 /// The lead in samples at which a connection moves to the core that it uses most. Reaching it takes about 1,000 commands.
 pub const RELOCATION_LEAD: usize = 32;
 
+/// The time for which all data cores stay active after an overload.
+#[doc(hidden)]
+pub const SPREAD_NS: usize = 1_000_000_000;
+
+/// A further overload within this time is not recorded, so the cores stay active for this much longer.
+#[doc(hidden)]
+pub const SPREAD_SLACK_NS: usize = SPREAD_NS / 4;
+
 /// The commands per second above which a core is busy. Below it, the core has spare capacity and an imbalance may be noise.
 pub const BUSY_CORE: usize = 10_000;
 

@@ -150,7 +150,8 @@ thresholds! {
     ScriptReply: SCRIPT_REPLY >= 1_048_576,
     Timeline: TIMELINE >= 1,
     RelocationLead: RELOCATION_LEAD >= 1,
-    /// The numbers of cores that crowd the commit log, and that one thread wakes after a commit, scale with this limit.
+    /// The numbers of cores that crowd the commit log, and that one thread wakes after a commit, scale with this limit. So do the
+    /// times after which a node changes its number of active cores.
     BusyCore: BUSY_CORE >= 1,
     /// The wait for a core that is asked to evict scales with this limit.
     LongTurnNs: LONG_TURN_NS >= 1,

@@ -23,6 +23,17 @@ pub fn thread_cpu_ns() -> u64 {
     read_ns(ClockId::ThreadCPUTime)
 }
 
+/// Returns how often this thread has gone to sleep. Makes a system call.
+#[allow(unsafe_code, reason = "rustix has no getrusage")]
+pub(crate) fn thread_sleeps() -> u64 {
+    // SAFETY: `rusage` holds only integers, so zero is valid, and the call writes nothing but that struct.
+    unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
+        usage.ru_nvcsw as u64
+    }
+}
+
 /// Unix time in microseconds.
 pub fn unix_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64

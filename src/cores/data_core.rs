@@ -13,6 +13,7 @@ use bumpalo::Bump;
 use coreslot_base::limits;
 use coreslot_base::simulation::Threshold;
 use coreslot_mesh::Endpoint;
+use coreslot_mesh::loan::Loan;
 use coreslot_plane::Plane;
 use coreslot_plane::message::{Message, Notice, ThreadId};
 use coreslot_plane::output::Action;
@@ -22,6 +23,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Poll token of the wake socket.
 const WAKE_TOKEN: u16 = 0;
@@ -33,6 +35,11 @@ const ACCEPT_TOKEN: u16 = 1;
 /// or epoll) cannot move between threads.
 pub struct DataCore {
     state: Box<CoreState>,
+    /// Where `state` is while it is lent.
+    loan: Loan,
+    hosting: Hosting,
+    meter: Meter,
+    packer: Packer,
     ring: Ring,
     sockets: Sockets,
     acceptor: Acceptor,
@@ -99,6 +106,10 @@ impl DataCore {
         parts.plane.discovery.watch_log(move || Some(log.submitter().position()).filter(|end| *end <= log.committed()));
         parts.group_commit.add_core(parts.plane.core(), parts.waker);
         DataCore {
+            loan: parts.port.own_loan().clone(),
+            hosting: Hosting::default(),
+            meter: Meter::default(),
+            packer: Packer::default(),
             state: Box::new(CoreState::new(parts.plane, parts.port, parts.group_commit)),
             ring: parts.ring,
             sockets: Sockets::new(parts.sockets),
@@ -128,28 +139,81 @@ impl DataCore {
     ///
     /// # Errors
     /// When the ring becomes unusable.
-    pub fn run(mut self) -> io::Result<()> {
-        self.ring.watch(self.wake_socket.raw_fd(), WAKE_TOKEN);
-        while !self.stopping {
-            self.turn()?;
+    pub fn run(self) -> io::Result<()> {
+        let mut core = Box::new(self);
+        core.ring.watch(core.wake_socket.raw_fd(), WAKE_TOKEN);
+        while !core.stopping {
+            if let Some(time) = core.turn()? {
+                core = core.sleep_as_lender(time)?;
+            }
         }
         Ok(())
     }
 
-    fn turn(&mut self) -> io::Result<()> {
+    /// Runs a turn. Returns a time if the caller has to do the turn's sleep, and lend the state.
+    fn turn(&mut self) -> io::Result<Option<Duration>> {
         let started = clock::monotonic_ns();
         // This system call costs about 0.5 µs, so make it only for the latency monitor.
         let cpu = (self.state.plane.settings.latency_monitor_threshold > 0).then(clock::thread_cpu_ns);
         if self.state.plane.settings.batch_wait_us > 0 {
             self.state.policy.activity.advance_to(started, clock::thread_cpu_ns);
         }
-        (self.logged_by, self.state.inputs) = (u64::MAX, 0);
+        self.logged_by = u64::MAX;
+        if !self.hosting.is_continued() {
+            self.state.inputs = 0;
+        }
         self.state.plane.stats.probe.begin_turn(started, self.next_tick_ns);
+        self.measure_load();
         self.state.set_clocks(started);
         if !self.completions.is_empty() {
             self.state.policy.record_event(started);
         }
         self.state.plane.measure_changed_clients();
+        self.take_events(started)?;
+        if self.state.plane.relocations.has_leaving() {
+            self.begin_relocations();
+        }
+        self.start_accepting();
+        self.state.plane.expire_blocked();
+        self.state.plane.expire_migrations(&self.state.bump);
+        let mut more = self.state.plane.has_end_of_turn_work();
+        if more {
+            self.state.plane.run_end_of_turn_work(&self.state.bump);
+        }
+        self.state.plane.measure_changed_clients();
+        if self.state.plane.has_long_work() && !self.state.plane.output.replies.segments.is_empty() {
+            // Send the replies before the next long step of background work, because the previous step has already delayed
+            // these clients.
+            self.send_in_mid_turn()?;
+            self.state.plane.continue_turn(started);
+        }
+        more |= self.cron(started);
+        self.serve_links();
+        self.state.plane.publish_usage();
+        self.execute_actions();
+        self.postpone_confirmations();
+        if self.state.is_packed() || self.hosting.is_continued() || self.state.port.has_duties() {
+            self.flush_as_host(started)?;
+        } else {
+            self.commit_and_flush_messages();
+        }
+        let elapsed = self.state.stop_clocks(started, cpu);
+        self.logged_by = self.state.idle_since;
+        self.state.plane.stats.probe.end_turn(self.state.idle_since, elapsed);
+        if elapsed > load::long_turn_ns() {
+            self.check_long_turn();
+        }
+        self.state.reset_arena();
+        if self.hosting.is_continued() {
+            return Ok(None);
+        }
+        // Clients that were unblocked late in this turn still need to run, and no event will wake the core for them.
+        self.send_and_wait(more || self.state.plane.has_end_of_turn_work())
+    }
+
+    /// Handles the messages and the I/O completions of a turn that has `started`.
+    #[inline(always)]
+    fn take_events(&mut self, started: u64) -> io::Result<()> {
         // Handle mesh messages before client input, so that a command sees every change that its client observed before sending
         // it. Input received during a mid-turn flush may depend on newer messages, so it waits for the next turn.
         let completed = self.completions.len();
@@ -175,43 +239,6 @@ impl DataCore {
             if !self.secure.handshakes.is_empty() && self.takes_input() {
                 self.run_handshakes();
             }
-        }
-        self.start_accepting();
-        self.state.plane.expire_blocked();
-        self.state.plane.expire_migrations(&self.state.bump);
-        let mut more = self.state.plane.has_end_of_turn_work();
-        if more {
-            self.state.plane.run_end_of_turn_work(&self.state.bump);
-        }
-        self.state.plane.measure_changed_clients();
-        if self.state.plane.has_long_work() && !self.state.plane.output.replies.segments.is_empty() {
-            // Send the replies before the next long step of background work, because the previous step has already delayed
-            // these clients.
-            self.send_in_mid_turn()?;
-            self.state.plane.continue_turn(started);
-        }
-        more |= self.cron(started);
-        self.serve_links();
-        self.state.plane.publish_usage();
-        self.execute_actions();
-        self.postpone_confirmations();
-        self.commit_and_flush_messages();
-        self.state.idle_since = clock::monotonic_ns();
-        self.logged_by = self.state.idle_since;
-        self.state.plane.options.common.busy.set(self.state.plane.core(), None);
-        let elapsed = self.state.idle_since.saturating_sub(started);
-        self.state.plane.stats.counters.took_turn(elapsed, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
-        self.state.plane.stats.probe.end_turn(self.state.idle_since, elapsed);
-        self.state.plane.cross_core.migrations.end_turn(elapsed / 1_000_000);
-        if elapsed > limits::STOP_NS {
-            self.state.check_suspension(started, self.state.idle_since);
-        }
-        // Clients that were unblocked late in this turn still need to run, and no event will wake the core for them.
-        self.send_and_wait(more || self.state.plane.has_end_of_turn_work())?;
-        if self.state.bump.allocated_bytes() > limits::KEEP_ARENA {
-            self.state.bump = Bump::new();
-        } else {
-            self.state.bump.reset();
         }
         Ok(())
     }
@@ -411,6 +438,7 @@ impl DataCore {
             self.trim_buffers();
         }
         self.state.plane.publish_waits(self.state.reply_gate.oldest_ns(), self.next_tick_ns);
+        self.pack_cores(now);
         self.state.plane.stats.counters.mesh_bytes = self.state.port.memory() as u64;
         self.state.plane.tick(&self.state.bump)
     }
@@ -432,12 +460,18 @@ impl DataCore {
     /// Submits the pending log batches, flushes messages to the mesh, and wakes parked receivers.
     fn commit_and_flush_messages(&mut self) {
         self.state.end_turn();
+        self.state.submit();
         self.state.commit(self.completions.is_empty());
-        let (ring, rings, waker) = (&mut self.ring, &self.rings, &self.bus_waker);
-        self.state.flush_messages(|peer| match rings.get(usize::from(peer.0)) {
-            Some(target) => ring.wake(*target),
-            None => waker.ring(),
-        });
+        self.state.flush_messages(|peer| wake(peer, &mut self.ring, &self.rings, &self.bus_waker));
+    }
+}
+
+/// Wakes a thread: the bus core at once, and a data core with the next submission of `ring`.
+#[inline]
+fn wake(peer: ThreadId, ring: &mut Ring, rings: &[RawFd], bus: &Waker) {
+    match rings.get(usize::from(peer.0)) {
+        Some(target) => ring.wake(*target),
+        None => bus.ring(),
     }
 }
 
@@ -445,9 +479,11 @@ mod activity;
 mod admission;
 mod commit;
 mod handshakes;
+mod hosting;
 mod input_budget;
 mod landing;
 mod links;
+mod load;
 mod output;
 mod relocation;
 mod replica_handoff;
@@ -459,6 +495,8 @@ mod waiting;
 
 use crate::data_core::replica_handoff::ReplicaHandoffs;
 use crate::data_core::state::CoreState;
+use hosting::Hosting;
+use load::{Meter, Packer};
 use secure::TlsSessions;
 
 /// Passes received bytes to the plane or to a pending replica handoff.

@@ -53,8 +53,11 @@
 //! The memory orderings are checked by loom: `scripts/test loom`.
 #![warn(missing_docs)]
 
+mod hosting;
 mod inbox;
 pub mod intake;
+#[doc(hidden)]
+pub mod loan;
 pub mod parker;
 #[deprecated = "use the mesh's ports, or intake::Intake"]
 pub mod queue;
@@ -109,12 +112,16 @@ struct Envelope<T> {
     message: Option<T>,
 }
 
+/// Lists of sleeping nodes that a node must run or wake.
+type Duties = Inbox<Vec<usize>>;
+
 type Letter<T> = Box<Parcel<Envelope<T>>>;
 
 /// The part of a node that its peers access.
 struct Mailbox<T> {
-    /// The inbox and the sleep flags share a cache line, because a sender and a receiver each use both.
-    door: Padded<(Inbox<Envelope<T>>, Flags)>,
+    /// The inbox, the sleep flags and the duties share a cache line, because the receiver reads all three in each turn.
+    door: Padded<(Inbox<Envelope<T>>, Flags, Duties)>,
+    loan: loan::Loan,
     /// How many messages the node has taken from each peer. A peer reads this only when its queue appears full.
     taken: [AtomicU64; MAX_NODES],
 }
@@ -128,6 +135,11 @@ impl<T> Mailbox<T> {
     #[inline(always)]
     fn flags(&self) -> &Flags {
         &self.door.0.1
+    }
+
+    #[inline(always)]
+    fn duties(&self) -> &Duties {
+        &self.door.0.2
     }
 }
 
@@ -176,7 +188,8 @@ impl Mesh {
     /// Adds a node. Returns its endpoint, and the link that each existing node must [`attach`](Endpoint::attach).
     pub fn add_node<T: Send + 'static>(&mut self) -> (Endpoint<T>, Vec<Link<T>>) {
         assert!(self.nodes.len() < MAX_NODES);
-        let mailbox = Arc::new(Mailbox { door: Padded::default(), taken: std::array::from_fn(|_| AtomicU64::new(0)) });
+        let taken = std::array::from_fn(|_| AtomicU64::new(0));
+        let mailbox = Arc::new(Mailbox { door: Padded::default(), loan: Default::default(), taken });
         let links = Vec::from_iter(self.nodes.iter().map(|_| Link::new(&mailbox)));
         self.nodes.push(Box::new(Link::new(&mailbox)));
         let peers = self.nodes.iter().map(|node| node.downcast_ref::<Link<T>>().expect("all nodes have one type"));

@@ -185,7 +185,7 @@ fn crash_preserves_pipeline_prefix_in_aof_and_replica() {
 
 #[test]
 pub fn connections_migrate_to_core_of_their_keys() {
-    let node = Node::start(&["--data-cores", "2", "--appendonly", "yes"]);
+    let node = Node::start(&["--data-cores", "2", "--core-packing", "no", "--appendonly", "yes"]);
     let mut admin = node.connect();
     let mut clients: Vec<Client> = (0..4).map(|_| node.connect()).collect();
     let ids: Vec<i64> = clients.iter_mut().map(|client| client.run("CLIENT ID").int()).collect();

@@ -9,6 +9,7 @@ mod lock_advice;
 mod multi_key;
 mod one_interpreter;
 mod one_server;
+mod packing;
 mod proven_scripts;
 mod replica_order;
 mod script_order;

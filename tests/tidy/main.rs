@@ -37,6 +37,11 @@ const RESTRICTIONS: &[Restriction] = &[
         fix: "send a message over `mesh`, or list the file in ATOMICS_ALLOWED with the reason",
     },
     Restriction {
+        identifiers: &["thread_local"],
+        owners: &["base", "cores", "node"],
+        fix: "use a field, because a data core's state moves between threads",
+    },
+    Restriction {
         identifiers: &["socket2", "TcpStream", "TcpListener", "UdpSocket", "UnixStream", "UnixListener"],
         owners: &["ring", "cores", "node"],
         fix: "return an action; sockets belong to `cores`, `ring` and `node`",
@@ -130,7 +135,10 @@ fn layer_of(name: &str) -> Option<&str> {
 
 fn check_restricted_identifiers(source: &Source, violations: &mut Vec<String>) {
     let Some(module) = source.module() else { return };
-    if source.path.ends_with("/tests.rs") || source.path.contains("/tests/") {
+    if source.path.ends_with("/tests.rs")
+        || source.path.contains("/tests/")
+        || source.path.ends_with("plane/testing.rs")
+    {
         return;
     }
     let code = without_tests(&source.code);

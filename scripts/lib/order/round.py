@@ -16,7 +16,7 @@ OBSERVERS = ("readers", "events", "tracking")
 PARTS = (*WORKLOADS, *disturbances.REPEATED, *disturbances.ONCE, "endless", *OBSERVERS)
 WRITERS = 9
 MIX_SECONDS = 0.25
-COUNTERS = ("multiplexing_api", "hops", "shard_locks", "expired_keys", "evicted_keys")
+COUNTERS = ("multiplexing_api", "hops", "guest_turns", "core_clients_moved", "shard_locks", "expired_keys", "evicted_keys")
 
 
 class Round:
@@ -63,6 +63,8 @@ class Round:
     async def _start_clients(self, tasks: asyncio.TaskGroup) -> None:
         scene = self.scene
         tasks.create_task(self._vary_mix())
+        for node in scene.nodes:
+            tasks.create_task(self._vary_threads(node))
         for _ in range(WRITERS):
             tasks.create_task(self._load([await scene.client("w")], self._mix, (1, 4, 16, 64)))
         for _ in range(2 if "blocking" in self.parts else 0):
@@ -99,6 +101,16 @@ class Round:
             few = random.sample(names, min(3, len(names)))
             self._mix[:] = [maker for name in random.choice((names, lock_free, few, few)) for maker in WORKLOADS[name]]
             await asyncio.sleep(MIX_SECONDS)
+
+    async def _vary_threads(self, node: str) -> None:
+        """Switches between few and many threads. The load alone would keep them all active."""
+        link = await self.scene.link(node)
+        random = Random(f"{self.scene.seed} {node}")
+        while self.scene.running:
+            # Valkey and earlier releases reply with an error, and so does a node with a busy script.
+            await link.pipeline([("DEBUG", "ACTIVE-CORES", random.choice((1, 1, 2, 0, 128)))])
+            await asyncio.sleep(random.uniform(0, 2 * MIX_SECONDS))
+        await link.pipeline([("DEBUG", "ACTIVE-CORES", 0)])
 
     async def _load(self, pool: list[Client], makers: Sequence[Maker], depths: Sequence[int]) -> None:
         clients = cycle(pool)

@@ -14,6 +14,7 @@ SETTINGS = {
     "auto-aof-rewrite-percentage": 0,
     "busy-reply-threshold": BUSY_THRESHOLD,
     "cluster-node-timeout": 120_000,
+    "enable-debug-command": "yes",
     "maxmemory-policy": "volatile-random",
     "notify-keyspace-events": "KA",
     "repl-diskless-sync-delay": 0,

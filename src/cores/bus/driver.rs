@@ -453,12 +453,14 @@ impl Bus {
             // writes, or a change of role, come before or after a client's round.
             self.port.order_next_flush();
         }
+        let has_windows = self.backlog.iter().any(|(_, message)| matches!(message, Message::Apply(_)));
         self.port.push_all(&mut self.backlog);
-        self.port.flush(|peer| {
+        let wake = |peer| {
             if let Some(waker) = self.wakers.get(usize::from(ThreadId::at(peer).0)) {
                 waker.ring();
             }
-        });
+        };
+        if has_windows { self.port.flush_to_host(ThreadId(0).into(), wake) } else { self.port.flush(wake) }
     }
 
     /// Executes the stream commands, including any that the controller issues when a write completes immediately.

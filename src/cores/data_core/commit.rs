@@ -21,19 +21,41 @@ const MAX_UNABSORBED_TURNS: u32 = 4096;
 impl CoreState {
     /// Submits this turn's writes to the commit log, along with any requests to be notified when an `ack-policy` is met.
     #[inline]
-    pub(super) fn commit(&mut self, has_no_input: bool) {
+    pub(super) fn submit(&mut self) {
         if !self.plane.replication.log.is_empty() || self.plane.replication.confirmations.is_used() {
-            self.submit(has_no_input);
+            self.submit_entries();
+        }
+    }
+
+    /// Takes over the commit of a guest's submissions.
+    #[inline]
+    pub(super) fn commit_for(&mut self, guest: &mut CoreState) {
+        if guest.commit_after.take().is_some() {
+            self.commit_after.get_or_insert(self.revealed);
+        }
+    }
+
+    /// Commits what this thread has submitted, unless another thread does.
+    #[inline]
+    pub(super) fn commit(&mut self, has_no_input: bool) {
+        if let Some(earlier) = self.commit_after.take() {
+            // Fsync on this thread only when serving a single client, because the fsync would delay any other work.
+            let is_alone = self.inputs == 1 && has_no_input && earlier <= self.group_commit.committed();
+            let is_absorbed = self.group_commit.try_commit(if is_alone { Effort::Sync } else { Effort::Write });
+            self.unabsorbed_turns = if is_absorbed { 0 } else { self.unabsorbed_turns + 1 };
+            if self.unabsorbed_turns > MAX_UNABSORBED_TURNS {
+                self.group_commit.update(|_| ());
+            }
         }
         if self.reply_gate.must_wait(self.revealed) {
             self.reply_gate.logged(self.group_commit.committed());
         }
     }
 
-    fn submit(&mut self, has_no_input: bool) {
+    fn submit_entries(&mut self) {
         let (core, now_ns, submitter) = (self.plane.core(), self.plane.now.mono_ns, self.group_commit.submitter());
-        // Fsync on this thread only when serving a single client, because the fsync would delay any other work.
-        let is_alone = self.inputs == 1 && has_no_input && self.revealed <= self.group_commit.committed();
+        // A host's guests would look like a crowd, although one thread commits for all.
+        let (earlier, may_be_crowded) = (self.revealed, !self.is_packed());
         let mut is_due = false;
         // The core that completes a round also interleaves it, which would make the keeper the bottleneck.
         let mut has_round = false;
@@ -42,7 +64,7 @@ impl CoreState {
         for entry in self.plane.replication.log.take() {
             has_round |= !matches!(entry, LogEntry::Batch(_));
             bytes += entry.batch().map_or(0, |batch| batch.bytes.len());
-            let receipt = match self.crowding.is_crowded() && !has_round {
+            let receipt = match may_be_crowded && self.crowding.is_crowded() && !has_round {
                 true => submitter.submit_packed(entry, now_ns),
                 false => submitter.submit(entry, now_ns),
             };
@@ -59,15 +81,12 @@ impl CoreState {
             false
         });
         let is_left = position > 0
+            && may_be_crowded
             && !has_round
             && self.crowding.record(position, bytes, self.group_commit.committed(), self.plane.options.cores)
             && self.group_commit.leave_to_keeper();
         if is_due && !is_left {
-            let is_absorbed = self.group_commit.try_commit(if is_alone { Effort::Sync } else { Effort::Write });
-            self.unabsorbed_turns = if is_absorbed { 0 } else { self.unabsorbed_turns + 1 };
-            if self.unabsorbed_turns > MAX_UNABSORBED_TURNS {
-                self.group_commit.update(|_| ());
-            }
+            self.commit_after.get_or_insert(earlier);
         }
     }
 

@@ -1,13 +1,14 @@
 //! Sends each turn's replies. A client's *backlog* holds the replies that could not be sent yet, for example because its socket
 //! is full. A send is first *planned* (added to `send_buffer`), and all planned sends are then submitted together.
 
-use super::DataCore;
+use super::{CoreState, DataCore};
 use crate::sockets::{client_of, socket_of};
 use coreslot_base::chain::{Chain, chunk_size};
 use coreslot_base::ids::ClientRef;
 use coreslot_base::limits;
 use coreslot_base::parcel::interleave;
 use coreslot_base::simulation::Threshold;
+use coreslot_contract::settings::Fsync;
 use coreslot_plane::output::Segment;
 use coreslot_ring::{Completion, PlannedSend, Socket, Wait};
 use std::io;
@@ -47,7 +48,7 @@ impl DataCore {
         if (must_hold || self.state.reply_gate.must_wait(awaited))
             && !self.state.plane.output.replies.segments.is_empty()
         {
-            self.withhold(awaited);
+            self.state.withhold(awaited);
         }
         while !must_hold
             && let Some(since) = self.state.reply_gate.oldest_ns()
@@ -67,24 +68,7 @@ impl DataCore {
         self.send(wait)?;
         // Only now is every reply either sent or in the gate.
         self.close_finished();
-        self.begin_relocations();
         Ok(())
-    }
-
-    /// Withholds the replies so far until position `awaited` is committed.
-    fn withhold(&mut self, awaited: u64) {
-        let mut out = self.state.plane.output.replies.split_off();
-        out.close();
-        for segment in &out.segments {
-            if let Some(client) = self.state.plane.clients.get_mut(segment.client) {
-                client.segment = coreslot_plane::client::NO_SEGMENT;
-                client.answered_ns = u64::MAX;
-                client.session.activity.active = self.state.plane.now.unix_ms;
-            }
-            self.state.plane.gate_replies(segment.client, out.size_of(segment));
-        }
-        self.join_fsync_group(&out);
-        self.state.reply_gate.replies(awaited, out, self.state.plane.now.mono_ns);
     }
 
     fn send(&mut self, wait: Wait) -> io::Result<()> {
@@ -92,6 +76,12 @@ impl DataCore {
         debug_assert!(self.send_buffer.has_distinct_sockets(), "a second send could overtake the rest of a short one");
         // Do not sleep if completions are queued: an earlier send in this turn may have reaped the one that would wake this core.
         self.ring.turn(&self.send_buffer, if self.completions.is_empty() { wait } else { Wait::Poll })?;
+        self.reap()
+    }
+
+    /// Collects the results of the ring's turn.
+    #[inline(always)]
+    pub(super) fn reap(&mut self) -> io::Result<()> {
         self.sockets.turn_over();
         self.ring.completions(&mut self.reaped)?;
         let (overflows, counters) = (self.ring.take_overflows(), &mut self.state.plane.stats.counters);
@@ -291,5 +281,32 @@ impl DataCore {
             self.end_session(socket);
             self.sockets.close(&mut self.ring, socket);
         }
+    }
+}
+
+impl CoreState {
+    /// Withholds the replies so far until position `awaited` is committed.
+    pub(super) fn withhold(&mut self, awaited: u64) {
+        let mut out = self.plane.output.replies.split_off();
+        out.close();
+        for segment in &out.segments {
+            if let Some(client) = self.plane.clients.get_mut(segment.client) {
+                client.segment = coreslot_plane::client::NO_SEGMENT;
+                client.answered_ns = u64::MAX;
+                client.session.activity.active = self.plane.now.unix_ms;
+            }
+            self.plane.gate_replies(segment.client, out.size_of(segment));
+        }
+        if self.syncs_always() {
+            // These clients share fsyncs.
+            for segment in &out.segments {
+                self.plane.replication.confirmations.group.join(segment.client.index, true, self.plane.now.mono_ns);
+            }
+        }
+        self.reply_gate.replies(awaited, out, self.plane.now.mono_ns);
+    }
+
+    pub(super) fn syncs_always(&self) -> bool {
+        self.plane.settings.appendonly && self.plane.settings.appendfsync == Fsync::Always
     }
 }

@@ -1,7 +1,7 @@
 //! Moves sockets to another data core ([`relocation`](coreslot_plane::reassign::relocation)). They are detached from the ring
 //! in the same way as replica sockets (`replica_handoff.rs`).
 
-use super::DataCore;
+use super::{CoreState, DataCore};
 use crate::sockets::{client_of, socket_of};
 use coreslot_plane::message::{Message, Notice, Relocated, ThreadId};
 use coreslot_plane::request::StallReason;
@@ -12,13 +12,18 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 impl DataCore {
-    /// Stops reading from relocating clients whose replies are sent.
+    /// Stops reading from the clients that wait to move and whose replies are sent. Resumes those that cannot move.
+    #[inline(never)]
     pub(super) fn begin_relocations(&mut self) {
-        let (core, is_sent) = (self.state.plane.core(), |client| !self.state.reply_gate.has_replies_for(client));
-        while let Some(client) = self.state.plane.relocations.begin(&mut self.state.plane.clients, core, is_sent) {
+        let CoreState { plane, reply_gate, bump, .. } = &mut *self.state;
+        let (core, is_sent) = (plane.core(), |client| !reply_gate.has_replies_for(client));
+        while let Some(client) = plane.relocations.begin(&mut plane.clients, core, is_sent) {
             if self.sockets.stop(&mut self.ring, socket_of(client)) {
                 self.ring.install(socket_of(client));
             }
+        }
+        while let Some(client) = plane.relocations.give_up(&plane.clients, plane.now.mono_ns) {
+            plane.release(client.index, StallReason::Relocation, bump);
         }
     }
 

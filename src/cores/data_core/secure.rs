@@ -48,6 +48,12 @@ impl TlsSessions {
         self.sessions.get(socket.slot as usize).is_some_and(Option::is_some)
     }
 
+    /// Returns whether a session has protocol output.
+    #[inline]
+    pub(super) fn has_output(&self) -> bool {
+        !self.pending_output.is_empty()
+    }
+
     /// Creates a session for a new connection. Returns whether that succeeded.
     pub(super) fn accept(&mut self, socket: Socket) -> bool {
         match self.identity.accept() {

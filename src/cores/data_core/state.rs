@@ -1,4 +1,5 @@
-//! The part of a data core that needs no socket: its plane, its end of the mesh, and its place in the commit log.
+//! The part of a data core that needs no socket: its plane, its end of the mesh, and its place in the commit log. Another
+//! thread can [run it](super::hosting) while the core's own sleeps.
 
 use super::reply_gate::ReplyGate;
 use super::wait_policy::WaitPolicy;
@@ -37,7 +38,17 @@ pub(super) struct CoreState {
     /// The monotonic time (ns) at which the last turn finished its work.
     pub idle_since: u64,
     pub policy: WaitPolicy,
+    /// Set while submissions await their commit: the value of `revealed` before the first.
+    pub commit_after: Option<u64>,
+    is_packed: bool,
 }
+
+// SAFETY: only `plane` is not `Send`, because of its Lua interpreters, `Rc`s and boxed closures. They are shared with nothing outside
+// this value, so they all move together: messages and the node-wide state are `Send`, the rest of `DataCore` has no `Rc`, and
+// `tests/tidy` keeps thread-local storage out of the data crates. A suspended script has a native stack, and is never lent: see
+// `Plane::is_portable`.
+#[allow(unsafe_code, reason = "a sleeping core lends its state to another thread")]
+unsafe impl Send for CoreState {}
 
 impl CoreState {
     pub fn new(plane: Plane, port: Endpoint<Message>, group_commit: Arc<GroupCommit>) -> CoreState {
@@ -55,6 +66,8 @@ impl CoreState {
             inputs: 0,
             idle_since: u64::MAX,
             policy: WaitPolicy::default(),
+            commit_after: None,
+            is_packed: false,
         }
     }
 
@@ -62,6 +75,7 @@ impl CoreState {
     #[inline]
     pub fn set_clocks(&mut self, started: u64) {
         self.plane.now.mono_ns = started;
+        self.read_active_cores();
         self.plane.options.common.busy.set(self.plane.core(), Some(started));
         self.plane.now.unix_ms = clock::unix_us() / 1000;
         if self.plane.splits.begin_turn(self.plane.now.unix_ms) {
@@ -75,9 +89,49 @@ impl CoreState {
         }
     }
 
+    /// Ends a turn that has `started` at this time, and at this CPU time if that was measured. Returns its duration.
+    #[inline]
+    pub fn stop_clocks(&mut self, started: u64, cpu: Option<u64>) -> u64 {
+        self.idle_since = clock::monotonic_ns();
+        self.plane.options.common.busy.set(self.plane.core(), None);
+        let elapsed = self.idle_since.saturating_sub(started);
+        self.plane.stats.counters.took_turn(elapsed, cpu.map(|cpu| clock::thread_cpu_ns().saturating_sub(cpu)));
+        self.plane.cross_core.migrations.end_turn(elapsed / 1_000_000);
+        if elapsed > limits::STOP_NS {
+            self.check_suspension(started, self.idle_since);
+        }
+        elapsed
+    }
+
+    /// Frees the turn's temporary allocations.
+    #[inline]
+    pub fn reset_arena(&mut self) {
+        if self.bump.allocated_bytes() > limits::KEEP_ARENA {
+            self.bump = Bump::new();
+        } else {
+            self.bump.reset();
+        }
+    }
+
+    /// Reads how many cores are active. That holds for the whole turn.
+    #[inline]
+    fn read_active_cores(&mut self) {
+        let (options, moves_clients) = (&self.plane.options, self.plane.settings.core_balancing);
+        let cores = options.owners.active();
+        let active = options.common.active.count(cores);
+        self.is_packed = active < cores;
+        self.plane.relocations.set_active(options.core, if moves_clients { active } else { cores }, cores);
+    }
+
+    /// Returns whether fewer than all cores are active.
+    #[inline]
+    pub fn is_packed(&self) -> bool {
+        self.is_packed
+    }
+
     /// If the process may have been suspended in this interval, holds writes until the bus core has checked for a failover.
     #[cold]
-    pub fn check_suspension(&mut self, since_ns: u64, now_ns: u64) {
+    fn check_suspension(&mut self, since_ns: u64, now_ns: u64) {
         self.plane.now.unix_ms = clock::unix_us() / 1000;
         if !self.plane.options.common.heartbeat.covers(since_ns, now_ns) {
             self.plane.was_stopped();

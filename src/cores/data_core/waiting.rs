@@ -3,17 +3,24 @@
 use super::DataCore;
 use super::wait_policy::Outstanding;
 use crate::clock;
-use coreslot_contract::settings::Fsync;
-use coreslot_plane::output::Out;
 use coreslot_ring::Wait;
 use std::time::Duration;
 
+/// No event announces that a client's replies were sent, so a core looks this often while one waits for that in order to move.
+const LEAVING_POLL: Duration = Duration::from_micros(50);
+
 impl DataCore {
-    /// Sends the turn's replies, and waits for events unless there is `more` work.
-    pub(super) fn send_and_wait(&mut self, more: bool) -> std::io::Result<()> {
+    /// Sends the turn's replies, and waits for events unless there is `more` work. If the core can lend its state, only returns how
+    /// long to sleep.
+    pub(super) fn send_and_wait(&mut self, more: bool) -> std::io::Result<Option<Duration>> {
         let stays_awake = self.state.policy.stays_awake(self.state.plane.cron.awake_until, self.state.idle_since);
         let mut awaited = None;
         let wait = self.plan_wait(more || stays_awake, &mut awaited);
+        if let (Wait::AtMost(time), None) = (wait, awaited)
+            && self.may_lend()
+        {
+            return Ok(Some(time));
+        }
         self.flush(wait)?;
         self.state.port.end_park();
         if awaited.is_some() {
@@ -24,7 +31,7 @@ impl DataCore {
             std::thread::yield_now();
             self.state.policy.record_yield(start, clock::monotonic_ns());
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Passes the wake-up for a commit on to other cores. They are woken at once, because this core's next turn may be long.
@@ -65,6 +72,9 @@ impl DataCore {
             timer =
                 timer.min(Duration::from_micros(deadline.saturating_mul(1000).saturating_sub(clock::unix_us()).max(1)));
         }
+        if self.state.plane.relocations.has_leaving() {
+            timer = timer.min(LEAVING_POLL);
+        }
         let (spin_ns, wait) = self.state.policy.decide(&self.outstanding(), &self.state.plane.settings, now, timer);
         *awaited = self.state.awaited_position();
         if spin_ns > 0 && !self.state.port.has_messages() && self.state.policy.tries_spin() {
@@ -101,7 +111,10 @@ impl DataCore {
             sync: confirmations.group.is_active(self.state.plane.now.mono_ns).then(|| {
                 let gated = if is_gated { self.state.plane.output.replies.segments.len() } else { 0 };
                 let waiting = confirmations.waiting_clients() + self.state.reply_gate.waiting_clients() + gated;
-                (confirmations.group.expected(waiting), self.syncs_always().then(|| self.state.reply_gate.delay()))
+                (
+                    confirmations.group.expected(waiting),
+                    self.state.syncs_always().then(|| self.state.reply_gate.delay()),
+                )
             }),
         }
     }
@@ -120,17 +133,5 @@ impl DataCore {
         if self.state.policy.postpones(missing, waited, &self.state.plane.settings) {
             self.state.plane.replication.confirmations.postpone();
         }
-    }
-
-    /// Under `appendfsync always`, adds the clients of these withheld replies to the group of clients that share fsyncs.
-    pub(super) fn join_fsync_group(&mut self, out: &Out) {
-        if self.syncs_always() {
-            let (group, now) = (&mut self.state.plane.replication.confirmations.group, self.state.plane.now.mono_ns);
-            out.segments.iter().for_each(|segment| group.join(segment.client.index, true, now));
-        }
-    }
-
-    fn syncs_always(&self) -> bool {
-        self.state.plane.settings.appendonly && self.state.plane.settings.appendfsync == Fsync::Always
     }
 }

@@ -168,7 +168,7 @@ impl Plane {
         let samples = std::mem::take(&mut self.stats.sampler.samples);
         let PlaneOptions { core, owners, common, .. } = &self.options;
         let used = if self.settings.core_balancing { &samples[..] } else { &[] };
-        self.relocations.choose(used, &mut self.clients, (*core, owners), &common.clients);
+        self.relocations.follow_keys(used, &mut self.clients, (*core, owners), &common.clients);
         if !samples.is_empty() {
             self.outbox.notify(ThreadId::BUS, Notice::Load(samples.into_iter().map(|(_, slot)| slot).collect()));
         }

@@ -141,6 +141,7 @@ impl Plane {
         let is_waiting = client.awaits_reply();
         self.stats.probe.received(&mut client.wait, is_waiting);
         let reference = client.reference;
+        self.relocations.before_input(client, self.now.mono_ns);
         self.memory.clients.mark_changed(reference);
         self.consume(at, bytes, bump);
         // Otherwise, a later push message would count as the reply to input that has none.

@@ -16,6 +16,8 @@
 #![warn(missing_docs)]
 
 pub mod access;
+#[doc(hidden)]
+pub mod active_cores;
 mod admission;
 mod admission_limits;
 mod audit;

@@ -119,6 +119,8 @@ pub struct Engine {
     /// The functions of the library that is being loaded.
     registering: Registering,
     running: Option<Running>,
+    /// In debug builds, the thread on which the last script started.
+    thread: Option<std::thread::ThreadId>,
     /// The coroutine stack of the previous script, which the next script reuses.
     stack: Option<DefaultStack>,
     /// A reusable buffer for the next script's reply.
@@ -179,6 +181,7 @@ impl Engine {
             registering,
             bridge,
             running: None,
+            thread: None,
             stack: None,
             spare: Vec::new(),
             runs: 0,
@@ -348,6 +351,7 @@ impl Engine {
         };
         let (runner, bytes) = (self.runner.clone(), std::mem::take(&mut self.spare));
         let body = move |yielder: &_, _| runner.run(yielder, &function, is_function, bytes, proto);
+        self.thread = cfg!(debug_assertions).then(|| std::thread::current().id());
         self.running = Some(Running::Own(Coroutine::with_stack(stack, body)));
         self.resume(Resume::GoOn)
     }
@@ -381,6 +385,9 @@ impl Engine {
     }
 
     pub(super) fn resume(&mut self, with: Resume) -> Step {
+        let has_moved =
+            || matches!(self.running, Some(Running::Own(_))) && self.thread != Some(std::thread::current().id());
+        debug_assert!(!has_moved(), "a coroutine stays on its thread");
         let step = match &mut self.running {
             None => return Step::Done(Outcome::Reply(b"$-1\r\n".to_vec())),
             Some(Running::Own(coroutine)) => match coroutine.resume(with) {

@@ -32,7 +32,11 @@ struct Rebound {
 }
 
 impl Controller {
-    pub(super) fn publish_admission_limits(&self) {
+    /// Sets the directives that the data cores read from their shared state.
+    pub(super) fn publish_shared_settings(&self) {
+        let polls = self.config.number::<u64>(key!("busy-poll-us")) > 0;
+        let packs = self.config.flag(key!("core-packing")) && !polls;
+        self.resizer.shared().active.fix(if packs { 0 } else { coreslot_base::limits::MAX_CORES });
         self.resizer.shared().admission.set(
             self.config.number(key!("max-new-connections-per-cycle")),
             self.config.number(key!("max-new-tls-connections-per-cycle")),
@@ -80,7 +84,7 @@ impl Controller {
                     0 => Then::Reply(requester, b"+OK\r\n".to_vec()),
                     _ => Then::Evicted(requester, None),
                 };
-                self.publish_admission_limits();
+                self.publish_shared_settings();
                 self.cores.ask_all(&Query::Adopt(Some(settings), None), then, outgoing);
             }
         }

@@ -363,7 +363,7 @@ impl ControlPlane for Controller {
 
     fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing) {
         self.follow_renamed_dir();
-        self.publish_admission_limits();
+        self.publish_shared_settings();
         self.invalidate_replies();
         self.dispatch_chunks(outgoing);
         self.tick_loading(outgoing);

@@ -29,6 +29,15 @@ struct Thread {
     /// The number of consecutive polls that found nothing.
     idle_polls: u32,
     has_exited: bool,
+    usage: Usage,
+}
+
+/// What a thread has used.
+#[derive(Clone, Copy, Default)]
+pub struct Usage {
+    /// The time of its system calls and clock readings, including stalls.
+    pub cpu: u64,
+    pub sleeps: u64,
 }
 
 pub struct Scheduler {
@@ -77,13 +86,26 @@ impl Scheduler {
         &self.threads[self.current].name
     }
 
+    pub fn usage(&self) -> Usage {
+        self.threads[self.current].usage
+    }
+
     pub fn set_name(&mut self, name: String) {
         self.threads[self.current].name = name;
     }
 
     pub fn add(&mut self, process: Pid) -> ThreadId {
         let (name, waits) = ("main".into(), Vec::new());
-        self.threads.push(Thread { process, name, queued: None, waits, lag: 0, idle_polls: 0, has_exited: false });
+        self.threads.push(Thread {
+            process,
+            name,
+            queued: None,
+            waits,
+            lag: 0,
+            idle_polls: 0,
+            has_exited: false,
+            usage: Usage::default(),
+        });
         let (thread, delay) = (self.threads.len() - 1, self.chance.below(100 * US));
         self.schedule(thread, Some(self.now + delay));
         thread
@@ -106,6 +128,7 @@ impl Scheduler {
             let longest = self.chance.pick(&[10 * US, 30 * US, 100 * US, 2 * MS]);
             until += self.chance.below(longest);
         }
+        self.threads[self.current].usage.cpu += until - self.now;
         let must_suspend = self.next_due().into_iter().chain(timer).any(|due| due <= until);
         if must_suspend {
             self.schedule(self.current, Some(until))
@@ -130,6 +153,7 @@ impl Scheduler {
     /// Blocks the current thread, which must then suspend itself.
     pub fn block(&mut self, waits: &[Wait], deadline: Option<u64>) {
         self.made_progress();
+        self.threads[self.current].usage.sleeps += 1;
         self.schedule(self.current, deadline.map(|deadline| deadline.max(self.now)));
         waits.iter().for_each(|wait| self.waiters.entry(*wait).or_default().push(self.current));
         self.threads[self.current].waits = waits.to_vec();

@@ -22,6 +22,7 @@ mod hooks;
 mod loss;
 mod operator;
 mod oracle;
+mod overload;
 mod plan;
 mod resharding;
 mod round;

@@ -54,6 +54,7 @@ pub const TUNABLES: &[(&str, &[&str])] = &[
     ("batch-wait-us", &["0", "500"]),
     ("cluster-confine-scripts", &["no", "no", "yes"]),
     ("core-balancing", &["yes", "yes", "no"]),
+    ("core-packing", &["yes", "yes", "yes", "no"]),
     ("repl-backlog-ttl", &["3600", "3600", "1"]),
     ("aof-disable-auto-gc", &["no", "no", "yes"]),
     ("lazyfree-lazy-user-flush", &["no", "yes"]),

@@ -27,8 +27,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs a seed in a new process, and returns its output.
 fn run_child(seed: u64, is_tracing: bool) -> String {
+    run_test(TEST, seed, is_tracing)
+}
+
+/// Runs the test `name` with `SIM_SEED` in a new process, and returns its output.
+pub fn run_test(name: &str, seed: u64, is_tracing: bool) -> String {
     let mut command = Command::new(std::env::current_exe().expect("the path of this test"));
-    command.args(["--exact", TEST, "--nocapture"]).stdout(Stdio::piped());
+    command.args(["--exact", name, "--nocapture"]).stdout(Stdio::piped());
     command.env("SIM_SEED", seed.to_string()).env("SIM_TRACE", u8::from(is_tracing).to_string());
     #[allow(unsafe_code)]
     // SAFETY: the closure makes one system call, and does not allocate.
@@ -38,7 +43,7 @@ fn run_child(seed: u64, is_tracing: bool) -> String {
     child.stdout.take().unwrap().read_to_end(&mut output).unwrap();
     let (status, output) = (child.wait().unwrap(), String::from_utf8_lossy(&output));
     // On a busy machine, the test harness adds this line from a real thread.
-    let output = output.replace(&format!("test {TEST} has been running for over 60 seconds\n"), "");
+    let output = output.replace(&format!("test {name} has been running for over 60 seconds\n"), "");
     if status.code().is_some() { output } else { format!("{output}{FAILED} {status}\n") }
 }
 

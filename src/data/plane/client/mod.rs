@@ -8,6 +8,7 @@ pub mod backlog;
 mod describe;
 mod gaps;
 pub mod long_argument;
+pub(crate) mod placement;
 pub mod session;
 pub mod subscriptions;
 pub mod table;
@@ -31,6 +32,7 @@ use coreslot_base::parcel::Parcel;
 use coreslot_command::acl::User;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::parse::{ParseState, Span};
+use placement::Placement;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -127,6 +129,7 @@ pub struct Hops {
     pub(crate) returns_here: bool,
     /// Not reset by a hop. They are here because [`Client`] is exhaustive, and cannot gain fields.
     pub(crate) flags: ReplyFlags,
+    pub(crate) placement: Placement,
 }
 
 /// The state of a client's outstanding replies.
@@ -198,6 +201,7 @@ impl Client {
                 has_exec: false,
                 returns_here: false,
                 flags: ReplyFlags::default(),
+                placement: Placement::default(),
             },
             affinity: Affinity::default(),
             stall: None,

@@ -31,6 +31,11 @@ fn debug(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
             // data cores sleep too.
             plane.ask(at, [ThreadId::BUS], Query::Sleep(time), move |plane, _| plane.ok(at))
         }
+        (b"active-cores", [count]) => {
+            let count = number::parse_i64(count).and_then(|count| count.try_into().ok()).ok_or(Error::NotAnInteger)?;
+            plane.options.common.active.fix(count);
+            plane.ok(at)
+        }
         (b"set-active-expire", [on]) => {
             flag(on).and_then(|on| plane.update_cores(at, move |plane| plane.cron.keeps_expired = !on))
         }
@@ -91,6 +96,8 @@ fn reply_buffer(plane: &mut Plane, at: ClientSlot, what: &[u8], value: &[u8]) ->
 }
 
 const HELP: &[&str] = &[
+    "ACTIVE-CORES <count>",
+    "    Fix the number of active cores until the next CONFIG SET. With 0, it follows the load.",
     "AOF-FLUSH-SLEEP <microsec>",
     "    Server will sleep before flushing the AOF, this is used for testing.",
     "CLUSTERLINK KILL <to|from|all> <node-id>",

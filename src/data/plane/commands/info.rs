@@ -323,6 +323,7 @@ fn slots_of_cores(node: &NodeState) -> Vec<usize> {
 
 fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "data_cores", node.owners.active());
+    field(out, "active_cores", report.counters.active_cores);
     field(out, "core_slots_to_move", report.node.slots_to_move);
     field(out, "core_slots_moved", report.node.slots_moved);
     field(out, "longest_halt_usec", report.node.longest_halt_ns / 1000);
@@ -339,6 +340,7 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "ack_foreign_nodes", node.topology.foreign_nodes);
     proxy_acks_and_migrations(out, node, report);
     field(out, "loop_turns", report.counters.turns);
+    field(out, "guest_turns", report.counters.guest_turns);
     field(out, "longest_turn_usec", report.counters.longest_turn_ns / 1000);
     field(out, "longest_turn_cpu_usec", report.counters.longest_turn_cpu_ns / 1000);
     field(out, "longest_upkeep_usec", report.counters.longest_cron_ns / 1000);

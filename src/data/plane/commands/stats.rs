@@ -58,6 +58,7 @@ impl Plane {
             self.stats.store.snapshot_bytes += self.replication.snapshots.buffered_bytes() as u64;
         }
         self.stats.counters.hops += self.outbox.take_forwarded();
+        self.stats.counters.active_cores = self.options.common.active.count(self.options.owners.active());
 
         let state = NodeState {
             facts: self.options.facts.clone(),

@@ -30,6 +30,8 @@ impl Plane {
             Query::Stats(StatsQuery::ResetStats) => self.reset_stats(),
             Query::Sleep(time) => {
                 std::thread::sleep(*time);
+                // This stands for a slow command, although it takes no CPU time.
+                self.options.common.active.spread((self.options.clock)());
                 self.stats.probe.note(
                     crate::recorder::Cause::Sleep,
                     None,

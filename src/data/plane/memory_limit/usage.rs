@@ -8,6 +8,7 @@ use super::allowance;
 use super::defragmenter::HeapGauge;
 use super::trackers::Connected;
 use crate::Plane;
+use crate::active_cores::ActiveCores;
 use crate::admission_limits::AdmissionLimits;
 use crate::busy_cores::BusyCores;
 use crate::client::awaited::AwaitedSlots;
@@ -56,6 +57,9 @@ pub struct SharedState {
     /// Which cores are in a long turn.
     #[doc(hidden)]
     pub busy: BusyCores,
+    /// How many cores are active.
+    #[doc(hidden)]
+    pub active: ActiveCores,
     /// Shows that the bus core is running.
     #[doc(hidden)]
     pub heartbeat: Heartbeat,
@@ -103,6 +107,7 @@ impl Default for SharedState {
             script_permit: Permit::default(),
             holds: HoldBoard::default(),
             busy: BusyCores::default(),
+            active: ActiveCores::default(),
             recorder: Recorder::default(),
             splits: SharedSplits::default(),
             rounds: RoundLock::default(),

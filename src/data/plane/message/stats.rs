@@ -66,6 +66,12 @@ pub struct Counters {
     pub mesh_bytes: u64,
     /// Script executions that made a call which `cluster-confine-scripts` rejected, or would reject if it were enabled.
     pub scripts_left_slot: u64,
+    /// The turns that another core's thread has run.
+    #[doc(hidden)]
+    pub guest_turns: u64,
+    /// The number of active cores, when the report was made.
+    #[doc(hidden)]
+    pub active_cores: usize,
     /// The holds that have ended.
     #[doc(hidden)]
     pub holds: HoldTotals,
@@ -98,6 +104,8 @@ impl Counters {
         self.mesh_overflows += other.mesh_overflows;
         self.mesh_bytes += other.mesh_bytes;
         self.scripts_left_slot += other.scripts_left_slot;
+        self.guest_turns += other.guest_turns;
+        self.active_cores = self.active_cores.max(other.active_cores);
         self.holds.merge(&other.holds);
     }
 

@@ -15,7 +15,7 @@ use crate::message::push::Line;
 use crate::message::{Message, Notice};
 use crate::outbox::Outbox;
 use crate::output::Out;
-use crate::request::{CommandLine, Done, Flow, Request, Run, SessionHandler};
+use crate::request::{CommandLine, Done, Flow, Request, Run, SessionHandler, StallReason};
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId, Db};
 use coreslot_command::redact::redacted;
 use coreslot_command::spec::flag;
@@ -170,6 +170,9 @@ fn monitor(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
     }
     if plane.clients[at].session.monitors {
         return Ok(Flow::Done); // Without a reply, as in Redis.
+    }
+    if plane.relocations.return_home(&mut plane.clients[at], plane.now.mono_ns) {
+        return Ok(Flow::Retry(StallReason::Relocation));
     }
     let client = &mut plane.clients[at];
     client.session.monitors = true;

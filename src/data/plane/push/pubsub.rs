@@ -40,6 +40,9 @@ fn subscribe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, kind: Kin
     if plane.messenger().awaits_earlier_messages(at) {
         return Ok(Flow::Retry(StallReason::Drain));
     }
+    if plane.relocations.return_home(&mut plane.clients[at], plane.now.mono_ns) {
+        return Ok(Flow::Retry(StallReason::Relocation));
+    }
     plane.push.pubsub.subscribe(&mut plane.clients[at], &mut plane.output.replies, kind, &request.args[1..])?;
     Ok(Flow::Done)
 }

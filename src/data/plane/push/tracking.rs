@@ -6,7 +6,7 @@ use crate::Plane;
 use crate::client::session::Session;
 use crate::client::tracking::{Caching, Mode, Redirect, TrackedCommands, Tracking};
 use crate::message::Notice;
-use crate::request::{Command, Done, Flow, Request, SessionHandler};
+use crate::request::{Command, Done, Flow, Request, SessionHandler, StallReason};
 use coreslot_base::ids::{ClientId, ClientSlot};
 use coreslot_base::{limits, number};
 use coreslot_resp::Error;
@@ -160,6 +160,9 @@ fn tracking(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let on = request.args[2].eq_ignore_ascii_case(b"on");
     if !on && !request.args[2].eq_ignore_ascii_case(b"off") {
         return Err(Error::Syntax);
+    }
+    if on && plane.relocations.return_home(&mut plane.clients[at], plane.now.mono_ns) {
+        return Ok(Flow::Retry(StallReason::Relocation));
     }
     let Some(id) = wanted.redirect else {
         return plane.with_listeners(at, |plane| plane.track(at, on.then_some(wanted), None));

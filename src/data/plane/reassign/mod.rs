@@ -17,7 +17,9 @@
 //! are then forwarded to the new owner, and the cancellation of its blocked command is sent again.
 
 pub mod balancer;
+mod guest;
 pub mod halt;
+mod placement;
 pub mod relocation;
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::holds::board::Source;
 
 const MAX_PENDING: usize = 32;
 /// The CPU clock takes a system call, so it is read at most this often.
-const CPU_INTERVAL_NS: u64 = 5_000_000;
+const CPU_INTERVAL_NS: u64 = 1_000_000;
 /// A core that is back from the kernel within this time has probably not slept.
 const AWAKE_NS: u64 = 1_000_000;
 
@@ -95,6 +95,12 @@ impl Probe {
         if now_ns >= self.cpu.0 + CPU_INTERVAL_NS {
             self.cpu = (now_ns, (self.cpu_clock)());
         }
+    }
+
+    /// Returns when the thread's CPU clock was last read, at most a millisecond before this turn, and its value.
+    #[inline]
+    pub fn cpu_reading(&self) -> (u64, u64) {
+        self.cpu
     }
 
     /// Ends a turn that took `took_ns`.

@@ -97,7 +97,10 @@ impl Runtime {
             self.known.forget_compiled();
             self.engine = Some(Box::new(engine));
         }
-        Ok((self.engine.as_deref().expect("created above"), &mut self.known, &mut self.libraries))
+        let engine = self.engine.as_deref().expect("created above");
+        // A guest can apply a primary's script or library.
+        engine.adopt_thread();
+        Ok((engine, &mut self.known, &mut self.libraries))
     }
 
     /// Compiles a script, and caches it until SCRIPT FLUSH. Returns its SHA-1.
@@ -204,6 +207,7 @@ impl Runtime {
     /// Drops an unused interpreter if that is cheap, and otherwise collects garbage. Does nothing while a script runs.
     pub(super) fn release_engine(&mut self) {
         let Some(engine) = self.engine.as_ref().filter(|engine| !engine.is_running()) else { return };
+        engine.adopt_thread();
         let unused = self.known.is_empty() && self.libraries.libraries.is_empty();
         if unused && engine.memory() <= limits::SCRIPT_MEMORY_TO_CLOSE {
             self.known.forget_compiled();
@@ -215,7 +219,10 @@ impl Runtime {
 
     /// Takes a step of garbage collection if no script is running.
     pub(super) fn collect_idle(&mut self) {
-        self.engine.iter_mut().filter(|engine| !engine.is_running()).for_each(|engine| engine.collect_idle());
+        if let Some(engine) = self.engine.as_mut().filter(|engine| !engine.is_running()) {
+            engine.adopt_thread();
+            engine.collect_idle();
+        }
         if self.libraries.count() > 0 {
             self.known.texts().shared().collect_idle();
         }

@@ -164,6 +164,13 @@ impl Loan {
 }
 
 impl Engine {
+    /// Records that the interpreter is now used on the calling thread.
+    #[inline]
+    #[doc(hidden)]
+    pub fn adopt_thread(&self) {
+        self.bridge.adopt_thread();
+    }
+
     /// Like [`Engine::start`], but runs the function `name` in the node's interpreter. The caller should hold all shards.
     #[doc(hidden)]
     pub fn start_shared(&mut self, shared: &Shared, library: &Stateful, name: &[u8], call: Invocation<'_>) -> Step {

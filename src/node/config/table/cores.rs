@@ -30,8 +30,9 @@ pub(super) const ROWS: &[Directive] = &[
     flag(
         "core-balancing",
         "yes",
-        "Move hot slots off a busy data core, and connections to the core of their keys; not with core ports.",
+        "Move hot slots off a busy data core, and connections to an active core or that of their keys; not with core ports.",
     ),
+    flag("core-packing", "yes", "Under a light load, run the data cores on fewer threads; not with busy-poll-us."),
     number(
         "core-port-base",
         0,

@@ -207,7 +207,10 @@ pub(super) const FIELDS: &[Field] = &[
 
 /// Fields that Redis does not have.
 pub(super) const OWN_FIELDS: &[Field] = &[
-    gauge("data_cores", "Active data cores.").named("coreslot_data_cores"),
+    gauge("data_cores", "Data cores that own slots.").named("coreslot_data_cores"),
+    gauge("active_cores", "Data cores that the current load needs.").named("coreslot_active_cores"),
+    counter("guest_turns", "Event loop iterations that ran on another core's thread.")
+        .named("coreslot_guest_turns_total"),
     counter("hops", "Commands forwarded between data cores.").named("coreslot_hops_total"),
     counter("scripts_left_slot", "Script runs with a call that cluster-confine-scripts rejects or would reject.")
         .named("coreslot_scripts_left_slot_total"),

@@ -246,6 +246,7 @@ function showCores(info, at) {
       { text: size(number(core, "bytes")), kind: "number" },
     ];
   });
+  element("cores-title").textContent = `Data cores: ${number(info, "active_cores")} of ${number(info, "data_cores")} active`;
   fillTable("cores", ["core", "CPU", "commands/s", "forwarded/s", "clients", "slots", "keys", "data"], rows, "");
 }
 

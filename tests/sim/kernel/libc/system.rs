@@ -74,8 +74,18 @@ replace! {
             return Ok(real!(clock_gettime(libc::clockid_t, *mut timespec) -> c_int)(clock, time));
         }
         spend(CLOCK_READ);
-        let value = if clock == libc::CLOCK_REALTIME { with(|kernel| kernel.wall_clock(kernel.host())) } else { uptime() };
+        let value = match clock {
+            libc::CLOCK_REALTIME => with(|kernel| kernel.wall_clock(kernel.host())),
+            libc::CLOCK_THREAD_CPUTIME_ID => with(|kernel| kernel.scheduler.usage().cpu),
+            _ => uptime(),
+        };
         time.write(timespec { tv_sec: (value / SECOND) as i64, tv_nsec: (value % SECOND) as i64 });
+        Ok(0)
+    }
+
+    fn getrusage(who: c_int, usage: *mut libc::rusage) -> c_int {
+        let sleeps = with(|kernel| kernel.scheduler.usage().sleeps);
+        usage.write(libc::rusage { ru_nvcsw: sleeps as c_long, ..std::mem::zeroed() });
         Ok(0)
     }
 

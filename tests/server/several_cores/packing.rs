@@ -1,0 +1,173 @@
+//! Under a light load, a node runs on few threads. Most tests fix their number, because a debug build is easily overloaded.
+
+use crate::common::client::{Client, encode};
+use crate::common::{Node, eventually};
+use coreslot::base::ids::ClientId;
+use std::time::{Duration, Instant};
+
+const CORES: u64 = 4;
+
+fn start(args: &[&str]) -> Node {
+    Node::start(&[&["--data-cores", "4", "--enable-debug-command", "yes"], args].concat())
+}
+
+fn start_packed(args: &[&str]) -> Node {
+    let node = start(args);
+    node.connect().run_all("DEBUG ACTIVE-CORES 1");
+    node
+}
+
+fn number(node: &Node, field: &str) -> u64 {
+    node.info(field).parse().unwrap()
+}
+
+/// Returns the clients of each core, once closed and moving ones are no longer counted.
+fn clients_by_core(client: &mut Client, total: u64) -> Vec<u64> {
+    let mut counts = Vec::new();
+    eventually("each client is on one core", || {
+        let info = client.run("INFO coreslot").text();
+        let fields = info.lines().filter_map(|line| line.split_once(":clients=")?.1.split(',').next());
+        counts = fields.map(|count| count.parse().unwrap()).collect();
+        counts.iter().sum::<u64>() == total
+    });
+    counts
+}
+
+/// Returns eight connections, two from each core, that have gathered on core 0.
+fn gathered(node: &Node) -> Vec<Client> {
+    let mut clients = Vec::new();
+    let mut homes = [0; CORES as usize];
+    while clients.len() < 8 {
+        let mut client = node.connect();
+        let home = client.run("CLIENT ID").int() as usize % (1 << ClientId::CORE_BITS);
+        if homes[home] < 2 {
+            homes[home] += 1;
+            client.run_all(&format!("SELECT 3; CLIENT SETNAME c{}", clients.len()));
+            clients.push(client);
+        }
+    }
+    for count in 1..=20 {
+        for (index, client) in clients.iter_mut().enumerate() {
+            assert_eq!(client.run(&format!("INCR n{index}")).int(), count);
+        }
+    }
+    assert_eq!(clients_by_core(&mut clients[0], 8), [8, 0, 0, 0]);
+    clients
+}
+
+#[test]
+fn a_slow_command_activates_all_cores_for_a_second() {
+    let node = start(&[]);
+    for slow in [&["DEBUG", "SLEEP", "0.003"][..], &["DEBUG", "POPULATE", "20000"]] {
+        eventually("an idle node has one active core", || number(&node, "active_cores") == 1);
+        let began = Instant::now();
+        assert_eq!(node.connect().call(slow), "+OK\r\n");
+        if slow[1] == "POPULATE" {
+            // A debug build checks every key on each tick.
+            node.connect().run_all("FLUSHALL");
+        }
+        eventually("the node packs again", || number(&node, "active_cores") < CORES);
+        assert!(began.elapsed() >= Duration::from_secs(1), "{slow:?}");
+    }
+}
+
+#[test]
+fn the_directive_and_busy_polling_keep_all_cores_active() {
+    for (name, value) in [("core-packing", "no"), ("busy-poll-us", "10")] {
+        let node = start(&[&format!("--{name}"), value]);
+        let mut client = node.connect();
+        for key in 0..50 {
+            assert_eq!(client.run(&format!("INCR k{key}")).int(), 1);
+        }
+        assert_eq!((number(&node, "active_cores"), number(&node, "guest_turns")), (CORES, 0), "{name}");
+        client.run_all("CONFIG SET core-packing yes busy-poll-us 0");
+        eventually("the node packs", || number(&node, "active_cores") == 1);
+    }
+}
+
+#[test]
+fn a_host_runs_hops_locks_and_replicated_writes() {
+    let (primary, replica) = (start_packed(&["--appendonly", "yes"]), start_packed(&[]));
+    replica.follow(&primary);
+    primary.connect().run_all("DEBUG ACTIVE-CORES 1");
+    let mut client = primary.connect();
+    let mut round = 0;
+    for lines in ["INCR a;INCR b;INCR c", "MSET a 1 b 2 c 3 d 4", "SET x 1;RENAME x y;RENAME y z;RENAME z w"] {
+        let before = number(&primary, "guest_turns");
+        eventually(lines, || {
+            round += 1;
+            for line in lines.split(';') {
+                assert!(!client.run(line).starts_with(b"-"), "{line}");
+            }
+            client.run_all(&format!("MSET p {round} q {round} r {round} s {round}"));
+            number(&primary, "guest_turns") > before + 20 && number(&replica, "guest_turns") > 0
+        });
+    }
+    replica.catch_up(&primary);
+    assert_eq!(replica.connect().run("DEBUG DIGEST").text(), client.run("DEBUG DIGEST").text());
+    assert_eq!(client.run("MGET a d w p").strings(), ["1", "4", "1", &round.to_string()]);
+}
+
+#[test]
+fn connections_gather_and_return_with_their_sessions() {
+    let node = start_packed(&[]);
+    let mut clients = gathered(&node);
+    for (active, expected) in [(2, [4, 4, 0, 0]), (CORES, [2, 2, 2, 2])] {
+        clients[0].run_all(&format!("DEBUG ACTIVE-CORES {active}"));
+        for (index, client) in clients.iter_mut().enumerate() {
+            client.send(&encode(&["GET", &format!("n{index}")]).repeat(100));
+            for _ in 0..100 {
+                assert_eq!(client.reply(), "$2\r\n20\r\n");
+            }
+            assert_eq!(client.run("CLIENT GETNAME").text(), format!("$2\r\nc{index}\r\n"));
+        }
+        assert_eq!(clients_by_core(&mut clients[0], 8), expected);
+    }
+}
+
+#[test]
+fn connections_that_cannot_move_do_not_collect_on_one_core() {
+    for (line, reply) in [
+        ("SUBSCRIBE news", "subscribe"),
+        ("PSUBSCRIBE n*", "psubscribe"),
+        ("CLIENT TRACKING ON", "+OK"),
+        ("MONITOR", "+OK"),
+    ] {
+        let node = start_packed(&[]);
+        let mut clients = gathered(&node);
+        for client in &mut clients {
+            assert!(client.run(line).contains(reply), "{line}");
+        }
+        let mut counts = clients_by_core(&mut node.connect(), 9);
+        counts.sort_unstable();
+        assert_eq!(counts, [2, 2, 2, 3], "{line}");
+    }
+}
+
+#[test]
+fn a_connection_that_ends_with_its_move_has_its_commands_run() {
+    let node = start_packed(&[]);
+    let mut clients = gathered(&node);
+    node.connect().run_all(&format!("DEBUG ACTIVE-CORES {CORES}"));
+    for (index, mut client) in clients.drain(..).enumerate() {
+        client.send(&encode(&["INCR", &format!("n{index}")]).repeat(2));
+        client.half_close();
+        assert_eq!(client.read_to_end(), ":21\r\n:22\r\n");
+    }
+}
+
+#[test]
+fn sleeping_cores_expire_keys_and_serve_blocked_clients_and_long_scripts() {
+    let node = start_packed(&["--busy-reply-threshold", "20"]);
+    let (mut client, mut other) = (node.connect(), node.connect());
+    for key in 0..8 {
+        client.run_all(&format!("SET t{key} 1 PX 20"));
+        other.begin(&format!("BLPOP l{key} 0"));
+        assert_eq!(client.run(&format!("RPUSH l{key} x")).int(), 1);
+        assert_eq!(other.reply().strings(), [format!("l{key}"), "x".into()]);
+        other.send(&encode(&["EVAL", "while true do redis.call('get', KEYS[1]) end", "1", &format!("s{key}")]));
+        eventually("the script is killed", || client.run("SCRIPT KILL") == "+OK\r\n");
+        assert!(other.reply().contains("Script killed"));
+    }
+    eventually("the keys expire", || number(&node, "expired_keys") == 8);
+}
