@@ -102,6 +102,25 @@ def draw_instructions(results: Mapping[str, Mapping[Any, Sequence[int]]]) -> Any
     return figure
 
 
+def draw_offered_load(results: Mapping[str, Mapping[str, Sequence[Mapping[str, float]]]]) -> Any:
+    """Draws the points of scripts/measure/offered-load, with a column for each workload."""
+    metrics = {"p50_us": "median latency, µs", "p99_us": "p99, µs", "cpu_us": "CPU per request, µs"}
+    size = (0.8 + 2.6 * len(results), 6.5)
+    figure, grid = load_pyplot().subplots(len(metrics), len(results), figsize=size, squeeze=False, layout="constrained")
+    for row, (metric, label) in zip(grid, metrics.items(), strict=True):
+        for axes, servers in zip(row, results.values(), strict=True):
+            for (server, points), color in zip(servers.items(), SERIES_COLORS, strict=False):
+                rates = [point["rate"] / 1000 for point in points]
+                axes.plot(rates, [point[metric] for point in points], marker="o", color=color, label=server)
+            axes.set(xlim=0, ylim=0)
+        row[0].set_ylabel(label)
+    for axes, workload in zip(grid[0], results, strict=True):
+        axes.set_title(workload)
+    figure.supxlabel("thousand requests per second")
+    figure.legend(*grid[0][0].get_legend_handles_labels(), loc="outside upper center", ncols=2, frameon=False)
+    return figure
+
+
 def draw_churn(curves: Mapping[str, Sequence[float]], phases: Sequence[str], megabytes: int, policy: str) -> Any:
     """Draws RSS over the phases of scripts/measure/rss. Each curve has the same number of points in every phase."""
     figure, axes = load_pyplot().subplots(figsize=(8, 3.6), layout="tight")
