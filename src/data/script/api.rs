@@ -4,11 +4,12 @@
 //! converts it to a Redis-style error table by calling `native.problem`.
 
 use super::bridge::Bridge;
-use super::{builtin, call, guards, library};
-use crate::native::{Failure, LIBRARY_SOURCE, SCRIPT_SOURCE, add, failure, message};
+use super::{builtin, call, convert, guards, library};
+use crate::builtin::Output;
+use crate::native::{Failure, LIBRARY_SOURCE, SCRIPT_SOURCE, add, message};
 use crate::registration;
 use crate::registration::Registering;
-use crate::stack::Frame;
+use crate::stack::{Frame, Kind};
 use coreslot_base::limits;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::ffi::c_int;
@@ -20,13 +21,8 @@ fn error_table(lua: &Lua, error: &mlua::Error) -> Result<Table> {
         Some(failure) => failure.text.clone(),
         None => format!("ERR {}", message(error)).into_bytes(),
     };
-    one_field(lua, "err", text)
-}
-
-/// Creates the table `{field = text}`, which represents an error or status reply.
-fn one_field(lua: &Lua, field: &str, text: impl AsRef<[u8]>) -> Result<Table> {
     let table = lua.create_table_with_capacity(0, 2)?;
-    table.raw_set(field, lua.create_string(text)?)?;
+    table.raw_set("err", lua.create_string(text)?)?;
     Ok(table)
 }
 
@@ -35,8 +31,10 @@ pub fn native(lua: &Lua, bridge: &Rc<Bridge>, registering: &Registering, depreca
     lua.set_app_data(bridge.clone());
     let native = lua.create_table()?;
     native.set("deprecated", deprecated)?;
-    let inner = bridge.clone();
-    native.set("killed", lua.create_function(move |_, ()| Ok(inner.killed.get()))?)?;
+    builtin::add(lua, &native, "killed", |frame| {
+        frame.push_boolean(frame.bridge().killed.get());
+        1
+    })?;
     let inner = bridge.clone();
     native.set("check_stack", lua.create_function(move |_, ()| inner.check_stack())?)?;
     add(lua, &native, "problem", |lua, problem: Value| match problem {
@@ -90,21 +88,25 @@ fn redis(lua: &Lua) -> Result<Table> {
         frame.push(&std::array::from_fn::<u8, 40, _>(digit));
         1
     })?;
-    // As in Redis, `error_reply` and `status_reply` return argument errors instead of raising them.
-    add(lua, &table, "error_reply", |lua, args: MultiValue| {
-        let [Value::String(text)] = args.as_slices().0 else { return error_value(lua, WRONG_ARGUMENTS) };
-        one_field(lua, "err", error_text(&text.as_bytes())).map(Value::Table)
+    builtin::add(lua, &table, "error_reply", error_reply)?;
+    builtin::add(lua, &table, "status_reply", |frame| {
+        if let Some(text) = reply_argument(frame) {
+            convert::push_field(frame, "ok", text);
+        }
+        1
     })?;
-    add(lua, &table, "status_reply", |lua, args: MultiValue| {
-        let [Value::String(text)] = args.as_slices().0 else { return error_value(lua, WRONG_ARGUMENTS) };
-        one_field(lua, "ok", text.as_bytes()).map(Value::Table)
-    })?;
-    table.set("log", lua.create_function(|lua, args: MultiValue| log(lua, &args))?)?;
+    builtin::add(lua, &table, "log", log)?;
     builtin::add(lua, &table, "setresp", setresp)?;
     builtin::add(lua, &table, "set_repl", set_repl)?;
-    add(lua, &table, "breakpoint", |_, _: MultiValue| Ok(Value::Boolean(false)))?;
+    builtin::add(lua, &table, "breakpoint", |frame| {
+        frame.push_boolean(false);
+        1
+    })?;
     builtin::add(lua, &table, "debug", |_| 0)?;
-    add(lua, &table, "replicate_commands", |_, _: MultiValue| Ok(Value::Boolean(true)))?;
+    builtin::add(lua, &table, "replicate_commands", |frame| {
+        frame.push_boolean(true);
+        1
+    })?;
     Ok(table)
 }
 
@@ -136,22 +138,37 @@ fn set_repl(frame: &Frame) -> c_int {
     0
 }
 
-const WRONG_ARGUMENTS: &str = "wrong number or type of arguments";
+/// Returns the only argument of `error_reply` or `status_reply`. If that is not a string, pushes an error, which these functions
+/// return instead of raising it, as in Redis.
+fn reply_argument(frame: &Frame) -> Option<&[u8]> {
+    if frame.top() == 1 && frame.kind(1) == Kind::Text {
+        return Some(frame.bytes(1));
+    }
+    convert::push_field(frame, "err", b"ERR wrong number or type of arguments");
+    None
+}
 
-/// Creates an error table for a native function to return rather than raise.
-fn error_value(lua: &Lua, text: &str) -> Result<Value> {
-    one_field(lua, "err", format!("ERR {text}")).map(Value::Table)
+fn error_reply(frame: &Frame) -> c_int {
+    let Some(text) = reply_argument(frame) else { return 1 };
+    frame.push_table(0, 2);
+    frame.push(b"err");
+    let mut out = Output::new(frame);
+    put_error_text(&mut out, text);
+    out.finish();
+    frame.set(-3);
+    1
 }
 
 /// Normalizes the text of an error reply: strips a leading dash, and line breaks around the message. A text without a space
 /// gets the code `ERR`.
-fn error_text(text: &[u8]) -> Vec<u8> {
+fn put_error_text(out: &mut Vec<u8>, text: &[u8]) {
     let text = builtin::until_nul(text.strip_prefix(b"-").unwrap_or(text));
     let (code, mut message) = memchr::memchr(b' ', text).map_or((&b"ERR "[..], text), |space| text.split_at(space + 1));
     while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = message {
         message = rest;
     }
-    [code, message].concat()
+    out.extend_from_slice(code);
+    out.extend_from_slice(message);
 }
 
 /// Creates the `os` table, whose only function is `os.clock`. That function returns monotonic time, because the process's CPU
@@ -188,32 +205,27 @@ fn constants(lua: &Lua) -> Result<Table> {
 }
 
 /// Implements `redis.log(level, text ...)`.
-fn log(lua: &Lua, args: &MultiValue) -> Result<()> {
-    let [level, texts @ ..] = args.as_slices().0 else {
-        return failure("redis.log() requires two arguments or more.");
-    };
-    if texts.is_empty() {
-        return failure("redis.log() requires two arguments or more.");
+fn log(frame: &Frame) -> c_int {
+    if frame.top() < 2 {
+        call::raise(frame, "ERR redis.log() requires two arguments or more.");
     }
-    let Some(level) = lua.coerce_number(level.clone())? else {
-        return failure("First argument must be a number (log level).");
-    };
+    let Some(level) = frame.number(1) else { call::raise(frame, "ERR First argument must be a number (log level).") };
     let level = match builtin::truncate(level) {
         0 => log::Level::Trace,
         1 => log::Level::Debug,
         2 => log::Level::Info,
         3 => log::Level::Warn,
-        _ => return failure("Invalid log level."),
+        _ => call::raise(frame, "ERR Invalid log level."),
     };
     if log::log_enabled!(level) {
-        let texts: Vec<String> = texts
-            .iter()
-            .filter_map(|text| lua.coerce_string(text.clone()).ok().flatten())
-            .map(|text| text.to_string_lossy())
-            .collect();
-        log::log!(level, "{}", texts.join(" "));
+        // Converting a number can raise an error, which would leak the vector, so convert them all first.
+        for index in 2..=frame.top() {
+            frame.text(index);
+        }
+        let texts = Vec::from_iter((2..=frame.top()).filter_map(|index| frame.text(index)));
+        log::log!(level, "{}", String::from_utf8_lossy(&texts.join(&b' ')));
     }
-    Ok(())
+    0
 }
 
 /// Creates `math.random` and `math.randomseed`. They use Redis's generator, so a seed gives the same numbers as in Redis.

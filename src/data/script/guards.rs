@@ -21,6 +21,8 @@ pub(crate) fn add_all(lua: &Lua, native: &Table) -> Result<()> {
         0
     })?;
     add_with(lua, native, "pcall", native.get::<Value>("problem")?, pcall)?;
+    add_with(lua, native, "call_handler", native.get::<Value>("problem")?, call_handler)?;
+    add_with(lua, native, "xpcall", (native.get::<Value>("problem")?, native.get::<Value>("call_handler")?), xpcall)?;
     add_with(lua, native, "unpack", lua.globals().get::<Value>("unpack")?, unpack)?;
     let guard = |lua: &Lua, functions: (Function, Function)| {
         let holder = lua.create_table()?;
@@ -44,11 +46,7 @@ fn pcall(frame: &Frame) -> c_int {
     if frame.bridge().killed.get() {
         frame.raise();
     }
-    if frame.kind(2) == Kind::Other {
-        frame.push_upvalue(1);
-        frame.insert(2);
-        frame.call_from(2);
-    }
+    convert_error(frame);
     let has_other_field =
         frame.kind(2) == Kind::Table && !matches!(frame.look_up(2, c"err"), Kind::Text | Kind::Number(_));
     // As in Redis, a table without a message is followed by its field `err`, which is usually nil.
@@ -56,6 +54,51 @@ fn pcall(frame: &Frame) -> c_int {
     frame.push_boolean(false);
     frame.insert(frame.top() - values);
     values + 1
+}
+
+/// A script that was killed cannot catch that error. The upvalues are that of `pcall`, and `call_handler`.
+fn xpcall(frame: &Frame) -> c_int {
+    const HANDLER: c_int = 3;
+    while frame.top() < 2 {
+        frame.push_nil();
+    }
+    frame.truncate(2);
+    // `call_handler` finds the script's handler in the slot below its own, which saves creating a closure.
+    frame.push_upvalue(2);
+    frame.push_boolean(true);
+    frame.copy(1);
+    if frame.call_with_handler(HANDLER) {
+        return frame.top() - HANDLER;
+    }
+    if frame.bridge().killed.get() {
+        frame.raise();
+    }
+    convert_error(frame);
+    frame.push_boolean(false);
+    frame.insert(frame.top() - 1);
+    2
+}
+
+/// Passes an error to the handler of the innermost `xpcall`. The upvalue is that of `pcall`.
+fn call_handler(frame: &Frame) -> c_int {
+    // The kill is raised inside the hook, where a handler could not be interrupted.
+    if !frame.bridge().killed.get() {
+        convert_error(frame);
+        frame.push_below_handler();
+        frame.insert(1);
+        frame.call_for_one_result();
+    }
+    1
+}
+
+/// Converts the top value to a table if it is an error of one of mlua's functions, by calling the first upvalue.
+fn convert_error(frame: &Frame) {
+    let error = frame.top();
+    if frame.kind(error) == Kind::Other {
+        frame.push_upvalue(1);
+        frame.insert(error);
+        frame.call_from(error);
+    }
 }
 
 /// Lua 5.1 counts the results in an int that can overflow, and then writes beyond its stack (CVE-2025-46817).

@@ -62,6 +62,13 @@ int coreslot_reserve(lua_State *state, int slots) {
     return 1;
 }
 
+/* Pushes the value below the error handler of the innermost lua_pcall, or nil if it has no handler. */
+void coreslot_push_below_handler(lua_State *state) {
+    const TValue *value = state->errfunc ? restorestack(state, state->errfunc) - 1 : luaO_nilobject;
+    setobj2s(state, state->top, value);
+    state->top++;
+}
+
 LUA_API int lua_setmetatable(lua_State *state, int index) {
     TValue *value = index2adr(state, index);
     if (ttistable(value)) writable(state, hvalue(value));

@@ -28,14 +28,7 @@ local function check_argument(value, index, name, expected)
     error("bad argument #" .. index .. " to '" .. name .. "' (" .. expected .. " expected, got " .. kind .. ")", 3)
 end
 
-G.pcall, G.unpack = native.pcall, native.unpack
-function G.xpcall(f, handler)
-    return rethrow_if_killed(xpcall(f, function(problem)
-        -- The kill is raised inside the hook, where a handler could not be interrupted.
-        if native.killed() then return problem end
-        return handler(to_error(problem))
-    end))
-end
+G.pcall, G.xpcall, G.unpack = native.pcall, native.xpcall, native.unpack
 
 -- Compiles source code in the sandbox. Bytecode is rejected because it can escape. Lua 5.1's parser interns the chunk name up to
 -- its first NUL without protecting it from the collector (CVE-2025-49844), so `name` is truncated to keep that string alive.

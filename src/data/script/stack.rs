@@ -40,6 +40,7 @@ pub struct Frame(Stack);
 // These are in `patches.h`.
 unsafe extern "C-unwind" {
     fn coreslot_reserve(state: *mut ffi::lua_State, slots: c_int) -> c_int;
+    fn coreslot_push_below_handler(state: *mut ffi::lua_State);
     fn coreslot_make_readonly(state: *mut ffi::lua_State, stack_index: c_int);
     fn coreslot_set_in_readonly(state: *mut ffi::lua_State, stack_index: c_int);
 }
@@ -330,6 +331,26 @@ impl Stack {
         assert!((1..=self.top()).contains(&stack_index));
         // SAFETY: the stack has the function and that many values. Lua raises an error if the former cannot be called.
         unsafe { ffi::lua_pcall(self.0, self.top() - stack_index, ffi::LUA_MULTRET, 0) == ffi::LUA_OK }
+    }
+
+    /// Like `call_from`, for the top value without arguments. `handler` is the stack index of the error handler.
+    pub(crate) fn call_with_handler(&self, handler: c_int) -> bool {
+        assert!((1..self.top()).contains(&handler));
+        // SAFETY: the stack has the handler and the function. Lua raises an error if the latter cannot be called.
+        unsafe { ffi::lua_pcall(self.0, 0, ffi::LUA_MULTRET, handler) == ffi::LUA_OK }
+    }
+
+    /// Pushes the value below the error handler of the innermost protected call, or nil if that call has no handler.
+    pub(crate) fn push_below_handler(&self) {
+        // SAFETY: the state is valid. Below every handler is at least the function whose frame holds it.
+        unsafe { coreslot_push_below_handler(self.0) }
+    }
+
+    /// Like `call_unprotected`, but leaves exactly one result.
+    pub(crate) fn call_for_one_result(&self) {
+        assert!(self.top() > 0);
+        // SAFETY: the stack has the function and that many values. Errors are as for `raise`.
+        unsafe { ffi::lua_call(self.0, self.top() - 1, 1) }
     }
 
     /// Calls the first value on the stack with the others, and replaces them all with its results.

@@ -90,6 +90,25 @@ fn errors_include_source_position() {
 }
 
 #[test]
+fn xpcall_calls_its_own_handler() {
+    let setup =
+        "local function fail() error('x', 0) end local function add(s) return function(e) return e .. s end end";
+    for (call, expected) in [
+        ("xpcall(function() return 1, 2 end, error)", "1 2"),
+        ("xpcall(function() xpcall(fail, add('a')) pcall(fail) fail() end, add('b'))", "xb"),
+        ("xpcall(fail, function(e) return e .. select(2, xpcall(fail, add('a'))), 'dropped' end)", "xxa"),
+        ("xpcall(coroutine.wrap(function() error(select(2, xpcall(fail, add('a'))), 0) end), add('b'))", "xab"),
+        ("xpcall(fail, setmetatable({}, {__call = function(_, e) return e .. 'c' end}))", "xc"),
+        ("xpcall(function() redis.log(9, '') end, function(e) return e.err end)", "ERR Invalid log level."),
+        ("xpcall(fail, fail)", "error in error handling"),
+        ("xpcall(fail)", "error in error handling"),
+    ] {
+        let reply = answer(&format!("{setup} return table.concat({{{call}}}, ' ', 2)"));
+        assert_eq!(reply, format!("${}\r\n{expected}\r\n", expected.len()), "{call}");
+    }
+}
+
+#[test]
 fn long_script_yields_and_can_be_killed() {
     static TIME: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
     let clock = || TIME.get_or_init(std::time::Instant::now).elapsed().as_nanos() as u64 + 1;
