@@ -8,11 +8,15 @@ use super::index::{Index, Probe};
 use super::iter::Walk;
 use super::search::Cut;
 use super::tree::Tree;
+use arrayvec::ArrayVec;
 use coreslot_base::heap::{Defrag, Relocator};
+use coreslot_base::prefetch::prefetch;
 use std::ops::Range;
 
 /// Removing more than one in this many elements is faster in bulk.
 const BULK_SHARE: usize = 32;
+/// The number of elements that are otherwise freed together.
+const BATCH: usize = 32;
 
 /// An element array, with a hash index by member and a B+ tree by score.
 #[derive(Clone, Debug, Default)]
@@ -102,11 +106,45 @@ impl Large {
         if ids.len() > self.len() / BULK_SHARE && ids.len() > BULK_SHARE {
             return self.free_many(&ids);
         }
-        // In this order, the last element is never one that is yet to be freed.
+        // In this order, a batch never moves an element that a later one frees.
         ids.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
-        for id in ids {
-            self.index.remove(self.index.hash_of(self.elements.get(id)), id, &self.elements);
-            self.free_element(id);
+        for batch in ids.chunks(BATCH) {
+            self.free_batch(batch);
+        }
+    }
+
+    /// Frees up to `BATCH` elements that were removed from the tree. Their IDs must be descending. Each step is done for all of
+    /// them before the next, so that their cache misses overlap.
+    fn free_batch(&mut self, ids: &[Id]) {
+        let length = self.len() as Id;
+        let tail = (length - ids.len() as Id..length).rev();
+        // The last elements fill the gaps, unless they are freed themselves.
+        let (freed_tail, gaps) = ids.split_at(ids.partition_point(|id| *id >= length - ids.len() as Id));
+        let moved: ArrayVec<Id, BATCH> = tail.clone().filter(|id| !freed_tail.contains(id)).collect();
+        for id in ids.iter().chain(&moved) {
+            prefetch(self.elements.get(*id));
+        }
+        let mut hashes = ArrayVec::<u64, { 2 * BATCH }>::new();
+        for id in ids.iter().chain(&moved) {
+            let hash = self.index.hash_of(self.elements.get(*id));
+            self.index.probe(hash, &self.elements);
+            hashes.push(hash);
+        }
+        let (freed_hashes, moved_hashes) = hashes.split_at(ids.len());
+        for (id, hash) in ids.iter().zip(freed_hashes) {
+            self.index.remove(*hash, *id, &self.elements);
+        }
+        for ((from, to), hash) in moved.iter().zip(gaps).zip(moved_hashes) {
+            self.index.renumber(*hash, *from, *to);
+        }
+        // The tree reads members by ID to break ties, so each gap must have its element before the next search.
+        let mut moves = moved.iter().zip(gaps).peekable();
+        for last in tail {
+            let gap = moves.next_if(|(from, _)| **from == last).map(|(_, gap)| *gap);
+            if let Some(gap) = gap {
+                self.tree.renumber(last, gap, &self.elements);
+            }
+            self.elements.remove(gap.unwrap_or(last));
         }
     }
 
@@ -349,6 +387,27 @@ mod tests {
                 .walk(0, 700, false)
                 .all(|one| large.find(one.member()).unwrap() <= before.find(one.member()).unwrap())
         );
+    }
+
+    #[test]
+    fn batched_removal_matches_model_and_never_raises_ids() {
+        // With ascending scores the last ranks have the last IDs. With few scores, ties are broken by reading members.
+        for score in [|number| number, |number| number % 3, |number| number * 7 % 4000] as [fn(i32) -> i32; 3] {
+            let (mut large, mut model) = (Large::default(), Model::default());
+            for number in 0..4000 {
+                large.set(&member(number as u16), f64::from(score(number)));
+                model.set(&member(number as u16), score(number));
+            }
+            for ranks in [3890..3990, 0..100, 1000..1033, 3700..3767, 5..6] {
+                let before = large.clone();
+                for (_, member) in Vec::from_iter(model.order.keys().take(ranks.end).skip(ranks.start).cloned()) {
+                    model.remove(&member);
+                }
+                large.remove_ranks(ranks);
+                assert_same(&large, &model);
+                assert!(model.scores.keys().all(|member| large.find(member) <= before.find(member)));
+            }
+        }
     }
 
     #[test]

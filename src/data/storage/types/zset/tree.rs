@@ -16,6 +16,7 @@ use super::search::{Cut, Prefix};
 use arrayvec::ArrayVec;
 use coreslot_base::heap::{Defrag, Relocator, rounded};
 use coreslot_base::prefetch::prefetch;
+use std::hint::select_unpredictable;
 use std::ops::Range;
 
 /// The maximum number of keys per leaf, chosen so that a leaf takes 768 bytes.
@@ -303,8 +304,10 @@ impl Node {
     fn renumber(&mut self, from: Id, to: Id, elements: &Elements) {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.index_of(from);
-                leaf.ids[at] = to;
+                // Without a branch, the next search need not wait for this leaf to load.
+                for id in &mut leaf.ids {
+                    *id = select_unpredictable(*id == from, to, *id);
+                }
             }
             Node::Inner(inner) => {
                 let at = inner.child_with(elements.get(from), elements);
@@ -338,6 +341,14 @@ impl Leaf {
     /// Returns the number of keys before `cut`.
     fn rank(&self, cut: Cut<'_>, elements: &Elements) -> usize {
         self.prefetch();
+        if let (Cut::BeforeKey(score, _), [first, .., last]) = (cut, &self.scores[..]) {
+            if score < *first {
+                return 0;
+            }
+            if score > *last {
+                return self.scores.len();
+            }
+        }
         cut.count_before(self.ids.len(), |at| (self.scores[at], self.ids[at]), None::<fn(usize) -> Prefix>, elements)
     }
 
@@ -383,6 +394,15 @@ impl Leaf {
 impl Inner {
     /// Returns the index of the child that holds the last key before `cut`, or 0 if there is no such key.
     fn child_at(&self, cut: Cut<'_>, elements: &Elements) -> usize {
+        // Keys often arrive in order, as timestamps or from a file, and then need no search.
+        if let (Cut::BeforeKey(score, _) | Cut::AfterKey(score, _), [_, second, .., last]) = (cut, &self.children[..]) {
+            if score < second.score {
+                return 0;
+            }
+            if score > last.score {
+                return self.children.len() - 1;
+            }
+        }
         self.children.iter().for_each(prefetch);
         let key = |at: usize| (self.children[at].score, self.children[at].id);
         let prefix = |at: usize| self.children[at].prefix;
