@@ -8,6 +8,5 @@ pub mod links;
 pub mod replica_links;
 mod runtime;
 mod send_queue;
-mod short_wait;
 pub mod socket;
 mod tls;

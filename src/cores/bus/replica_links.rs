@@ -165,7 +165,7 @@ impl Stream {
             let mut plain = Vec::new();
             transport.open(&wire[..count], &mut plain)?;
             listener.stream_received(link, plain.into());
-            runtime::yield_if_needed().await;
+            runtime::let_others_run().await;
         }
         Ok(())
     }
@@ -302,7 +302,7 @@ impl Streams {
             stream.handles.get_or_init(|| handles);
             events.stream_opened(link);
             if direction == Direction::In {
-                connection.deregister();
+                drop(connection);
                 commit.wake_bus();
                 return Ok(());
             }

@@ -159,13 +159,11 @@ mod tests {
         let closed = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         let (open, closed) = (listener.local_addr().unwrap(), closed.local_addr().unwrap().as_socket().unwrap());
-        for runtime in [Runtime::on_uring, Runtime::on_epoll] {
-            runtime().unwrap().run(async {
-                let connection = connect_to_any(&[closed, open, closed], None).await.unwrap();
-                assert_eq!(SockRef::from(&connection).peer_addr().unwrap().as_socket(), Some(open));
-                let error = connect_to_any(&[closed, closed], None).await.err().unwrap();
-                assert_eq!(error.raw_os_error(), Some(libc::ECONNREFUSED));
-            });
-        }
+        Runtime::new().unwrap().run(async {
+            let connection = connect_to_any(&[closed, open, closed], None).await.unwrap();
+            assert_eq!(SockRef::from(&connection).peer_addr().unwrap().as_socket(), Some(open));
+            let error = connect_to_any(&[closed, closed], None).await.err().unwrap();
+            assert_eq!(error.raw_os_error(), Some(libc::ECONNREFUSED));
+        });
     }
 }

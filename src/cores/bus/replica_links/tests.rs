@@ -73,7 +73,7 @@ fn with_stream(direction: Direction, session: Option<Session>, test: impl FnOnce
     let (waker, wake_socket) = wake::waker().unwrap();
     let streams = Streams::new(GroupCommit::new(waker));
     let mut bus = Bus { streams, wakeups: wake_socket.to_stream().unwrap() };
-    runtime::Runtime::on_epoll().unwrap().run(async {
+    runtime::Runtime::new().unwrap().run(async {
         let ours = listener.accept().unwrap().0.into();
         bus.execute(StreamCommand::Adopt(LINK, direction, ours, true, session.map(Box::new)));
         test(&mut bus, peer);
