@@ -283,7 +283,6 @@ async fn read(
         if input.is_empty() {
             input.shrink_to(limits::LINK_READ);
         }
-        runtime::let_others_run().await;
         let count = stream.read(&mut chunk).await?;
         input.extend_from_slice(&link.tls.open(&chunk[..count])?);
     }

@@ -165,7 +165,6 @@ impl Stream {
             let mut plain = Vec::new();
             transport.open(&wire[..count], &mut plain)?;
             listener.stream_received(link, plain.into());
-            runtime::let_others_run().await;
         }
         Ok(())
     }

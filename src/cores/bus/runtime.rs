@@ -89,7 +89,13 @@ impl AsFd for Connection {
 impl AsyncRead for Connection {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         loop {
-            if let Ok(result) = ready!(self.0.poll_read_ready(context))?.try_io(|fd| fd.get_ref().read(buffer)) {
+            let mut readiness = ready!(self.0.poll_read_ready(context))?;
+            if let Ok(result) = readiness.try_io(|fd| fd.get_ref().read(buffer)) {
+                // A short read has emptied the socket, so wait for new input instead of trying again. Tokio still remembers
+                // a close that it has seen.
+                if result.as_ref().is_ok_and(|count| (1..buffer.len()).contains(count)) {
+                    readiness.clear_ready();
+                }
                 return Poll::Ready(result);
             }
         }
