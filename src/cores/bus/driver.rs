@@ -25,6 +25,7 @@ use coreslot_replication::apply_queue::QueuedFrame;
 use coreslot_replication::commit::Effort;
 use coreslot_ring as ring;
 use futures_lite::AsyncReadExt;
+use futures_lite::future::{or, poll_fn};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
@@ -240,7 +241,8 @@ async fn serve_mesh(bus: &RefCell<Bus>, mut wake_socket: Connection) {
             runtime::let_others_run().await;
             continue;
         }
-        if wake_socket.read(&mut wake_bytes).await.is_err() {
+        let has_input = poll_fn(|context| bus.borrow().streams.poll_lent(context).map(|()| Ok(0)));
+        if or(wake_socket.read(&mut wake_bytes), has_input).await.is_err() {
             return;
         }
         bus.borrow_mut().port.end_park();

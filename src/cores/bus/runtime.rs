@@ -4,12 +4,14 @@
 //! No other module uses Tokio directly. The functions here must be called inside [`Runtime::run`].
 #![allow(unsafe_code)] // Tokio takes raw descriptors.
 
+use crate::stream::transport::Transport;
 use futures_lite::future::or;
 use futures_lite::{AsyncRead, AsyncWrite};
 use socket2::Socket;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::Interest;
@@ -77,6 +79,41 @@ pub(crate) struct Connection(AsyncFd<Socket>);
 impl Connection {
     pub fn new(socket: impl Into<OwnedFd>) -> io::Result<Connection> {
         register(socket).map(Connection)
+    }
+}
+
+/// Reports new input on a socket that is read directly.
+pub(super) struct InputWatch(AsyncFd<Watched>);
+
+struct Watched(Arc<Transport>);
+
+impl AsRawFd for Watched {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.socket().as_raw_fd()
+    }
+}
+
+impl InputWatch {
+    /// Starts watching. Input that is already in the socket counts as new.
+    pub fn new(transport: Arc<Transport>) -> io::Result<InputWatch> {
+        // SAFETY: the transport owns its descriptor, and never replaces it.
+        Ok(InputWatch(unsafe { AsyncFd::register_with_interest(Watched(transport), Interest::READABLE) }?))
+    }
+
+    /// Returns whether the runtime has seen new input since the last call, or a close. If so, the caller must empty the socket.
+    pub fn take_input(&self) -> bool {
+        let mut has_input = false;
+        // Tokio calls this only for a readable socket, and `WouldBlock` makes it wait for the next event.
+        let _ = self.0.try_io(Interest::READABLE, |_| {
+            has_input = true;
+            Err::<(), _>(io::ErrorKind::WouldBlock.into())
+        });
+        has_input
+    }
+
+    /// Returns whether [`take_input`](Self::take_input) would return true. If not, the task is woken once it would.
+    pub fn poll_input(&self, context: &mut Context<'_>) -> bool {
+        self.0.poll_read_ready(context).is_ready()
     }
 }
 
