@@ -80,6 +80,8 @@ pub fn restore_folder() {
     recovery::wait();
     linger("the shard serves again");
     halt([PRIMARY], Stop::Power);
+    // A reply in transit must be checked against the disk that it was sent for.
+    kernel::sleep(10 * MS);
     kernel::with(|kernel| *kernel.disk(host_of(PRIMARY)) = image);
     ledger::lock().replace_files(PRIMARY);
     release([PRIMARY]);
