@@ -438,7 +438,7 @@ impl Replication {
         let offset = self.log().offset_at(last_reply_ns);
         self.waiters.add(ticket, offset, wanted, disk, deadline);
         self.poll_waiters();
-        if self.waiters.contains(ticket) {
+        if self.waiters.contains(ticket) && !self.log().has_unsent_getack(offset) {
             self.ask_for_acks();
         }
     }

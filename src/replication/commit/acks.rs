@@ -4,6 +4,7 @@
 //! writes that it covers, and serves all requests since the last send. The replica's ACK wakes the bus core, which then collects
 //! the requests.
 
+use super::CommitLog;
 use crate::stream::Stream;
 use coreslot_base::ids::CoreId;
 use coreslot_contract::ack_policy::AckPolicy;
@@ -82,5 +83,14 @@ impl AckRequests {
     /// Clears the GETACK state when the replication history changes.
     pub fn reset(&mut self) {
         (self.last_getack, self.is_due) = (0..0, false);
+    }
+}
+
+impl CommitLog {
+    /// Returns whether the stream has a GETACK at or after `offset` that no replica's writer has taken yet. Every replica will then
+    /// acknowledge `offset` without another one.
+    pub(crate) fn has_unsent_getack(&self, offset: u64) -> bool {
+        let getack = &self.acks.last_getack;
+        !getack.is_empty() && offset <= getack.start && self.followers.most_taken().is_some_and(|it| it <= getack.start)
     }
 }

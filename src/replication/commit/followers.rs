@@ -138,6 +138,11 @@ impl Followers {
         self.all.iter().map(|follower| follower.sent.max(follower.spooled)).min().unwrap_or(u64::MAX)
     }
 
+    /// Returns the highest offset up to which any replica's writer has read the stream.
+    pub fn most_taken(&self) -> Option<u64> {
+        self.all.iter().map(|follower| follower.taken).max()
+    }
+
     /// Returns the offset up to which the stream is written to the sockets of all non-lagging replicas.
     pub fn sent(&self) -> u64 {
         self.all.iter().filter(|follower| !follower.is_lagging).map(|follower| follower.sent).min().unwrap_or(u64::MAX)

@@ -188,6 +188,19 @@ fn log_stops_at_cut_until_resumed() {
 }
 
 #[test]
+fn a_getack_serves_earlier_writes_until_it_is_sent() {
+    let (mut log, _) = log_with_sinks();
+    assert!(!log.has_unsent_getack(0));
+    log.submit(batch(&["a"], None));
+    let written = log.stream().end();
+    log.ask_for_acks();
+    assert!(log.has_unsent_getack(written));
+    assert!(!log.has_unsent_getack(log.stream().end()), "Redis acknowledges the offset at which a GETACK starts");
+    assert_eq!(send(&mut log), "a REPLCONF GETACK");
+    assert!(!log.has_unsent_getack(written));
+}
+
+#[test]
 fn one_getack_follows_the_writes_of_all_requests() {
     let (mut log, _) = log_with_sinks();
     let request = |disk| {
