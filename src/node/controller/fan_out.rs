@@ -147,6 +147,12 @@ impl<T: Default> FanOut<T> {
         self.ask(None, first, Barrier { queries, drains_log: true, ..Barrier::new(then) }, outgoing);
     }
 
+    /// The last step of [`Self::drain`] alone, for writes that are known to be among the first `logged` batches. The caller must
+    /// poll [`Self::pop_sequenced`].
+    pub fn await_sequencer(&mut self, logged: u64, then: T) {
+        self.insert(Condition::Sequenced(logged), Barrier::new(then));
+    }
+
     /// Queues `then` until the primary's stream is idle. The caller retrieves it with [`Self::pop_stream_waiter`].
     pub fn drain_stream(&mut self, then: T) {
         self.insert(Condition::StreamIdle, Barrier::new(then));

@@ -267,12 +267,13 @@ impl Controller {
                 self.run_replication(outgoing);
                 requester.finish(result, outgoing);
             }
-            // Normally, the wait starts once the commit log has ordered the client's writes. Inside a transaction (`keys` is set)
-            // that could deadlock, because the log may be waiting for work on the shards that the transaction has locked. In that
-            // case, start as soon as the data cores have processed all earlier messages.
+            // Normally, the wait starts once the commit log has ordered the client's writes. They have all been submitted: this
+            // command runs after their replies, and a core submits before it sends any message. Inside a transaction (`keys` is
+            // set) that could deadlock, because the log may be waiting for work on the shards that the transaction has locked. In
+            // that case, start as soon as the data cores have processed all earlier messages.
             b"wait" | b"waitaof" => match self.waits.begin(requester, &command, self.aof.is_off())? {
                 then if command.keys.is_some() => self.cores.ask_all(&Query::Barrier, then, outgoing),
-                then => self.cores.drain(&[], then, outgoing),
+                then => self.cores.await_sequencer(self.replication.log().position(), then),
             },
             b"shutdown" => self.shutdown(requester, &command, outgoing)?,
             _ => return Err(Error::new("ERR unknown command")),

@@ -40,6 +40,35 @@ fn wait_and_failover_ignore_a_loading_replica() {
 }
 
 #[test]
+fn wait_covers_pipelined_writes_on_every_core() {
+    let (primary, replica) = (start("3"), start("1"));
+    follow(&replica, &primary);
+    let mut client = primary.connect();
+    // Each write with the number of its replies. The keys belong to different cores.
+    let writes = [
+        ("SET a 1", 1),
+        ("SET b 1", 1),
+        ("SET c 1", 1),
+        ("CLIENT REPLY SKIP\r\nSET a 2", 0),
+        ("CLIENT REPLY SKIP\r\nSET b 2", 0),
+        ("MSET a 3 b 3 c 3", 1),
+        ("RENAME a b", 1),
+        ("MULTI\r\nINCR a\r\nINCR b\r\nEXEC", 4),
+        ("EVAL \"return redis.call('incr', KEYS[1])\" 1 a", 1),
+    ];
+    for (write, replies) in writes {
+        assert_eq!(client.run("WAIT 1 0").int(), 1);
+        replica.signal("STOP");
+        client.send(format!("{write}\r\nWAIT 1 1\r\n").as_bytes());
+        for _ in 0..replies {
+            assert_ne!(client.reply().first(), Some(&b'-'), "{write}");
+        }
+        assert_eq!(client.reply(), ":0\r\n", "{write}");
+        replica.signal("CONT");
+    }
+}
+
+#[test]
 fn shutdown_waits_for_a_loading_replica() {
     with_one_and_three_cores(|cores| {
         for diskless in ["no", "yes"] {
