@@ -8,6 +8,7 @@ use coreslot_storage::types::json::path::{self, is_legacy};
 use coreslot_storage::types::json::scalar::unescape;
 use coreslot_storage::types::json::select::Selector;
 use coreslot_storage::types::json::{Json, Node};
+use smallvec::SmallVec;
 
 const NO_OBJECT: &str = "ERR Path does not exist or not an object";
 
@@ -37,16 +38,32 @@ fn inspect(
     errors: Errors,
     write: &dyn Fn(&mut Reply<'_>, Node<'_>) -> Option<()>,
 ) -> Done {
+    inspect_with(exec, args, errors, |_, _, _| (), &|reply, value, ()| write(reply, value))
+}
+
+/// Like `inspect`, but `write` also gets what `measure` returns for the document, a match's address and its value.
+fn inspect_with<T>(
+    exec: &mut Exec<'_>,
+    args: &[&[u8]],
+    errors: Errors,
+    measure: fn(&Json, &[u32], Node<'_>) -> T,
+    write: &dyn Fn(&mut Reply<'_>, Node<'_>, T) -> Option<()>,
+) -> Done {
     let path = path_at(args, 2);
     let exists = read(exec, args[1], |reply, json| {
-        let values = Selector::new(json.root()).values(&path::steps_in(json.root(), path)?)?;
+        let mut matches = SmallVec::<[_; 2]>::new();
+        Selector::new(json.root()).visit(&path::steps_in(json.root(), path)?, |address, value| {
+            matches.push((value, measure(json, address, value)));
+        })?;
         if is_legacy(path) {
-            let Some(first) = values.first() else { return fail(reply, errors.no_match) };
-            return write(reply, *first).map_or_else(|| fail(reply, errors.wrong_type), Ok);
+            let Some((value, measured)) = matches.into_iter().next() else { return fail(reply, errors.no_match) };
+            return write(reply, value, measured).map_or_else(|| fail(reply, errors.wrong_type), Ok);
         }
-        check_reply_size(values.iter().map(|value| value.size()).sum())?;
-        reply.array(values.len());
-        values.into_iter().for_each(|value| write(reply, value).unwrap_or_else(|| reply.null()));
+        check_reply_size(matches.iter().map(|(value, _)| value.size()).sum())?;
+        reply.array(matches.len());
+        for (value, measured) in matches {
+            write(reply, value, measured).unwrap_or_else(|| reply.null());
+        }
         Ok(())
     })?;
     if exists {
@@ -79,7 +96,7 @@ pub fn resp(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
 pub fn strlen(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
     let errors =
         Errors { no_key: Some(NO_KEY), legacy_no_key: None, no_match: Some(NO_PATH), wrong_type: Some(NOT_A_STRING) };
-    inspect(exec, args, errors, &|reply, value| value.string_len().map(|length| reply.int(length as i64)))
+    inspect_with(exec, args, errors, Json::string_len_at, &|reply, _, length| length.map(|it| reply.int(it as i64)))
 }
 
 /// `JSON.ARRLEN key [path]`

@@ -95,7 +95,7 @@ pub fn strappend(exec: &mut Exec<'_>, args: &[&[u8]]) -> Done {
             };
             let new = [old, suffix].concat();
             json.edit(address, &Edit::Replace(Node::Text(&new)));
-            Ok(Node::Text(&new).as_string().map(|string| string.len()))
+            Ok(json.string_len_at(address, Node::Text(&new)))
         })?;
     results.reply(&mut exec.reply, "ERR Path does not exist or not a string", write_length)
 }

@@ -10,6 +10,7 @@
 pub mod cbor;
 #[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod checks;
+mod long;
 pub mod parse;
 pub mod path;
 mod pattern;
@@ -40,6 +41,7 @@ pub struct Json(Root);
 
 #[derive(Clone, Debug)]
 enum Root {
+    /// A long string is followed by a trailer (`long`).
     Text(Box<[u8]>),
     Tree(Arc<Tree>),
 }
@@ -229,7 +231,10 @@ impl Json {
     pub fn new(value: Node<'_>) -> Json {
         Json(match value {
             Node::Text(text) if tree::is_large(text) => Root::Tree(Tree::build(text)),
-            Node::Text(text) => Root::Text(text.into()),
+            Node::Text(text) => Root::Text(match long::trailer(text) {
+                Some(trailer) => [text, &trailer].concat().into(),
+                None => text.into(),
+            }),
             Node::Number(_) => Root::Text(value.to_text().into()),
             Node::Tree(tree) if tree.is_small() => Root::Text(value.to_text().into()),
             Node::Tree(tree) => Root::Tree(tree.clone()),
@@ -242,10 +247,14 @@ impl Json {
         if input.len() < HUGE {
             return parse::parse(&input, None).map(|parsed| Json::new(parsed.node()));
         }
-        let text = parse::parse_draining(input)?;
+        let mut text = parse::parse_draining(input)?;
         Ok(Json(if tree::is_large(&text) {
             Root::Tree(Tree::build_at(&mut Draining::new(text), 0))
         } else {
+            if let Some(trailer) = long::trailer(&text) {
+                text.reserve_exact(trailer.len());
+                text.extend(trailer);
+            }
             Root::Text(text.into())
         }))
     }
@@ -254,9 +263,26 @@ impl Json {
     #[inline]
     pub fn root(&self) -> Node<'_> {
         match &self.0 {
-            Root::Text(text) => Node::Text(text),
+            Root::Text(text) => Node::Text(long::split(text).0),
             Root::Tree(tree) => Node::Tree(tree),
         }
+    }
+
+    /// Returns the [`Node::string_len`] of `value`, which must be the value at `address`. Does not read a long string.
+    #[doc(hidden)]
+    pub fn string_len_at(&self, address: &[u32], value: Node<'_>) -> Option<usize> {
+        if value.first_byte() != b'"' || !long::is_long(value.size()) {
+            return value.string_len();
+        }
+        let overhead = match (&self.0, address.split_last()) {
+            (Root::Text(text), None) => long::split(text).1,
+            (Root::Tree(_), Some((index, parent))) => match self.root().at(parent) {
+                Some(Node::Tree(tree)) => tree.escape_overhead(*index as usize),
+                _ => None,
+            },
+            _ => None,
+        };
+        Some(value.size() - 2 - overhead.expect("a long string has a trailer"))
     }
 
     /// Changes the value at `address`, which must exist. The caller must enforce `MAX_DEPTH` and `MAX_SIZE`.

@@ -57,16 +57,7 @@ impl<'a> Node<'a> {
     #[doc(hidden)]
     pub fn string_len(self) -> Option<usize> {
         let Node::Text([b'"', text @ .., _]) = self else { return None };
-        let mut length = text.len();
-        let mut end = 0;
-        // Each escape of canonical text stands for one byte.
-        for start in memchr::memchr_iter(b'\\', text) {
-            if start >= end {
-                end = start + if text[start + 1] == b'u' { 6 } else { 2 };
-                length -= end - start - 1;
-            }
-        }
-        Some(length)
+        Some(text.len() - super::text::escape_overhead(text))
     }
 
     /// Returns the type name that JSON.TYPE reports.
@@ -120,6 +111,15 @@ mod tests {
             let mut text = Vec::new();
             put_string(&mut text, string);
             assert_eq!(Node::Text(&text).string_len(), Some(string.len()));
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn string_len_follows_escapes_across_blocks(string in r#"([u"\x01a]{0,9}\\{0,40}){0,12}"#) {
+            let mut text = Vec::new();
+            put_string(&mut text, &string);
+            proptest::prop_assert_eq!(Node::Text(&text).string_len(), Some(string.len()));
         }
     }
 }

@@ -88,6 +88,13 @@ impl<'d> Selector<'d> {
         self.values_from(self.root, steps)
     }
 
+    /// Passes each matching value and its address to `visit`, in the order of [`Selector::values`].
+    #[doc(hidden)]
+    #[inline]
+    pub fn visit(&mut self, steps: &[Step<'_>], mut visit: impl FnMut(&[u32], Node<'d>)) -> Budgeted {
+        self.walk(self.root, steps, &mut |address, value| visit(address, value))
+    }
+
     /// Returns the addresses of the matching values.
     #[inline]
     pub fn addresses(&mut self, steps: &[Step<'_>]) -> Budgeted<SmallVec<[Address; 1]>> {

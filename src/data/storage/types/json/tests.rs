@@ -221,3 +221,31 @@ fn a_huge_document_loads_and_a_change_to_its_clone_copies_little() {
     assert_eq!([&json, &copy].map(|it| it.root().at(&[0]).unwrap().find(b"new").map(|it| it.0)), [None, Some(40_000)]);
     assert!(json.root().to_text() == text.as_bytes());
 }
+
+#[test]
+fn long_strings_keep_their_length_through_edits() {
+    let quoted = |string: &str| serde_json::to_vec(string).unwrap();
+    let length_at = |json: &Json, address: &[u32]| json.string_len_at(address, json.root().at(address).unwrap());
+    // The texts of these strings are on both sides of a chunk's capacity, with and without the label.
+    for length in (2000..2040).chain([70_000]) {
+        let string = format!("\n\\u\u{1}{}", "x".repeat(length));
+        let text = quoted(&string);
+        let alone = Json::new(Node::Text(&text));
+        assert_eq!((length_at(&alone, &[]), alone.root().to_text()), (Some(string.len()), text.clone()));
+
+        let mut model = serde_json::json!([{ "a": 1, "b\n": string, "c": "\t" }]);
+        let mut json = Json::new(Node::Text(&serde_json::to_vec(&model).unwrap()));
+        assert_eq!([0, 1, 2].map(|index| length_at(&json, &[0, index])), [None, Some(string.len()), Some(1)]);
+        json.edit(&[0, 2], &Edit::Replace(alone.root()));
+        json.edit(&[0], &Edit::Remove(&[0]));
+        json.edit(&[], &Edit::Append(&[Member::element(alone.root()), Member::element(Node::Text(b"1"))]));
+        for address in [&[0, 0][..], &[0, 1], &[1]] {
+            assert_eq!(length_at(&json, address), Some(string.len()));
+        }
+        model = serde_json::json!([{ "b\n": string, "c": string }, string, 1]);
+        assert_eq!(json.root().to_text(), serde_json::to_vec(&model).unwrap());
+        assert_eq!(json.root().size(), json.root().to_text().len());
+    }
+    let huge = Json::load(quoted(&"a\n".repeat(2 << 20))).unwrap();
+    assert_eq!(length_at(&huge, &[]), Some(4 << 20));
+}

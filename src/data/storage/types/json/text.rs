@@ -41,6 +41,31 @@ fn string_end(text: &[u8], start: usize) -> usize {
     }
 }
 
+/// Returns the number of bytes by which decoding its escapes would shorten `text`.
+pub fn escape_overhead(text: &[u8]) -> usize {
+    const ODD: u64 = 0xAAAA_AAAA_AAAA_AAAA;
+    let Some(start) = memchr::memchr(b'\\', text) else { return 0 };
+    // `carry` is 1 if the previous 64 bytes ended with the start of an escape.
+    let (mut overhead, mut carry) = (0, 0);
+    for at in (start..text.len()).step_by(4 * BLOCK) {
+        let (mut backslashes, mut letters) = (0, 0);
+        for offset in (0..4 * BLOCK).step_by(BLOCK).take_while(|offset| at + offset < text.len()) {
+            let block = block_at(text, at + offset);
+            backslashes |= u64::from(mask(block, b'\\')) << offset;
+            letters |= u64::from(mask(block, b'u')) << offset;
+        }
+        // In a run of backslashes, every other one starts an escape. The subtraction finds those, and marks the byte after a run
+        // of odd length. Source: simdjson's `json_escape_scanner`.
+        let candidates = backslashes & !carry;
+        let marked = (candidates << 1 | ODD).wrapping_sub(candidates) ^ ODD;
+        let escaped = marked ^ (backslashes | carry);
+        carry = (marked & backslashes) >> 63;
+        // Each escape of canonical text stands for one byte, and takes two, or six with `u`.
+        overhead += (escaped.count_ones() + 4 * (escaped & letters).count_ones()) as usize;
+    }
+    overhead
+}
+
 /// Returns the position after the container that starts at `at`, or `None` if `text` ends inside the container.
 pub fn container_end(text: &[u8], at: usize) -> Option<usize> {
     scan_container(text, at, |_| ())

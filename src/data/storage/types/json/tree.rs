@@ -141,6 +141,12 @@ impl Tree {
         }
     }
 
+    /// Returns the `text::escape_overhead` of the value at `index`, if its chunk records that.
+    pub(super) fn escape_overhead(&self, index: usize) -> Option<usize> {
+        let chunk = self.chunk(self.chunk_of(index));
+        Some(chunk.escape_overhead()? - text::escape_overhead(chunk.member(index, self.is_object).label))
+    }
+
     fn name(&self, index: usize) -> &[u8] {
         self.member(index).expect("the index is valid").name()
     }

@@ -3,7 +3,7 @@
 use super::numbers::Format;
 use super::{MAX_FLAT, Tree, is_large};
 use crate::types::json::scalar::Number;
-use crate::types::json::{Member, Node, text};
+use crate::types::json::{Member, Node, long, text};
 use coreslot_base::heap::{Relocator, rounded_arc};
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 /// The size limit of a chunk with several members. Together with the reference counts of its `Arc`, a full chunk fills an
 /// allocation of 2 KiB.
 pub const CAPACITY: usize = 2032;
+const _: () = assert!(CAPACITY <= long::MAX_SHORT, "only a single member can have a trailer");
 /// The size in bytes of each member offset in `Chunk::bytes`.
 const OFFSET: usize = 2;
 /// Fewer numbers stay text if another kind of value follows them.
@@ -24,7 +25,8 @@ pub struct Chunk {
     count: u16,
     /// If set, the members are numbers, and `bytes` has them in this format.
     format: Option<Format>,
-    /// The members' text with commas in between, then the offset of each member but the first.
+    /// The members' text with commas in between, then the offset of each member but the first. A single long member is followed by
+    /// a trailer (`long`).
     bytes: Arc<[u8]>,
     /// A nested tree. If set, it is the value of the chunk's only member, and `bytes` holds just that member's label.
     child: Option<Arc<Tree>>,
@@ -53,7 +55,15 @@ impl Chunk {
     #[inline]
     pub fn text(&self) -> &[u8] {
         debug_assert!(self.format.is_none());
-        &self.bytes[..self.bytes.len() - OFFSET * (self.count as usize - 1)]
+        match self.count as usize {
+            1 if self.child.is_none() => long::split(&self.bytes).0,
+            count => &self.bytes[..self.bytes.len() - OFFSET * (count - 1)],
+        }
+    }
+
+    /// Returns the `text::escape_overhead` of a single long member, including its label.
+    pub fn escape_overhead(&self) -> Option<usize> {
+        long::split(&self.bytes).1.filter(|_| self.count == 1 && self.child.is_none())
     }
 
     /// Passes the members' text to `put`, except for a nested tree.
@@ -102,11 +112,8 @@ impl Chunk {
         let length = self.text().len();
         match index - self.first as usize {
             0 => 0,
-            number => self.bytes[length..]
-                .as_chunks()
-                .0
-                .get(number - 1)
-                .map_or(length + 1, |it| u16::from_le_bytes(*it).into()),
+            number if number >= usize::from(self.count) => length + 1,
+            number => u16::from_le_bytes(self.bytes[length..].as_chunks().0[number - 1]).into(),
         }
     }
 
@@ -184,7 +191,11 @@ impl Packer {
                 {
                     return;
                 }
-                self.begin_member(member.label.len() + value.size());
+                let size = member.label.len() + value.size();
+                self.begin_member(size);
+                if long::is_long(size) {
+                    self.text.reserve_exact(size + long::TRAILER);
+                }
                 member.write(&mut self.text);
             }
         }
@@ -302,6 +313,10 @@ impl Packer {
         }
         if self.text.is_empty() {
             return;
+        }
+        if let Some(trailer) = long::trailer(&self.text) {
+            debug_assert!(self.offsets.is_empty(), "a long member has its own chunk");
+            self.text.extend(trailer);
         }
         self.text.extend_from_slice(self.offsets.as_flattened());
         self.chunks.push(Chunk {
