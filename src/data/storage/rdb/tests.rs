@@ -326,3 +326,45 @@ proptest! {
         _ = dump::restore(&bytes, encoding());
     }
 }
+
+/// Restores a set, hash or sorted set that declares `count` elements and has the integers below `present`.
+fn restore_counted(rdb_type: u8, count: u64, present: u64) -> Result<Object, Error> {
+    use crate::codec::encode::{put_length, put_string};
+    let mut payload = vec![rdb_type];
+    put_length(&mut payload, count);
+    for number in 0..present {
+        put_string(&mut payload, number.to_string().as_bytes(), false);
+        match rdb_type {
+            kind::HASH => put_string(&mut payload, b"value", false),
+            kind::ZSET_2 => payload.extend((number as f64).to_le_bytes()),
+            _ => {}
+        }
+    }
+    payload.extend(super::VERSION.to_le_bytes());
+    payload.extend([0; 8]);
+    dump::restore(&payload, encoding())
+}
+
+#[test]
+fn a_declared_count_changes_neither_contents_nor_encoding() {
+    use crate::types::{hash::Hash, set::Set, zset::Zset};
+    for count in [1, 128, 129, 512, 513, 3000] {
+        let (mut set, mut hash, mut zset) = (Set::new(), Hash::new(), Zset::default());
+        for number in 0..count {
+            let name = number.to_string().into_bytes();
+            set.insert(&name, encoding());
+            hash.set(&name, b"value", encoding());
+            zset.set(&name, number as f64, encoding().limits);
+        }
+        let Ok(Object::Set(restored)) = restore_counted(kind::SET, count, count) else { panic!("not a set") };
+        assert_eq!((restored.encoding(), &set), (set.encoding(), &restored));
+        let Ok(Object::Hash(restored)) = restore_counted(kind::HASH, count, count) else { panic!("not a hash") };
+        assert_eq!((restored.encoding(), &hash), (hash.encoding(), &restored));
+        let Ok(Object::Zset(restored)) = restore_counted(kind::ZSET_2, count, count) else { panic!("not a zset") };
+        assert_eq!(restored, zset);
+        assert!((0..count).all(|number| restored.rank(number.to_string().as_bytes()) == Some(number as usize)));
+    }
+    for rdb_type in [kind::SET, kind::HASH, kind::ZSET_2] {
+        assert_eq!(restore_counted(rdb_type, u64::MAX, 2), Err(Error::Truncated));
+    }
+}

@@ -44,8 +44,13 @@ impl Intset {
         if !matches!(width, 2 | 4 | 8) || count == 0 || Some(bytes.len() - HEADER) != count.checked_mul(width) {
             return None;
         }
-        let set = Intset { bytes: Block::of(bytes) };
-        (1..count).all(|index| set.at(index - 1) < set.at(index)).then_some(set)
+        let body = &bytes[HEADER..];
+        let is_ascending = match width {
+            2 => body.as_chunks().0.is_sorted_by(|a, b| i16::from_le_bytes(*a) < i16::from_le_bytes(*b)),
+            4 => body.as_chunks().0.is_sorted_by(|a, b| i32::from_le_bytes(*a) < i32::from_le_bytes(*b)),
+            _ => body.as_chunks().0.is_sorted_by(|a, b| i64::from_le_bytes(*a) < i64::from_le_bytes(*b)),
+        };
+        is_ascending.then(|| Intset { bytes: Block::of(bytes) })
     }
 
     /// Returns the encoded bytes, in Redis's format.

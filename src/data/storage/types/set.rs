@@ -41,6 +41,16 @@ impl Set {
         }
     }
 
+    /// Prepares to grow to `count` members. Converts the set at once if it will exceed the limit of an intset.
+    pub(crate) fn reserve(&mut self, count: usize, encoding: EncodingConfig<'_>) {
+        if matches!(self, Set::Intset(_)) && count > encoding.limits.set_intset_entries {
+            self.make_dict(encoding);
+        }
+        if let Set::Dict(dict) = self {
+            dict.reserve(count);
+        }
+    }
+
     /// Returns the number of members.
     pub fn len(&self) -> usize {
         match self {

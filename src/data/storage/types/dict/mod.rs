@@ -220,6 +220,13 @@ impl<V: Value> Dict<V> {
         is_new
     }
 
+    /// Adds the buckets that `count` items need, so that inserting them moves no items. Does nothing if the dict is empty.
+    pub(crate) fn reserve(&mut self, count: usize) {
+        while self.len > 0 && self.buckets.len() * MAX_LOAD < count {
+            self.split();
+        }
+    }
+
     /// Removes `key`. Returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let Some((found, _)) = self.find(key, self.hasher.hash(key)) else { return false };
@@ -420,6 +427,9 @@ impl<V: Value> Dict<V> {
         let both = std::mem::take(&mut self.buckets[old]);
         self.bytes -= both.bytes();
         self.buckets.push(Bucket::default());
+        if both.bytes() == 0 {
+            return;
+        }
         let home = |place: &Place| match both.item(place) {
             Item::Small(key, _) => self.bucket_of(self.hasher.hash(key)),
             Item::Large(number) => self.bucket_of(large_hash(self.large_item(number))),

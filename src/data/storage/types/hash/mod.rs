@@ -10,7 +10,6 @@ use super::EncodingConfig;
 use super::dict::{Bytes, Dict};
 use super::listpack::{Entry, Listpack, Place};
 use crate::key::KeyHasher;
-use coreslot_base::hash::HashSet;
 use coreslot_base::heap::{Defrag, Relocator};
 use coreslot_base::random::Random;
 use expiring::Expiring;
@@ -102,14 +101,7 @@ impl Hash {
     /// Validates an untrusted listpack as a hash. It must be non-empty and consist of pairs with unique fields.
     pub fn from_listpack(listpack: Listpack) -> Option<Hash> {
         let length = listpack.len();
-        if length == 0 || length % 2 == 1 {
-            return None;
-        }
-        let mut fields = HashSet::with_capacity_and_hasher(length / 2, Default::default());
-        let text = |field| if let Entry::Bytes(bytes) = field { Cow::Borrowed(bytes) } else { field.to_vec().into() };
-        let unique = listpack.iter().step_by(2).all(|field| fields.insert(text(field)));
-        drop(fields);
-        unique.then_some(Hash::Listpack(listpack))
+        (length > 0 && length.is_multiple_of(2) && listpack.has_unique_keys()).then_some(Hash::Listpack(listpack))
     }
 
     /// Returns the hash as a listpack of fields and values, or `None` if it is a dict or has field TTLs.
@@ -136,6 +128,19 @@ impl Hash {
                 || listpack.iter().any(|entry| entry.text_len() > encoding.limits.hash_value))
         {
             self.make_dict(encoding);
+        }
+    }
+
+    /// Prepares to grow to `count` fields. Converts the hash at once if it will exceed the limit of a listpack.
+    pub(crate) fn reserve(&mut self, count: usize, encoding: EncodingConfig<'_>) {
+        match self.form_mut() {
+            FormMut::Dict(dict) => dict.reserve(count),
+            _ if count <= encoding.limits.hash_entries => {}
+            FormMut::Expiring(expiring) => expiring.growing(false, encoding).reserve(count, encoding),
+            FormMut::Listpack(_) | FormMut::Record(_) => {
+                self.make_dict(encoding);
+                self.reserve(count, encoding);
+            }
         }
     }
 

@@ -2,11 +2,12 @@
 
 use coreslot_base::number::parse_i64;
 
-/// Entry size including the back length, indexed by the first byte. Zero if the size depends on further bytes.
+/// Entry size including the back length, indexed by the first byte. Zero if the size depends on further bytes, or the byte
+/// is invalid.
 const SIZES: [u8; 256] = {
     let (mut sizes, mut first) = ([0; 256], 0);
     while first < sizes.len() {
-        if !matches!(first, 0xE0..=0xF0) {
+        if !matches!(first, 0xE0..=0xF0 | 0xF5..) {
             sizes[first] = entry_length(&[first as u8]) as u8 + 1;
         }
         first += 1;
@@ -105,6 +106,12 @@ pub const fn entry_length(bytes: &[u8]) -> usize {
         0xF3 => 5,
         _ => 9,
     }
+}
+
+/// Returns the size of an entry, including its back length of one byte, if its untrusted first byte determines that.
+#[inline(always)]
+pub fn short_size(first: u8) -> Option<usize> {
+    Some(usize::from(SIZES[usize::from(first)])).filter(|size| *size > 0)
 }
 
 /// Like `entry_length`, for untrusted bytes. Returns `None` if the encoding is invalid or the entry is truncated.

@@ -20,11 +20,14 @@ mod skip;
 use super::block::Block;
 use crate::codec;
 use coreslot_base::bytes::are_equal;
+use coreslot_base::hash::HashSet;
 use coreslot_base::heap::{Defrag, Relocator};
 use coreslot_base::number::parse_i64;
 use encoding::{
-    Encoded, back_length, back_length_len, checked_length, entry_length, entry_size, sign_extended, widen_back_lengths,
+    Encoded, back_length, back_length_len, checked_length, entry_length, entry_size, short_size, sign_extended,
+    widen_back_lengths,
 };
+use smallvec::SmallVec;
 
 const HEADER: usize = 6;
 const END: u8 = 0xFF;
@@ -142,6 +145,14 @@ impl Listpack {
         }
         let (mut at, mut count, mut narrow) = (HEADER, 0, Vec::new());
         while at < end {
+            count += 1;
+            if let Some(size) = short_size(bytes[at]) {
+                at += size;
+                if at > end || usize::from(bytes[at - 1]) != size - 1 {
+                    return None;
+                }
+                continue;
+            }
             let length = checked_length(&bytes[at..end])?;
             let (back, back_len) = back_length(length);
             at += length;
@@ -153,12 +164,29 @@ impl Listpack {
             } else {
                 return None;
             }
-            count += 1;
         }
         let bytes = if narrow.is_empty() { bytes } else { widen_back_lengths(&bytes, &narrow)? };
         let listpack = Listpack { bytes: Block::of(bytes) };
         let declared = listpack.header_count();
         (declared == COUNT_UNKNOWN || usize::from(declared) == count).then_some(listpack)
+    }
+
+    /// Returns whether the entries at even indexes have distinct texts.
+    pub(crate) fn has_unique_keys(&self) -> bool {
+        let mut keys = HashSet::with_capacity_and_hasher(self.len().div_ceil(2), Default::default());
+        let mut entries = self.iter();
+        while let Some(key) = entries.next() {
+            // Foreign listpacks can store an integer as text.
+            let key = match key {
+                Entry::Int(value) => Ok(value),
+                Entry::Bytes(text) => parse_i64(text).ok_or(text),
+            };
+            if !keys.insert(key) {
+                return false;
+            }
+            entries.next();
+        }
+        true
     }
 
     /// Returns the encoded bytes, in Redis's format.
@@ -411,19 +439,19 @@ impl Listpack {
     }
 
     /// Iterates over the encoded bytes of each entry.
-    fn encoded(&self) -> impl Iterator<Item = &[u8]> + Clone {
+    fn encoded(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.as_bytes()[HEADER..self.end()];
         std::iter::from_fn(move || if rest.is_empty() { None } else { rest.split_off(..entry_size(rest)) })
     }
 
-    fn from_encoded<'e>(entries: impl Iterator<Item = &'e [u8]> + Clone) -> Listpack {
-        let (count, size) = entries.clone().fold((0, 0), |(count, size), entry| (count + 1, size + entry.len()));
+    fn from_encoded<'e>(entries: impl Iterator<Item = &'e [u8]>) -> Listpack {
+        // Each step to the next entry waits for a load, so walk them only once.
+        let entries = SmallVec::<[&[u8]; 32]>::from_iter(entries);
         let mut listpack = Listpack::new();
-        let gap = listpack.make_gap(HEADER, 0, size, count);
-        entries.fold(0, |at, entry| {
-            gap[at..at + entry.len()].copy_from_slice(entry);
-            at + entry.len()
-        });
+        let mut gap = listpack.make_gap(HEADER, 0, entries.iter().map(|it| it.len()).sum(), entries.len() as isize);
+        for entry in entries {
+            gap.split_off_mut(..entry.len()).expect("the gap fits all entries").copy_from_slice(entry);
+        }
         listpack
     }
 

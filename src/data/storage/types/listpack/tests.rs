@@ -225,3 +225,11 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_integer_stored_as_text_is_the_same_key() {
+    for (digit, is_unique) in [(b'7', false), (b'8', true)] {
+        let listpack = Listpack::from_bytes(vec![16, 0, 0, 0, 4, 0, 7, 1, 0, 1, 0x81, digit, 2, 0, 1, END]).unwrap();
+        assert_eq!(listpack.has_unique_keys(), is_unique);
+    }
+}

@@ -12,6 +12,9 @@ use crate::types::hash::template::Templates;
 use crate::types::listpack::Entry;
 use crate::types::{EncodingConfig, ziplist};
 
+/// The most elements that a collection is sized for in advance. The count is untrusted, and a step of loading must be short.
+const MAX_RESERVED: u64 = 1 << 16;
+
 /// The result of decoding a value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Built {
@@ -37,21 +40,30 @@ pub fn counted<T: Default + Send + 'static>(
     finish: fn(T) -> Built,
     add: impl Fn(&mut T, &mut Input<'_>, EncodingConfig<'_>) -> Result<(), Fault> + Send + 'static,
 ) -> Decoder {
-    counted_in_parts(finish, move |value, input, encoding| add(value, input, encoding).map(|()| true))
+    counted_in_parts(finish, |_, _, _| (), move |value, input, encoding| add(value, input, encoding).map(|()| true))
 }
 
-/// Like [`counted`], but `add` may read only part of an element. It returns whether the element is complete.
+/// Like [`counted`], but `add` may read only part of an element. It returns whether the element is complete. After the first
+/// element, which can decide the encoding, `reserve` gets the count, up to `MAX_RESERVED`.
 pub(super) fn counted_in_parts<T: Default + Send + 'static>(
     finish: fn(T) -> Built,
+    reserve: fn(&mut T, usize, EncodingConfig<'_>),
     mut add: impl FnMut(&mut T, &mut Input<'_>, EncodingConfig<'_>) -> Result<bool, Fault> + Send + 'static,
 ) -> Decoder {
-    let (mut value, mut left) = (T::default(), None);
+    let (mut value, mut count, mut added) = (T::default(), None, 0);
     Box::new(move |input, _, encoding| {
-        left = Some(match left {
-            None => input.length()?,
-            Some(0) => return Ok(Some(finish(std::mem::take(&mut value)))),
-            Some(left) => left - u64::from(add(&mut value, input, encoding)?),
-        });
+        match count {
+            None => count = Some(input.length()?),
+            Some(count) if added == count => return Ok(Some(finish(std::mem::take(&mut value)))),
+            Some(count) => {
+                if add(&mut value, input, encoding)? {
+                    added += 1;
+                    if added == 1 {
+                        reserve(&mut value, count.min(MAX_RESERVED) as usize, encoding);
+                    }
+                }
+            }
+        }
         Ok(None)
     })
 }

@@ -85,7 +85,7 @@ impl ValueType for Hash {
     fn decoder(rdb_type: u8) -> Option<Decoder> {
         let fields = move |base| {
             let mut reader = FieldReader { rdb_type, base, ..FieldReader::default() };
-            counted_in_parts(finish, move |hash, input, encoding| reader.read(hash, input, encoding))
+            counted_in_parts(finish, Hash::reserve, move |hash, input, encoding| reader.read(hash, input, encoding))
         };
         let triples = || packed(|bytes, encoding| hash_of_triples(&Listpack::from_rdb(bytes)?, encoding));
         Some(match rdb_type {

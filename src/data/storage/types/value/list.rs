@@ -62,14 +62,18 @@ impl ValueType for List {
             }),
             kind::QUICKLIST | kind::QUICKLIST_2 => {
                 let (mut reader, mut container) = (StringReader::default(), kind::PACKED_NODE);
-                counted_in_parts(finish, move |list, input, encoding| {
-                    if rdb_type == kind::QUICKLIST_2 && !reader.is_open() {
-                        container = input.length()?;
-                    }
-                    let Some(bytes) = reader.read(input)? else { return Ok(false) };
-                    push_node(list, rdb_type, container, bytes, encoding)?;
-                    Ok(true)
-                })
+                counted_in_parts(
+                    finish,
+                    |_, _, _| (),
+                    move |list, input, encoding| {
+                        if rdb_type == kind::QUICKLIST_2 && !reader.is_open() {
+                            container = input.length()?;
+                        }
+                        let Some(bytes) = reader.read(input)? else { return Ok(false) };
+                        push_node(list, rdb_type, container, bytes, encoding)?;
+                        Ok(true)
+                    },
+                )
             }
             kind::LIST_ZIPLIST => packed(|bytes, encoding| list_of_ziplist(&bytes, encoding)),
             _ => return None,

@@ -1,7 +1,7 @@
 //! The definition of the set type.
 
 use super::Object;
-use super::decode::{Built, Decoder, counted, packed};
+use super::decode::{Built, Decoder, counted_in_parts, packed};
 use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::encode::{put_length, put_string};
@@ -68,9 +68,11 @@ impl ValueType for Set {
 
     fn decoder(rdb_type: u8) -> Option<Decoder> {
         Some(match rdb_type {
-            kind::SET => counted(finish, |set, input, encoding| match set.insert(&input.string()?, encoding) {
-                true => Ok(()),
-                false => Err(Error::Corrupt("Duplicate set members detected").into()),
+            kind::SET => counted_in_parts(finish, Set::reserve, |set, input, encoding| {
+                match set.insert(&input.string()?, encoding) {
+                    true => Ok(true),
+                    false => Err(Error::Corrupt("Duplicate set members detected").into()),
+                }
             }),
             kind::SET_INTSET => packed(set_of_intset),
             kind::SET_LISTPACK => packed(|bytes, encoding| set_of_listpack(&Listpack::from_rdb(bytes)?, encoding)),

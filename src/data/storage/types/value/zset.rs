@@ -1,7 +1,7 @@
 //! The definition of the sorted set type.
 
 use super::Object;
-use super::decode::{Built, Decoder, counted, packed, ziplist_entries};
+use super::decode::{Built, Decoder, counted_in_parts, packed, ziplist_entries};
 use super::definition::{Pieces, PutString, ValueType};
 use crate::codec::batch::Batch;
 use crate::codec::encode::{put_length, put_string};
@@ -66,10 +66,11 @@ impl ValueType for Zset {
 
     fn decoder(rdb_type: u8) -> Option<Decoder> {
         Some(match rdb_type {
-            kind::ZSET | kind::ZSET_2 => counted(finish, move |zset, input, encoding| {
+            kind::ZSET | kind::ZSET_2 => counted_in_parts(finish, reserve, move |zset, input, encoding| {
                 let member = input.string()?;
                 let score = if rdb_type == kind::ZSET { input.float_text()? } else { input.float()? };
-                Ok(add(zset, &member, score, encoding)?)
+                add(zset, &member, score, encoding)?;
+                Ok(true)
             }),
             kind::ZSET_ZIPLIST => packed(|bytes, encoding| zset_of_ziplist(&bytes, encoding)),
             kind::ZSET_LISTPACK => packed(zset_of_listpack),
@@ -108,6 +109,10 @@ impl Pieces for StoredElements {
 
 fn push_member(batch: &mut Batch<'_>, member: &[u8], score: f64) {
     batch.push(b"ZADD", &[double::Buffer::new().format(score), member]);
+}
+
+fn reserve(zset: &mut Zset, count: usize, encoding: EncodingConfig<'_>) {
+    zset.reserve(count, encoding.limits);
 }
 
 fn finish(zset: Zset) -> Built {

@@ -21,17 +21,17 @@ impl Compact {
             return None;
         }
         let compact = Compact(listpack);
-        let mut before: Option<(f64, Vec<u8>)> = None;
-        let mut members = hashbrown::HashSet::new();
+        let mut before: Option<(f64, Entry<'_>)> = None;
         for (member, score) in compact.pairs() {
-            let key = (score_of(score)?, member.to_vec());
-            let in_order = before.is_none_or(|(score, member)| (score, &member) < (key.0, &key.1));
-            if !in_order || !members.insert(key.1.clone()) {
+            let score = score_of(score)?;
+            let follows =
+                |other: Entry<'_>| other.text(&mut itoa::Buffer::new()) < member.text(&mut itoa::Buffer::new());
+            if before.is_some_and(|(lower, other)| lower > score || lower == score && !follows(other)) {
                 return None;
             }
-            before = Some(key);
+            before = Some((score, member));
         }
-        Some(compact)
+        compact.0.has_unique_keys().then_some(compact)
     }
 
     pub fn listpack(&self) -> &Listpack {

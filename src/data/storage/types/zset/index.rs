@@ -62,6 +62,24 @@ impl Index {
         index
     }
 
+    /// Adds the tables that `count` members need, with room for their expected shares.
+    pub fn reserve(&mut self, count: usize, elements: &Elements) {
+        while self.shards.len() * TARGET < count {
+            self.split(elements);
+        }
+        let shards = self.shards.len();
+        let level = shards.next_power_of_two();
+        for shard in 0..shards {
+            // A table that has not been split at this level takes two shares.
+            let shares = if shard < level / 2 && shard + level / 2 >= shards { 2 } else { 1 };
+            let table = &mut self.shards[shard];
+            self.bytes -= rounded(table.allocation_size());
+            let more = (shares * count / level).saturating_sub(table.len());
+            table.reserve(more, |id| hash_element(&self.state, elements.get(*id)));
+            self.bytes += rounded(table.allocation_size());
+        }
+    }
+
     pub fn hash(&self, member: &[u8]) -> u64 {
         hash_member(&self.state, member)
     }

@@ -39,6 +39,11 @@ impl Large {
         Large { index: index.filled(&elements), tree: Tree::of_sorted(&elements), elements }
     }
 
+    /// Sizes the index for `count` members.
+    pub fn reserve(&mut self, count: usize) {
+        self.index.reserve(count, &self.elements);
+    }
+
     pub fn len(&self) -> usize {
         self.elements.len()
     }

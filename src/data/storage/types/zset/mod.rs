@@ -135,6 +135,16 @@ impl Zset {
         self.0 = Form::Large(Box::new(large));
     }
 
+    /// Prepares to grow to `count` members. Converts the set at once if it will exceed the limit of a listpack.
+    pub(crate) fn reserve(&mut self, count: usize, limits: &EncodingLimits) {
+        if self.listpack().is_some() && count > limits.zset_entries {
+            self.0 = Form::Large(Box::new(Large::from_sorted(self.iter())));
+        }
+        if let Form::Large(large) = &mut self.0 {
+            large.reserve(count);
+        }
+    }
+
     /// Builds the set that `set` would, from distinct members in ascending order.
     #[doc(hidden)]
     pub fn from_sorted<'z>(mut pairs: impl Iterator<Item = Pair<'z>>, limits: &EncodingLimits) -> Zset {
