@@ -15,6 +15,8 @@
 const CELLS: usize = 128;
 const CELL_BITS: u32 = CELLS.ilog2();
 const OCTAVES: usize = 24;
+/// The number of cells that a search for a percentile skips at once.
+const GROUP: usize = 16;
 
 /// Longer durations are clamped to this value. Source: Redis 7.0 `LATENCY_HISTOGRAM_MAX_VALUE`.
 const MAX_NANOSECONDS: u64 = 1_000_000_000;
@@ -63,11 +65,11 @@ impl Histogram {
                 seen += sum;
                 continue;
             }
-            let cell = cells.iter().take_while(|count| {
-                seen += **count;
-                seen < wanted.max(1)
-            });
-            return if percent == 0.0 { lowest(octave, cell.count()) } else { highest(octave, cell.count()) };
+            // Skip groups of cells first, because their sums are vectorized.
+            let mut skip = |count: u64| (seen + count < wanted.max(1)).then(|| seen += count).is_some();
+            let groups = cells.as_chunks::<GROUP>().0.iter().take_while(|group| skip(group.iter().sum())).count();
+            let cell = groups * GROUP + cells[groups * GROUP..].iter().take_while(|count| skip(**count)).count();
+            return if percent == 0.0 { lowest(octave, cell) } else { highest(octave, cell) };
         }
         0
     }
@@ -168,6 +170,13 @@ mod tests {
             let (low, high) = (lowest(octave, cell), highest(octave, cell));
             prop_assert!(low <= nanoseconds && nanoseconds <= high);
             prop_assert!((high - low) * 100 <= low);
+        }
+
+        #[test]
+        fn a_percentile_is_the_cell_of_its_sample(mut times in prop::collection::vec(1..3000_u64, 100), percent in 1..=100_usize) {
+            let histogram = of(&times);
+            times.sort_unstable();
+            prop_assert_eq!(histogram.percentile(percent as f64), upper_bound(times[percent - 1] * 1000));
         }
 
         #[test]

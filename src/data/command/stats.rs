@@ -96,12 +96,16 @@ impl CommandStats {
 
     /// Appends INFO's latencystats lines for the given `percentiles` (`latency-tracking-info-percentiles`).
     pub fn info_latency<'n>(&self, percentiles: &[f64], name: impl Fn(u16) -> &'n str, text: &mut String) {
+        // Formatting a float takes longer than finding a percentile, so format each label once and the times as integers.
+        let labels = Vec::from_iter(percentiles.iter().map(|percent| format!("p{percent}=")));
         for (id, times) in self.rows_with_ids().filter_map(|(id, row)| Some((id, row.times.as_deref()?))) {
-            let fields = percentiles
-                .iter()
-                .map(|percent| format!("p{percent}={:.3}", times.percentile(*percent) as f64 / 1000.0));
-            let fields = fields.collect::<Vec<_>>().join(",");
-            append(text, format_args!("latency_percentiles_usec_{}:{fields}\r\n", name(id)));
+            text.extend(["latency_percentiles_usec_", name(id), ":"]);
+            for (index, (label, percent)) in labels.iter().zip(percentiles).enumerate() {
+                let nanoseconds = times.percentile(*percent);
+                text.extend([if index > 0 { "," } else { "" }, label]);
+                append(text, format_args!("{}.{:03}", nanoseconds / 1000, nanoseconds % 1000));
+            }
+            text.push_str("\r\n");
         }
     }
 

@@ -73,7 +73,8 @@ const SECTIONS: &[(&str, &str, Section)] = &[
 
 /// Formats the requested sections.
 pub fn text(sections: &Sections, report: &StatsReport) -> String {
-    let mut out = String::new();
+    // Sections average under a kilobyte, so the text rarely has to grow.
+    let mut out = String::with_capacity(1024 * sections.0.len());
     for (_, title, section) in SECTIONS.iter().filter(|(name, ..)| sections.has(name)) {
         if !out.is_empty() {
             out.push_str("\r\n");
