@@ -200,6 +200,8 @@ impl Controller {
     fn perform_replication(&mut self, action: Action, outgoing: &mut Outgoing) {
         match action {
             Action::Stand(node_state) => {
+                // The link may be down again by the next cluster event, which would then miss that this replica was in sync.
+                self.update_cluster();
                 self.observe_shard();
                 self.oom_score.apply(&self.config, self.replication.is_replica());
                 self.cores.ask_all(&Query::SetState(Arc::new(node_state)), Then::StateApplied, outgoing);

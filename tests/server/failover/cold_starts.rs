@@ -128,6 +128,23 @@ fn a_new_voter_does_not_wait_for_a_replica_that_never_stood() {
 }
 
 #[test]
+fn a_replica_fails_over_early_right_after_a_resync() {
+    let mut nodes = start(&args("600000", &[]));
+    let [former, _, _, primary] = &mut nodes;
+    write(former, "kept", 1);
+    ok(primary, "CLUSTER FAILOVER");
+    eventually("the roles are swapped", || role(former) == "slave");
+    former.catch_up(primary);
+    former.connect().run_all("CONFIG SET masterauth wrong; CLIENT KILL TYPE master");
+    eventually("the replica is refused", || former.log().contains("Unable to AUTH"));
+    sleep(Duration::from_millis(500));
+    assert_eq!(former.connect().call(&["CONFIG", "SET", "masterauth", ""]), "+OK\r\n");
+    eventually("the link is up", || former.info("master_link_status") == "up");
+    kill([primary]);
+    eventually("the replica is promoted", || role(former) == "master");
+}
+
+#[test]
 fn a_seed_file_outranks_a_replica_that_has_only_received_pings() {
     let standalone = Node::start(&[]);
     standalone.connect().run_all("SET bar seed; SAVE");
