@@ -90,6 +90,10 @@ fn exercise_value(node: &mut Node, client: Connection) {
     for line in GENERIC_COMMANDS.iter().chain(*reads) {
         run(node, line);
     }
+    // The reads have deleted a hash whose fields had all expired.
+    if kind == "hash" && run(node, "EXISTS key") == ":0\r\n" {
+        return;
+    }
     let (digest, dumped) = (run(node, "DEBUG DIGEST-VALUE key"), dump(node, client, "key"));
     assert!(digest.starts_with('*'), "{digest}");
     assert!(restore(node, client, "again", &dumped).starts_with('+'), "RESTORE rejected the node's own dump");
