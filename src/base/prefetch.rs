@@ -12,7 +12,20 @@ pub fn prefetch_lines(bytes: &[u8], lines: usize) {
 /// Prefetches the first cache line of `value`. Does nothing on unsupported architectures.
 #[inline(always)]
 pub fn prefetch<T: ?Sized>(value: &T) {
-    let address: *const u8 = std::ptr::from_ref(value).cast();
+    prefetch_at(std::ptr::from_ref(value).cast());
+}
+
+/// Prefetches all cache lines of `value`, but nothing that it points to.
+#[inline]
+#[doc(hidden)]
+pub fn prefetch_whole<T>(value: &T) {
+    for offset in (0..size_of::<T>()).step_by(64) {
+        prefetch_at(std::ptr::from_ref(value).cast::<u8>().wrapping_add(offset));
+    }
+}
+
+#[inline(always)]
+fn prefetch_at(address: *const u8) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY:
     // - a prefetch reads nothing the program can see and never faults, whatever the address;

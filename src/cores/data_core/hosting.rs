@@ -12,6 +12,7 @@ use super::load::{Reading, long_turn_ns};
 use super::state::CoreState;
 use crate::clock;
 use coreslot_base::ids::CoreId;
+use coreslot_base::prefetch::prefetch_whole;
 use coreslot_base::simulation::Threshold;
 use coreslot_plane::message::{Message, ThreadId};
 use coreslot_ring::Wait;
@@ -61,6 +62,8 @@ impl DataCore {
             let mut needs_thread = true;
             if let Some(lent) = lent {
                 let mut guest = lent.downcast::<CoreState>().expect("only data cores lend");
+                // With many guests, each is cold, and its turn would miss the cache one line at a time.
+                prefetch_whole(&*guest);
                 if guest.has_portable_message() {
                     if std::mem::take(&mut has_wakeups) {
                         self.ring.submit()?;

@@ -324,7 +324,6 @@ fn slots_of_cores(node: &NodeState) -> Vec<usize> {
 
 fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "data_cores", node.owners.active());
-    field(out, "active_cores", report.counters.active_cores);
     field(out, "core_slots_to_move", report.node.slots_to_move);
     field(out, "core_slots_moved", report.node.slots_moved);
     field(out, "longest_halt_usec", report.node.longest_halt_ns / 1000);
@@ -341,7 +340,6 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "ack_foreign_nodes", node.topology.foreign_nodes);
     proxy_acks_and_migrations(out, node, report);
     field(out, "loop_turns", report.counters.turns);
-    field(out, "guest_turns", report.counters.guest_turns);
     field(out, "longest_turn_usec", report.counters.longest_turn_ns / 1000);
     field(out, "longest_turn_cpu_usec", report.counters.longest_turn_cpu_ns / 1000);
     field(out, "longest_upkeep_usec", report.counters.longest_cron_ns / 1000);
@@ -350,6 +348,8 @@ fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {
     field(out, "io_receive_buffer_shortages", report.counters.receive_buffer_shortages);
     field(out, "io_short_sends", report.counters.short_sends);
     field(out, "io_mesh_overflows", report.counters.mesh_overflows);
+    field(out, "active_cores", report.counters.active_cores);
+    field(out, "guest_turns", report.counters.guest_turns);
     field(out, "stuck", u8::from(report.node.is_stuck));
     field(out, "active_holds", report.node.holds.len());
     for hold in &report.node.holds {
