@@ -30,6 +30,7 @@
 //! | pub/sub, tracking, MONITOR | [`data::plane::push`] |
 //! | ACLs; the proxy | [`data::acl`]; [`data::plane::proxy`] |
 //! | the event loops | [`cores::data_core`], [`cores::bus`] |
+//! | how many cores are active, and who runs the others | `cores/data_core/load.rs`, `cores/data_core/hosting.rs` |
 //! | a write's path to the AOF and replicas | [`data::plane::replication`], [`replication::commit`], [`cores::commit`], [`node::aof`] |
 //! | a replica's path from the socket to the stores | [`cores::stream`], [`replication::apply_queue`], [`replication::upstream`] |
 //! | saving and loading | [`node::snapshot_file`], [`node::loader`], [`data::load`] |
@@ -45,8 +46,9 @@
 //!
 //! # Invariants
 //!
-//! - One thread at a time holds a store. Cores share only statistics, the directories of subscribers and tracking clients, script
-//!   texts, the script permit, the verdicts and time of split commands, the commit log and the allocator.
+//! - One thread at a time holds a store. A sleeping core may lend its whole state. Cores share only statistics,
+//!   the directories of subscribers and tracking clients, script texts, the script permit, the verdicts and time of split commands, the
+//!   commit log and the allocator.
 //! - A command that needs another core suspends its client, not its core. It waits neither for the [`mesh`] nor for the commit log's
 //!   lock. It blocks only for the directories and script texts, a writer's queue, or a small write to an AOF that was recently fast.
 //! - Each client gets its replies in order.

@@ -23,14 +23,21 @@ pub fn thread_cpu_ns() -> u64 {
     read_ns(ClockId::ThreadCPUTime)
 }
 
-/// Returns how often this thread has gone to sleep. Makes a system call.
+/// A thread's context switches.
+#[derive(Clone, Copy)]
+pub(crate) struct Switches {
+    pub sleeps: u64,
+    pub preemptions: u64,
+}
+
+/// Returns this thread's context switches. Makes a system call.
 #[allow(unsafe_code, reason = "rustix has no getrusage")]
-pub(crate) fn thread_sleeps() -> u64 {
+pub(crate) fn thread_switches() -> Switches {
     // SAFETY: `rusage` holds only integers, so zero is valid, and the call writes nothing but that struct.
     unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage);
-        usage.ru_nvcsw as u64
+        Switches { sleeps: usage.ru_nvcsw as u64, preemptions: usage.ru_nivcsw as u64 }
     }
 }
 

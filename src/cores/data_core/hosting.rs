@@ -26,6 +26,9 @@ const MAX_CONTINUATIONS: u8 = 4;
 /// The most turns that a host runs for each core after one of its own. Guests can keep sending each other messages.
 const MAX_GUEST_TURNS: usize = 4;
 
+/// A host wakes the remaining guests after a long turn's time divided by this, so that many quick ones do not add up to a long turn.
+const HOSTING_SHARE: u64 = 4;
+
 /// A lender that waits for its state is woken by the borrower, so this timeout is only a formality.
 const RECLAIM_WAIT: Wait = Wait::AtMost(Duration::from_secs(1));
 
@@ -70,8 +73,11 @@ impl DataCore {
                     }
                     needs_thread = !guest.run_as_guest(|peer| self.hosting.sleepers.push_back(peer));
                     self.state.commit_for(&mut guest);
-                    turns_left =
-                        if guest.idle_since.saturating_sub(started) < long_turn_ns() { turns_left - 1 } else { 0 };
+                    turns_left = if guest.idle_since.saturating_sub(started) < long_turn_ns() / HOSTING_SHARE {
+                        turns_left - 1
+                    } else {
+                        0
+                    };
                     has_hosted = true;
                 }
                 needs_thread |= self.state.port.loan_of(peer.into()).give_back(guest);
@@ -121,7 +127,7 @@ impl DataCore {
     #[inline]
     pub(super) fn measure_load(&mut self) {
         let (now_ns, cpu_ns) = self.state.plane.stats.probe.cpu_reading();
-        if let Some(is_overloaded) = self.meter.measure(Reading { now_ns, cpu_ns }, clock::thread_sleeps) {
+        if let Some(is_overloaded) = self.meter.measure(Reading { now_ns, cpu_ns }, clock::thread_switches) {
             let active = &self.state.plane.options.common.active;
             active.show_cpu(self.state.plane.core().index(), cpu_ns);
             if is_overloaded {

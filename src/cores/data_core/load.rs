@@ -5,17 +5,20 @@
 //!
 //! **Invariant:** a steady load ends at a steady number, after at most one step too far. The tests below check that.
 
+use crate::clock::Switches;
 use coreslot_base::simulation::Threshold;
 use coreslot_plane::active_cores::{ActiveCores, Overload};
 
 const MS: u64 = 1_000_000;
 
 /// The time over which a core measures its own load.
-const WINDOW_NS: u64 = 10 * MS;
+const WINDOW_NS: u64 = 20 * MS;
 /// A thread is overloaded if it uses this percentage of a CPU.
-const OVERLOAD_PERCENT: u64 = 80;
+const OVERLOAD_PERCENT: u64 = 95;
 /// From this percentage on, it is also overloaded if it never sleeps. Interrupts or other threads then take the rest of its CPU.
 const SLEEPLESS_PERCENT: u64 = 25;
+/// With more preemptions in a window, it only takes turns with a client on the same CPU, which leaves it no time to sleep.
+const MAX_PREEMPTIONS: u64 = 8;
 
 /// The time over which core 0 measures the node's load.
 const PERIOD_NS: usize = 250 * MS as usize;
@@ -50,22 +53,24 @@ impl Reading {
 #[derive(Default)]
 pub(super) struct Meter {
     start: Option<Reading>,
-    /// How often the thread had slept at `start`, if it was busy enough to ask.
-    sleeps: Option<u64>,
+    /// The thread's context switches at `start`, if it was busy enough to ask.
+    switches: Option<Switches>,
 }
 
 impl Meter {
     /// Returns whether a window has ended at the time of `reading`, and if so, whether the thread was overloaded in it.
     #[inline]
-    pub fn measure(&mut self, reading: Reading, count_sleeps: impl FnOnce() -> u64) -> Option<bool> {
+    pub fn measure(&mut self, reading: Reading, count_switches: impl FnOnce() -> Switches) -> Option<bool> {
         let start = *self.start.get_or_insert(reading);
         if reading.now_ns < start.now_ns + WINDOW_NS {
             return None;
         }
         let percent = reading.percent_since(start);
-        let sleeps = (SLEEPLESS_PERCENT..OVERLOAD_PERCENT).contains(&percent).then(count_sleeps);
-        let is_sleepless = sleeps.is_some() && sleeps == self.sleeps;
-        *self = Meter { start: Some(reading), sleeps };
+        let switches = (SLEEPLESS_PERCENT..OVERLOAD_PERCENT).contains(&percent).then(count_switches);
+        let is_sleepless = switches.zip(self.switches).is_some_and(|(now, before)| {
+            now.sleeps == before.sleeps && now.preemptions <= before.preemptions + MAX_PREEMPTIONS
+        });
+        *self = Meter { start: Some(reading), switches };
         Some(percent >= OVERLOAD_PERCENT || is_sleepless)
     }
 }
@@ -128,18 +133,20 @@ mod tests {
     use super::*;
 
     /// Returns the verdicts on three windows.
-    fn verdicts(percent: u64, sleeps_per_window: u64) -> Vec<bool> {
+    fn verdicts(percent: u64, sleeps: u64, preemptions: u64) -> Vec<bool> {
         let mut meter = Meter::default();
-        let readings = (0..=30).map(|ms| (Reading { now_ns: ms * MS, cpu_ns: ms * MS * percent / 100 }, ms / 10));
-        readings.filter_map(|(reading, window)| meter.measure(reading, || window * sleeps_per_window)).collect()
+        let readings = (0..=60).map(|ms| (Reading { now_ns: ms * MS, cpu_ns: ms * MS * percent / 100 }, ms / 20));
+        let switches = |window| Switches { sleeps: window * sleeps, preemptions: window * preemptions };
+        readings.filter_map(|(reading, window)| meter.measure(reading, || switches(window))).collect()
     }
 
     #[test]
     fn a_thread_is_overloaded_if_it_is_busy_or_never_sleeps() {
-        assert_eq!(verdicts(80, 9), [true; 3]);
-        assert_eq!(verdicts(79, 1), [false; 3]);
-        assert_eq!(verdicts(40, 0), [false, true, true]);
-        assert_eq!(verdicts(5, 0), [false; 3]);
+        assert_eq!(verdicts(95, 9, 0), [true; 3]);
+        assert_eq!(verdicts(94, 1, 0), [false; 3]);
+        assert_eq!(verdicts(40, 0, 2), [false, true, true]);
+        assert_eq!(verdicts(40, 0, 20), [false; 3]);
+        assert_eq!(verdicts(5, 0, 0), [false; 3]);
     }
 
     /// Runs 63 cores for 50 s from an overload. `load` gives the total percentage and the busiest core's, from the time in seconds

@@ -7,11 +7,12 @@ use coreslot_base::limits::{self, MAX_CORES};
 use coreslot_base::simulation::Threshold;
 use coreslot_mesh::shared_stats::SharedStats;
 
-/// The rows of the state. Any core writes the time of the last overload, core 0 its decision, and the bus core or DEBUG
-/// a fixed number.
+/// The rows of the state. Any core writes the time of the last overload, core 0 its decision, the bus core the directive,
+/// and DEBUG a fixed number.
 const OVERLOAD: usize = 0;
 const DECISION: usize = 1;
-const FIXED: usize = 2;
+const IS_OFF: usize = 2;
+const FIXED: usize = 3;
 
 /// The node-wide state. Clones share it.
 #[derive(Clone)]
@@ -44,9 +45,21 @@ impl ActiveCores {
     pub fn count(&self, cores: usize) -> usize {
         let [count, after] = self.state.see(DECISION);
         match self.state.see(FIXED)[0] {
-            0 if after == self.last_overload().0 => (count as usize).clamp(1, cores),
+            0 if after == self.last_overload().0 && self.is_enabled() => (count as usize).clamp(1, cores),
             0 => cores,
             fixed => cores.min(fixed as usize),
+        }
+    }
+
+    #[inline]
+    fn is_enabled(&self) -> bool {
+        self.state.see(IS_OFF)[0] == 0
+    }
+
+    /// Sets whether the load may pack the node.
+    pub fn set_enabled(&self, is_enabled: bool) {
+        if is_enabled != self.is_enabled() {
+            self.state.show(IS_OFF, [u64::from(!is_enabled), 0]);
         }
     }
 
@@ -104,8 +117,10 @@ mod tests {
         assert_eq!(active.count(8), 8);
         active.pack(2, active.last_overload());
         assert_eq!([8, 1].map(|cores| active.count(cores)), [2, 1]);
-        active.fix(MAX_CORES);
+        active.set_enabled(false);
         assert_eq!(active.count(8), 8);
+        active.fix(3);
+        assert_eq!([8, 2].map(|cores| active.count(cores)), [3, 2]);
     }
 
     #[test]

@@ -35,8 +35,7 @@ impl Controller {
     /// Sets the directives that the data cores read from their shared state.
     pub(super) fn publish_shared_settings(&self) {
         let polls = self.config.number::<u64>(key!("busy-poll-us")) > 0;
-        let packs = self.config.flag(key!("core-packing")) && !polls;
-        self.resizer.shared().active.fix(if packs { 0 } else { coreslot_base::limits::MAX_CORES });
+        self.resizer.shared().active.set_enabled(self.config.flag(key!("core-packing")) && !polls);
         self.resizer.shared().admission.set(
             self.config.number(key!("max-new-connections-per-cycle")),
             self.config.number(key!("max-new-tls-connections-per-cycle")),

@@ -89,7 +89,6 @@ fn the_directive_and_busy_polling_keep_all_cores_active() {
 fn a_host_runs_hops_locks_and_replicated_writes() {
     let (primary, replica) = (start_packed(&["--appendonly", "yes"]), start_packed(&[]));
     replica.follow(&primary);
-    primary.connect().run_all("DEBUG ACTIVE-CORES 1");
     let mut client = primary.connect();
     let mut round = 0;
     for lines in ["INCR a;INCR b;INCR c", "MSET a 1 b 2 c 3 d 4", "SET x 1;RENAME x y;RENAME y z;RENAME z w"] {

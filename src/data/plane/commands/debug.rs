@@ -97,7 +97,7 @@ fn reply_buffer(plane: &mut Plane, at: ClientSlot, what: &[u8], value: &[u8]) ->
 
 const HELP: &[&str] = &[
     "ACTIVE-CORES <count>",
-    "    Fix the number of active cores until the next CONFIG SET. With 0, it follows the load.",
+    "    Fix the number of active cores. With 0, it follows the load.",
     "AOF-FLUSH-SLEEP <microsec>",
     "    Server will sleep before flushing the AOF, this is used for testing.",
     "CLUSTERLINK KILL <to|from|all> <node-id>",
