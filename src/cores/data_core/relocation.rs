@@ -15,6 +15,8 @@ impl DataCore {
     /// Stops reading from the clients that wait to move and whose replies are sent. Resumes those that cannot move.
     #[inline(never)]
     pub(super) fn begin_relocations(&mut self) {
+        // A pending action that resumes reading would start a receive on a socket that has been detached.
+        self.execute_actions();
         let CoreState { plane, reply_gate, bump, .. } = &mut *self.state;
         let (core, is_sent) = (plane.core(), |client| !reply_gate.has_replies_for(client));
         while let Some(client) = plane.relocations.begin(&mut plane.clients, core, is_sent) {
