@@ -9,7 +9,7 @@
 //!
 //! Each layer below `tools` is a crate, which this one re-exports. [`data`] has four.
 //!
-//! Imports only go left. Only `ring` uses io_uring, only `mesh` atomics, only `cores` Tokio and only `tls` OpenSSL. Sockets
+//! Imports only go left. Only `ring` uses io_uring, only `mesh` atomics, only `cores` glommio and only `tls` OpenSSL. Sockets
 //! belong to `ring`, `cores` and `node`. `tests/tidy` enforces this.
 //!
 //! # Map

@@ -320,10 +320,6 @@ rare_paths! {
     LayoutChanged,
     /// A core stopped waiting for the evictions of a busy core.
     DonorSkipped,
-    /// The bus core read a stream that its reader thread had lent.
-    StreamReadByBusCore,
-    /// The bus core returned a stream to its reader thread.
-    StreamReturnedToReader,
 }
 
 impl RarePath {

@@ -361,8 +361,8 @@ mod tests {
     #[test]
     fn other_crates_log_only_warnings() {
         let (queue, drain) = queue(8);
-        emit(&queue, Level::Info, "mio", "chatter");
-        emit(&queue, Level::Warn, "mio", "trouble");
+        emit(&queue, Level::Info, "glommio", "chatter");
+        emit(&queue, Level::Warn, "glommio", "trouble");
         assert_eq!(written(&drain).len(), 1);
     }
 

@@ -94,10 +94,17 @@ fn locked_bytes(entries: u32) -> usize {
     (entries as usize * (64 + 4 + COMPLETIONS as usize * 16)).max(page) + 2 * page
 }
 
-/// Returns the KiB of locked memory that a node with `rings` data cores needs.
+/// Returns the KiB of locked memory that a node with `rings` data cores needs, including the bus core's rings.
 pub fn locked_kib(rings: usize) -> usize {
-    (rings * locked_bytes(MIN_ENTRIES)).div_ceil(1024)
+    let needed = BUS_CORE_BYTES + rings * locked_bytes(MIN_ENTRIES);
+    if needed < MIN_MEMLOCK { MIN_MEMLOCK / 1024 } else { needed.div_ceil(1024) }
 }
+
+/// The locked memory of the bus core's three rings, including their registered buffers.
+const BUS_CORE_BYTES: usize = 280 * 1024;
+
+/// The bus core cannot start if the locked-memory limit is below this many bytes. Source: glommio 0.9, `Reactor::new`.
+const MIN_MEMLOCK: usize = 512 * 1024;
 
 /// Returns a submission queue size at which `rings` rings fit in half of `limit` bytes. Halves `max_entries` until they fit or
 /// the size reaches `MIN_ENTRIES`.
@@ -175,6 +182,6 @@ mod tests {
             assert!(entries == 1024 || rings * locked_bytes(2 * entries) > LIMIT / 2);
         }
         assert_eq!(entries_within(usize::MAX, 128, 1024), 1024);
-        assert!(locked_kib(63) >= 1544);
+        assert!(locked_kib(1) == 512 && locked_kib(63) >= 1824);
     }
 }

@@ -30,7 +30,7 @@ const LAYERS: &[(&str, &[&str])] = &[
 const RESTRICTIONS: &[Restriction] = &[
     Restriction { identifiers: &["io_uring"], owners: &["ring"], fix: "go through `ring`, which owns io_uring" },
     Restriction { identifiers: &["openssl"], owners: &["tls"], fix: "go through `tls`, which owns OpenSSL" },
-    Restriction { identifiers: &["tokio"], owners: &["cores"], fix: "go through `cores::bus::runtime`" },
+    Restriction { identifiers: &["glommio", "tokio"], owners: &["cores"], fix: "go through `cores::bus::runtime`" },
     Restriction {
         identifiers: &["atomic", "AtomicBool", "AtomicU64", "AtomicUsize"],
         owners: &["mesh"],

@@ -64,7 +64,7 @@ mod tests {
     fn the_stall_timeout_applies_whether_set_before_or_after_opening() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = socket2::Socket::from(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
-        Runtime::new().unwrap().run(async {
+        Runtime::on_epoll().unwrap().run(async {
             let channel = Channel::<Vec<u8>>::default();
             channel.set_stall_timeout(Some(2000));
             let opened = channel.open(Connection::new(socket.try_clone().unwrap()).unwrap()).await.unwrap();

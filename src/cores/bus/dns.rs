@@ -72,7 +72,7 @@ mod tests {
             }
             Ok(vec!["::1".parse().unwrap(), "127.0.0.1".parse().unwrap()])
         }
-        Runtime::new().unwrap().run(async {
+        Runtime::on_epoll().unwrap().run(async {
             for _ in 0..2 * MAX_LOOKUPS {
                 assert!(poll_once(resolve_with("slow", query)).await.is_none());
             }

@@ -5,8 +5,9 @@
 //! [`Outgoing`]. Client load cannot starve the loop: it has its own thread and, if there are enough CPUs, its own CPU.
 
 use crate::bus::links::{self, Link, LinkCommand, LinkSettings, Links};
-use crate::bus::replica_links::{self, StreamCommand, Streams};
+use crate::bus::replica_links::{StreamCommand, Streams};
 use crate::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
+use crate::bus::{replica_links, short_wait};
 use crate::clock;
 use crate::commit::GroupCommit;
 use crate::stream::reader::Input;
@@ -25,10 +26,11 @@ use coreslot_replication::apply_queue::QueuedFrame;
 use coreslot_replication::commit::Effort;
 use coreslot_ring as ring;
 use futures_lite::AsyncReadExt;
-use futures_lite::future::{or, poll_fn};
+use futures_lite::future::yield_now;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
+use std::os::fd::{AsFd, AsRawFd};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -152,9 +154,9 @@ pub struct BusResources {
     pub links: LinkSettings,
     /// One socket per handled signal. It receives a byte each time the signal is delivered.
     pub signals: Vec<(Signal, std::os::unix::net::UnixStream)>,
-    /// The I/O backend of the data cores. Unused: the bus core always uses epoll.
+    /// The I/O backend of the data cores.
     pub backend: ring::Backend,
-    /// Whether the data cores may fall back to epoll. Unused.
+    /// Whether to use epoll if this thread cannot set up io_uring.
     pub may_fall_back: bool,
 }
 
@@ -183,7 +185,7 @@ struct Handle(Weak<RefCell<Bus>>);
 /// # Errors
 /// Fails if the runtime cannot be set up.
 pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
-    let runtime = Runtime::new()?;
+    let runtime = create_runtime(&resources)?;
     started();
     runtime.run(async move {
         let bus = Rc::new_cyclic(|me| {
@@ -223,26 +225,52 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
                 }
             });
         }
-        serve_mesh(&bus, Connection::new(resources.wake_socket.to_stream()?)?).await;
+        serve_mesh(&bus, &resources.wake_socket, Connection::new(resources.wake_socket.to_stream()?)?).await;
         bus.borrow_mut().stop_all();
         Ok(())
     })
 }
 
-/// Processes mesh messages until shutdown.
-async fn serve_mesh(bus: &RefCell<Bus>, mut wake_socket: Connection) {
-    let mut wake_bytes = [0; 64];
+fn create_runtime(resources: &BusResources) -> io::Result<Runtime> {
+    if resources.backend == ring::Backend::Epoll {
+        return Runtime::on_epoll();
+    }
+    Runtime::on_uring().or_else(|error| {
+        let cause = ring::Unavailable::LockedMemory { error, kib: ring::locked_kib(resources.wakers.len()) };
+        if !resources.may_fall_back {
+            return Err(io::Error::other(cause));
+        }
+        log::warn!("Using epoll for the bus core: {cause}.");
+        Runtime::on_epoll()
+    })
+}
+
+/// Processes mesh messages until shutdown. `stream` is the `wake_socket` registered with the runtime.
+async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Connection) {
+    let descriptor = stream.as_fd().as_raw_fd();
+    let (mut wake_bytes, mut polled_at, mut is_busy) = ([0; 64], Instant::now(), false);
     while !bus.borrow().controller.is_over() {
         let may_park = bus.borrow_mut().work();
         if bus.borrow().controller.is_over() {
             return;
         }
         if !may_park {
-            runtime::let_others_run().await;
+            runtime::yield_if_needed().await;
             continue;
         }
-        let has_input = poll_fn(|context| bus.borrow().streams.poll_lent(context).map(|()| Ok(0)));
-        if or(wake_socket.read(&mut wake_bytes), has_input).await.is_err() {
+        // Parking in glommio is costly, so first wait briefly in epoll. Do so only while wakeups are frequent, because
+        // otherwise that wait would just time out.
+        let (waits_briefly, idle_since) = (runtime::prefers_short_waits() && is_busy, Instant::now());
+        if waits_briefly {
+            // Let tasks with pending output run before blocking.
+            yield_now().await;
+        }
+        if waits_briefly && short_wait::wait_for(descriptor, polled_at) {
+            wake_socket.drain();
+        } else if stream.read(&mut wake_bytes).await.is_ok() {
+            polled_at = Instant::now();
+            is_busy = polled_at - idle_since < short_wait::MAX_WAIT;
+        } else {
             return;
         }
         bus.borrow_mut().port.end_park();

@@ -283,6 +283,7 @@ async fn read(
         if input.is_empty() {
             input.shrink_to(limits::LINK_READ);
         }
+        runtime::yield_if_needed().await;
         let count = stream.read(&mut chunk).await?;
         input.extend_from_slice(&link.tls.open(&chunk[..count])?);
     }

@@ -8,5 +8,6 @@ pub mod links;
 pub mod replica_links;
 mod runtime;
 mod send_queue;
+mod short_wait;
 pub mod socket;
 mod tls;

@@ -2,15 +2,14 @@
 //! node receives the payload and *outgoing* if it sends the payload, regardless of which side connected.
 //!
 //! Each connection has [dedicated threads](crate::stream) that transfer its payload. The bus core only opens and closes
-//! the connection, and reads short input: the peer's replies on an outgoing stream, and an incoming stream that its
-//! [reader](crate::stream::reader) has lent. Events go to the [event loop](crate::bus::driver), and the controller sends
-//! [`StreamCommand`]s.
+//! the connection and, on an outgoing stream, reads the peer's short replies. Events go to the [event
+//! loop](crate::bus::driver), and the controller sends [`StreamCommand`]s.
 //!
 //! Invariants: a stream closed by `StreamCommand::Close` produces no more events; any other close is reported exactly once. A
 //! paused stream delivers no input, which applies backpressure. If the socket has capacity, a short message is written before
 //! the bus core handles its next event.
 
-use crate::bus::runtime::{self, Connection, InputWatch};
+use crate::bus::runtime::{self, Connection};
 use crate::bus::send_queue::SendQueue;
 use crate::bus::socket::{SharedStream, dial};
 use crate::bus::tls::Tls;
@@ -27,14 +26,13 @@ use coreslot_replication::apply_queue::Framing;
 use coreslot_replication::commit::Effort;
 use coreslot_tls::{Identity, Session};
 use socket2::Socket;
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// Which way the payload of a connection flows.
@@ -101,8 +99,6 @@ struct Stream {
     held: Cell<bool>,
     /// Whether bytes were queued since the last flush.
     is_dirty: Cell<bool>,
-    /// Watches the socket only while the reader has lent it, so that other input does not wake the bus core.
-    watch: RefCell<Option<InputWatch>>,
 }
 
 /// The transport, writer and reader of an open connection. Only an incoming stream has a reader.
@@ -142,32 +138,6 @@ impl Stream {
         self.handles.get()?.reader.as_deref()
     }
 
-    /// Returns the next input. Sets `has_more` if the caller must call again, even without a wakeup.
-    fn take_input(&self, has_more: &mut bool) -> Option<Input> {
-        let Some(Handles { transport, reader: Some(reader), .. }) = self.handles.get() else { return None };
-        let mut watch = self.watch.borrow_mut();
-        if watch.as_ref().is_some_and(InputWatch::take_input) {
-            reader.read_lent(transport);
-        }
-        let input = reader.take();
-        // Check this after taking the input, because a loan begins with a frame, and has no wakeup of its own.
-        if !reader.is_lent() {
-            *watch = None;
-        } else if watch.is_none() {
-            match InputWatch::new(transport.clone()) {
-                // The event loop may be parked, and must then poll the new watch.
-                Ok(new) => (*watch, *has_more) = (Some(new), true),
-                Err(error) => {
-                    log::debug!("Watching a replication connection failed: {error}");
-                    reader.end_loan();
-                }
-            }
-        }
-        let (input, is_followed) = input?;
-        *has_more |= is_followed;
-        Some(input)
-    }
-
     fn set(&self, flag: &Cell<bool>, value: bool) {
         flag.set(value);
         self.signal.wake();
@@ -195,6 +165,7 @@ impl Stream {
             let mut plain = Vec::new();
             transport.open(&wire[..count], &mut plain)?;
             listener.stream_received(link, plain.into());
+            runtime::yield_if_needed().await;
         }
         Ok(())
     }
@@ -284,14 +255,12 @@ impl Streams {
     pub fn take_input(&mut self) -> Vec<(LinkId, Input)> {
         self.has_input = false;
         let readable = self.all.iter().filter(|(_, stream)| stream.is_readable());
-        readable.filter_map(|(link, stream)| Some((*link, stream.take_input(&mut self.has_input)?))).collect()
-    }
-
-    /// Is ready when a lent socket has input for [`take_input`](Self::take_input). No thread sends a wakeup for that.
-    pub fn poll_lent(&self, context: &mut Context<'_>) -> Poll<()> {
-        let mut readable = self.all.values().filter(|stream| stream.is_readable());
-        let has_input = readable.any(|stream| stream.watch.borrow().as_ref().is_some_and(|it| it.poll_input(context)));
-        if has_input { Poll::Ready(()) } else { Poll::Pending }
+        let inputs = readable.filter_map(|(link, stream)| {
+            let (input, has_more) = stream.reader()?.take()?;
+            self.has_input |= has_more;
+            Some((*link, input))
+        });
+        inputs.collect()
     }
 
     /// Returns whether input may be pending for which no wakeup will arrive. If so, call [`take_input`](Self::take_input)
@@ -333,7 +302,7 @@ impl Streams {
             stream.handles.get_or_init(|| handles);
             events.stream_opened(link);
             if direction == Direction::In {
-                drop(connection);
+                connection.deregister();
                 commit.wake_bus();
                 return Ok(());
             }

@@ -1,41 +1,69 @@
-//! The bus core's async runtime: Tokio's single-threaded one, on epoll, whichever backend the data cores use. The bus core sleeps
-//! between nearly all events, and each sleep is one `epoll_wait`.
+//! The bus core's async runtime: glommio with io_uring, and Tokio's single-threaded runtime with epoll.
 //!
-//! No other module uses Tokio directly. The functions here must be called inside [`Runtime::run`].
-#![allow(unsafe_code)] // Tokio takes raw descriptors.
+//! No other module uses either runtime directly. The functions here must be called inside [`Runtime::run`].
+#![allow(unsafe_code)] // Both runtimes take raw descriptors.
 
-use crate::stream::transport::Transport;
-use futures_lite::future::or;
+use super::short_wait;
+use futures_lite::future::{or, yield_now};
 use futures_lite::{AsyncRead, AsyncWrite};
+use glommio::{LocalExecutor, LocalExecutorBuilder};
 use socket2::Socket;
+use std::cell::Cell;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-pub(super) struct Runtime(tokio::runtime::Runtime);
+/// Bytes of locked memory for glommio's file I/O buffers. The bus core does not use them, so this is glommio's minimum.
+const FILE_BUFFERS: usize = 64 * 1024;
+
+thread_local! {
+    static IS_GLOMMIO: Cell<bool> = const { Cell::new(false) };
+}
+
+pub(super) enum Runtime {
+    Glommio(LocalExecutor),
+    Tokio(tokio::runtime::Runtime),
+}
 
 impl Runtime {
-    pub fn new() -> io::Result<Runtime> {
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map(Runtime)
+    /// Creates a glommio runtime. Call this only where io_uring is known to work: glommio panics otherwise.
+    pub fn on_uring() -> io::Result<Runtime> {
+        Ok(Runtime::Glommio(LocalExecutorBuilder::default().name("bus").io_memory(FILE_BUFFERS).make()?))
+    }
+
+    pub fn on_epoll() -> io::Result<Runtime> {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map(Runtime::Tokio)
     }
 
     pub fn run<T>(self, main: impl Future<Output = T>) -> T {
-        tokio::task::LocalSet::new().block_on(&self.0, main)
+        IS_GLOMMIO.set(matches!(self, Runtime::Glommio(_)));
+        match self {
+            Runtime::Glommio(executor) => executor.run(main),
+            Runtime::Tokio(runtime) => tokio::task::LocalSet::new().block_on(&runtime, main),
+        }
     }
 }
 
 /// Starts a task. It first runs after the caller has yielded.
 pub(super) fn spawn(task: impl Future<Output = ()> + 'static) {
-    tokio::task::spawn_local(task);
+    if IS_GLOMMIO.get() {
+        let deferred = async {
+            // glommio polls a new task immediately, so yield first to let the caller continue.
+            yield_now().await;
+            task.await;
+        };
+        glommio::spawn_local(deferred).detach();
+    } else {
+        tokio::task::spawn_local(task);
+    }
 }
 
 pub(super) async fn sleep(time: Duration) {
-    tokio::time::sleep(time).await
+    if IS_GLOMMIO.get() { glommio::timer::sleep(time).await } else { tokio::time::sleep(time).await }
 }
 
 /// Fails with `TimedOut` when `work` takes longer than `time`.
@@ -47,104 +75,98 @@ pub(super) async fn timeout<T>(time: Duration, work: impl Future<Output = io::Re
     .await
 }
 
-/// Polls the timers and sockets and runs their tasks, so that a busy task does not starve them. This costs a system call.
-pub(super) async fn let_others_run() {
-    tokio::task::yield_now().await
+/// Keeps a busy task from starving timers and other sockets.
+pub(super) async fn yield_if_needed() {
+    if IS_GLOMMIO.get() { glommio::yield_if_needed().await } else { tokio::task::yield_now().await }
 }
 
-fn register(socket: impl Into<OwnedFd>) -> io::Result<AsyncFd<Socket>> {
-    let socket = Socket::from(socket.into());
-    socket.set_nonblocking(true)?;
-    // SAFETY: the socket owns its descriptor, and is never replaced.
-    Ok(unsafe { AsyncFd::register(socket) }?)
+/// Returns whether parking in this runtime is so costly that the thread should first wait briefly in epoll ([`short_wait`]).
+pub(super) fn prefers_short_waits() -> bool {
+    IS_GLOMMIO.get()
 }
 
-/// A listening TCP socket that is registered with the runtime.
-pub(crate) struct ListenSocket(AsyncFd<Socket>);
+/// A socket that is registered with the runtime.
+pub(crate) enum Registered<G> {
+    Glommio(G),
+    Tokio(AsyncFd<Socket>),
+}
+
+/// A TCP or Unix stream socket.
+pub(crate) type Connection = Registered<glommio::net::TcpStream>;
+/// A listening TCP socket.
+pub(crate) type ListenSocket = Registered<glommio::net::TcpListener>;
+
+impl<G: FromRawFd> Registered<G> {
+    pub fn new(socket: impl Into<OwnedFd>) -> io::Result<Self> {
+        let socket = Socket::from(socket.into());
+        if IS_GLOMMIO.get() {
+            short_wait::watch(&socket);
+            // SAFETY: `into_raw_fd` gives up the only owner of an open descriptor, which the new value becomes.
+            return Ok(Registered::Glommio(unsafe { G::from_raw_fd(socket.into_raw_fd()) }));
+        }
+        socket.set_nonblocking(true)?;
+        // SAFETY: the socket owns its descriptor, and is never replaced.
+        Ok(Registered::Tokio(unsafe { AsyncFd::register(socket) }?))
+    }
+}
 
 impl ListenSocket {
-    pub fn new(socket: impl Into<OwnedFd>) -> io::Result<ListenSocket> {
-        register(socket).map(ListenSocket)
-    }
-
     pub async fn accept(&self) -> io::Result<Connection> {
-        Connection::new(self.0.async_io(Interest::READABLE, Socket::accept).await?.0)
+        match self {
+            Registered::Glommio(listener) => {
+                let connection = Registered::Glommio(listener.accept().await?);
+                short_wait::watch(&connection);
+                Ok(connection)
+            }
+            Registered::Tokio(listener) => {
+                Connection::new(listener.async_io(Interest::READABLE, Socket::accept).await?.0)
+            }
+        }
     }
 }
-
-/// A TCP or Unix stream socket that is registered with the runtime. Once it is dropped, its input no longer wakes the bus core,
-/// even if a duplicate descriptor keeps the socket open.
-pub(crate) struct Connection(AsyncFd<Socket>);
 
 impl Connection {
-    pub fn new(socket: impl Into<OwnedFd>) -> io::Result<Connection> {
-        register(socket).map(Connection)
-    }
-}
-
-/// Reports new input on a socket that is read directly.
-pub(super) struct InputWatch(AsyncFd<Watched>);
-
-struct Watched(Arc<Transport>);
-
-impl AsRawFd for Watched {
-    fn as_raw_fd(&self) -> RawFd {
-        self.0.socket().as_raw_fd()
-    }
-}
-
-impl InputWatch {
-    /// Starts watching. Input that is already in the socket counts as new.
-    pub fn new(transport: Arc<Transport>) -> io::Result<InputWatch> {
-        // SAFETY: the transport owns its descriptor, and never replaces it.
-        Ok(InputWatch(unsafe { AsyncFd::register_with_interest(Watched(transport), Interest::READABLE) }?))
-    }
-
-    /// Returns whether the runtime has seen new input since the last call, or a close. If so, the caller must empty the socket.
-    pub fn take_input(&self) -> bool {
-        let mut has_input = false;
-        // Tokio calls this only for a readable socket, and `WouldBlock` makes it wait for the next event.
-        let _ = self.0.try_io(Interest::READABLE, |_| {
-            has_input = true;
-            Err::<(), _>(io::ErrorKind::WouldBlock.into())
-        });
-        has_input
-    }
-
-    /// Returns whether [`take_input`](Self::take_input) would return true. If not, the task is woken once it would.
-    pub fn poll_input(&self, context: &mut Context<'_>) -> bool {
-        self.0.poll_read_ready(context).is_ready()
+    /// Removes this descriptor from the runtime and closes it. The socket may stay open through a duplicate descriptor, but its
+    /// input no longer wakes the bus core.
+    pub fn deregister(self) {
+        if IS_GLOMMIO.get() {
+            short_wait::unwatch(&self);
+        }
     }
 }
 
 impl AsFd for Connection {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.as_fd()
+        match self {
+            // SAFETY: the stream owns this descriptor, and is borrowed for as long as the result lives.
+            Registered::Glommio(stream) => unsafe { BorrowedFd::borrow_raw(stream.as_raw_fd()) },
+            Registered::Tokio(socket) => socket.as_fd(),
+        }
     }
 }
 
 impl AsyncRead for Connection {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        loop {
-            let mut readiness = ready!(self.0.poll_read_ready(context))?;
-            if let Ok(result) = readiness.try_io(|fd| fd.get_ref().read(buffer)) {
-                // A short read has emptied the socket, so wait for new input instead of trying again. Tokio still remembers
-                // a close that it has seen.
-                if result.as_ref().is_ok_and(|count| (1..buffer.len()).contains(count)) {
-                    readiness.clear_ready();
+        match self.get_mut() {
+            Registered::Glommio(stream) => Pin::new(stream).poll_read(context, buffer),
+            Registered::Tokio(socket) => loop {
+                if let Ok(result) = ready!(socket.poll_read_ready(context))?.try_io(|fd| fd.get_ref().read(buffer)) {
+                    return Poll::Ready(result);
                 }
-                return Poll::Ready(result);
-            }
+            },
         }
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        loop {
-            if let Ok(result) = ready!(self.0.poll_write_ready(context))?.try_io(|fd| fd.get_ref().send(bytes)) {
-                return Poll::Ready(result);
-            }
+        match self.get_mut() {
+            Registered::Glommio(stream) => Pin::new(stream).poll_write(context, bytes),
+            Registered::Tokio(socket) => loop {
+                if let Ok(result) = ready!(socket.poll_write_ready(context))?.try_io(|fd| fd.get_ref().send(bytes)) {
+                    return Poll::Ready(result);
+                }
+            },
         }
     }
 
@@ -153,6 +175,6 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(self.0.get_ref().shutdown(std::net::Shutdown::Write))
+        Poll::Ready(socket2::SockRef::from(&*self).shutdown(std::net::Shutdown::Write))
     }
 }

@@ -1,12 +1,12 @@
 //! Sockets of the bus core: connecting, socket options, and non-blocking sends that bypass a socket's task.
 
 use super::dns::resolve;
-use super::runtime::{Connection, let_others_run, sleep, timeout};
+use super::runtime::{Connection, sleep, timeout};
 use coreslot_base::simulation::Threshold;
 use futures_lite::future::or;
 use futures_lite::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{OnceCell, RefCell};
 use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -28,13 +28,11 @@ pub(super) struct SharedStream {
     /// How the connection ended. The first error is kept, because the kernel reports it only once, to a read or a write, and
     /// reports end of file afterwards.
     end: OnceCell<io::ErrorKind>,
-    /// Whether the last read filled its buffer. Only then can the next one complete before other tasks have run.
-    may_have_input: Cell<bool>,
 }
 
 impl SharedStream {
     pub fn new(stream: Connection) -> SharedStream {
-        SharedStream { stream: RefCell::new(stream), end: OnceCell::new(), may_have_input: Cell::new(false) }
+        SharedStream { stream: RefCell::new(stream), end: OnceCell::new() }
     }
 
     /// Sends without blocking. Returns the number of bytes written, or 0 on error.
@@ -63,14 +61,9 @@ impl SharedStream {
         }
     }
 
-    /// Waits for input and reads it. End of file is an error. Other tasks run between any two reads, so a fast peer cannot
-    /// starve them.
+    /// Waits for input and reads it. End of file is an error.
     pub async fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.may_have_input.take() {
-            let_others_run().await;
-        }
         let result = poll_fn(|context| Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, buffer)).await;
-        self.may_have_input.set(result.as_ref().is_ok_and(|count| *count == buffer.len()));
         let end_of_file = || io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer");
         self.record_error(if let Ok(0) = result { Err(end_of_file()) } else { result })
     }
@@ -158,33 +151,7 @@ pub(super) fn ip_of(address: io::Result<socket2::SockAddr>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bus::runtime::{Runtime, spawn};
-    use std::io::Write;
-    use std::os::unix::net::UnixStream;
-    use std::rc::Rc;
-
-    #[test]
-    fn reads_miss_no_input_and_starve_no_task() {
-        let (mut peer, socket) = UnixStream::pair().unwrap();
-        Runtime::new().unwrap().run(async {
-            let (stream, mut buffer) = (SharedStream::new(Connection::new(socket).unwrap()), [0; 4]);
-            let mut read = async || {
-                let has_run = Rc::new(Cell::new(false));
-                let flag = has_run.clone();
-                spawn(async move { flag.set(true) });
-                let result = timeout(Duration::from_secs(30), stream.read(&mut buffer)).await;
-                (result.map_err(|error| error.kind()), has_run.get())
-            };
-            peer.write_all(b"123456").unwrap();
-            assert_eq!(read().await, (Ok(4), true));
-            assert_eq!(read().await, (Ok(2), true));
-            // The last bytes and the close arrive as one event.
-            peer.write_all(b"7").unwrap();
-            drop(peer);
-            assert_eq!(read().await, (Ok(1), true));
-            assert_eq!(read().await.0, Err(io::ErrorKind::UnexpectedEof));
-        });
-    }
+    use crate::bus::runtime::Runtime;
 
     #[test]
     fn every_address_of_a_name_is_tried() {
@@ -192,11 +159,13 @@ mod tests {
         let closed = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         let (open, closed) = (listener.local_addr().unwrap(), closed.local_addr().unwrap().as_socket().unwrap());
-        Runtime::new().unwrap().run(async {
-            let connection = connect_to_any(&[closed, open, closed], None).await.unwrap();
-            assert_eq!(SockRef::from(&connection).peer_addr().unwrap().as_socket(), Some(open));
-            let error = connect_to_any(&[closed, closed], None).await.err().unwrap();
-            assert_eq!(error.raw_os_error(), Some(libc::ECONNREFUSED));
-        });
+        for runtime in [Runtime::on_uring, Runtime::on_epoll] {
+            runtime().unwrap().run(async {
+                let connection = connect_to_any(&[closed, open, closed], None).await.unwrap();
+                assert_eq!(SockRef::from(&connection).peer_addr().unwrap().as_socket(), Some(open));
+                let error = connect_to_any(&[closed, closed], None).await.err().unwrap();
+                assert_eq!(error.raw_os_error(), Some(libc::ECONNREFUSED));
+            });
+        }
     }
 }

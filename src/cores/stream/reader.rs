@@ -2,15 +2,6 @@
 //!
 //! A thread reads the socket into a short queue for the bus core. A full queue applies backpressure to the peer. The input is raw
 //! bytes during the handshake and the snapshot, and [frames](coreslot_replication::framer) after [`Reader::start_framing`].
-//!
-//! When the primary waits for the acknowledgement of a small frame, the thread *lends* the socket to the bus core, which saves a
-//! wakeup per frame. The bus core then fills the same queue in the same way. It returns the socket after a large read, an error, or
-//! a frame that calls for a read delay, and for a drain.
-//!
-//! Invariants, which debug builds assert:
-//! - One thread at a time reads and queues, so the input keeps its order. Only the reader thread sets `is_lent`, as it queues its
-//!   last frame, and only the bus core clears it.
-//! - The bus core never waits for the socket, and holds less than twice `lent_read` unframed bytes, besides one TLS record.
 
 use super::transport::Transport;
 use crate::clock;
@@ -21,13 +12,12 @@ use bytes::{Buf, Bytes};
 use coreslot_base::ids::Db;
 use coreslot_base::limits;
 use coreslot_base::lock::{lock, wait_until};
-use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_base::simulation::Threshold;
 use coreslot_replication::apply_queue::{Framing, QueuedFrame};
 use coreslot_replication::framer::Framer;
 use coreslot_replication::pacing::Pacing;
 use std::collections::VecDeque;
 use std::io;
-use std::mem::MaybeUninit;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
@@ -38,20 +28,12 @@ const DRAIN_IDLE: Duration = Duration::from_millis(20);
 /// The limit on the total time that a drain waits for input. If it is reached, the peer is alive and still sending.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The most that the bus core reads at once. Routing that much takes about as long as the wakeup that it saves.
-const MAX_LENT_READ: usize = 4096;
-
 /// The close reason reported for a drained connection.
 pub const DRAINED: &str = "drained all input";
 
 /// Returns the read size to use while little input is arriving.
 fn small_read() -> usize {
     Threshold::StreamRead.get() / 8
-}
-
-/// Returns the read size of the bus core.
-fn lent_read() -> usize {
-    small_read().min(MAX_LENT_READ)
 }
 
 /// An item of input that a reader delivers to the bus core.
@@ -79,8 +61,6 @@ struct State {
     /// Whether the reader thread is in a *read delay*: a short sleep that lets the input of a fast stream accumulate. The thread
     /// wakes the bus core after the delay, even if no input has arrived.
     is_delaying: bool,
-    /// Whether the bus core reads the socket, while the reader thread sleeps.
-    is_lent: bool,
     is_draining: bool,
     is_closed: bool,
 }
@@ -99,28 +79,12 @@ impl State {
         let first = self.raw.front().filter(|_| self.framing.is_some())?;
         Some(first.slice(..first.len().min(Threshold::StreamRead.get())))
     }
-
-    /// Queues the outcome of a read from the socket.
-    fn record(&mut self, result: io::Result<usize>, frame: Option<QueuedFrame>) {
-        match result {
-            Ok(count) => self.has_partial_frame = frame.is_none() && (count > 0 || self.has_partial_frame),
-            Err(error) => self.end = Some(error.to_string()),
-        }
-        self.push(frame);
-    }
-
-    fn push(&mut self, frame: Option<QueuedFrame>) {
-        self.queued += frame.as_ref().map_or(0, QueuedFrame::size);
-        self.frames.extend(frame);
-    }
 }
 
 /// The handle of a connection's reader thread, and its queue of input.
 pub struct Reader {
     state: Mutex<State>,
     changed: Condvar,
-    /// Used by the bus core while the socket is lent, and by the thread otherwise, so it is never contended.
-    decoder: Mutex<Decoder>,
     /// Interrupts the thread's wait for input.
     waker: Waker,
 }
@@ -134,7 +98,7 @@ impl Reader {
         let (waker, wake_socket) = wake::waker()?;
         let (queued, raw) = (first.len(), (!first.is_empty()).then(|| first.into()).into_iter().collect());
         let state = Mutex::new(State { raw, queued, ..State::default() });
-        let reader = Arc::new(Reader { state, changed: Condvar::new(), decoder: Mutex::default(), waker });
+        let reader = Arc::new(Reader { state, changed: Condvar::new(), waker });
         let source =
             Source { transport, wake_socket, wire: Vec::new(), is_busy: false, may_have_input: false, drain: None };
         let thread = reader.clone();
@@ -181,7 +145,7 @@ impl Reader {
     /// Starts a *drain*: the thread reads the remaining input, and reports `Input::End` once the connection is idle or a time
     /// or size limit is reached.
     pub fn drain(&self) {
-        self.change(|state| (state.is_draining, state.is_lent) = (true, false));
+        self.change(|state| state.is_draining = true);
     }
 
     /// Stops the reader thread.
@@ -194,43 +158,6 @@ impl Reader {
         lock(&self.state).is_delaying
     }
 
-    /// Returns whether the bus core must watch the socket, and call [`read_lent`](Self::read_lent) when it has new input. This
-    /// becomes true only together with a new frame.
-    pub(crate) fn is_lent(&self) -> bool {
-        lock(&self.state).is_lent
-    }
-
-    /// Reads a lent socket once, and queues at most one frame. Afterwards, the socket has been emptied or is no longer lent.
-    pub(crate) fn read_lent(&self, transport: &Transport) {
-        let state = lock(&self.state);
-        let Some(framing) = state.framing.clone().filter(|_| state.is_lent) else { return };
-        drop(state);
-        let mut decoder = lock(&self.decoder);
-        debug_assert!(decoder.is_small(0), "the bus core would frame a large command");
-        let Some(framer) = &mut decoder.framer else { return };
-        let mut wire = [MaybeUninit::uninit(); MAX_LENT_READ];
-        let result = match transport.receive_through(framer.input(), &mut wire[..lent_read()]) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-            result => result,
-        };
-        RarePath::StreamReadByBusCore.reached();
-        let (frame, next) = decoder.cut(&framing, &result).unzip();
-        let keeps =
-            result.as_ref().is_ok_and(|count| decoder.is_small(*count)) && !matches!(next, Some(Next::Delay(_)));
-        drop(decoder);
-        lock(&self.state).record(result, frame);
-        if !keeps {
-            self.end_loan();
-        }
-    }
-
-    /// Returns a lent socket to the reader thread.
-    pub(crate) fn end_loan(&self) {
-        RarePath::StreamReturnedToReader.reached();
-        lock(&self.state).is_lent = false;
-        self.changed.notify_one();
-    }
-
     fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut lock(&self.state));
         self.changed.notify_one();
@@ -238,22 +165,19 @@ impl Reader {
     }
 
     fn run(&self, mut source: Source, commit: &GroupCommit) {
-        let may_read = |it: &State| !it.is_lent && it.has_room() && (it.end.is_none() || it.unframed().is_some());
+        let (mut framer, mut pacing) = (None, Pacing::default());
         loop {
-            let mut state = wait_until(&self.changed, lock(&self.state), None, |it| it.is_closed || may_read(it));
+            let has_work = |it: &State| it.is_closed || it.has_room() && (it.end.is_none() || it.unframed().is_some());
+            let mut state = wait_until(&self.changed, lock(&self.state), None, has_work);
             if state.is_closed {
                 // Wake the bus core before exiting, because it may be relying on the wakeup that follows a read delay.
                 return commit.wake_bus();
             }
-            let start = state.start.take();
+            framer = state.start.take().map(Framer::new).or(framer);
             let (framing, unframed, is_draining) = (state.framing.clone(), state.unframed(), state.is_draining);
             drop(state);
-            let mut decoder = lock(&self.decoder);
-            if let Some(db) = start {
-                decoder.framer = Some(Framer::new(db));
-            }
             let mut raw = Vec::new();
-            let buffer = decoder.framer.as_mut().map_or(&mut raw, Framer::input);
+            let buffer = framer.as_mut().map_or(&mut raw, Framer::input);
             let result = match &unframed {
                 Some(bytes) => {
                     buffer.extend_from_slice(bytes);
@@ -261,8 +185,13 @@ impl Reader {
                 }
                 None => source.read(buffer, is_draining),
             };
-            let frame = framing.and_then(|framing| decoder.cut(&framing, &result));
-            drop(decoder);
+            let frame = framer.as_mut().and_then(Framer::next_frame).zip(framing);
+            let frame = frame.map(|(frame, Framing { router, read_delay })| {
+                let is_fast = pacing.record(frame.size.0, frame.wants_ack, clock::monotonic_ns() / 1_000_000);
+                let is_short = result.as_ref().is_ok_and(|count| *count < small_read() * 3 / 4);
+                let delays = is_fast && is_short && !is_draining && !read_delay.is_zero();
+                (QueuedFrame::new(frame, &router), delays.then_some(read_delay))
+            });
             if let Some(delay) = self.publish(result, raw, unframed.is_some(), frame, commit) {
                 std::thread::sleep(delay);
                 source.may_have_input = true;
@@ -270,85 +199,41 @@ impl Reader {
         }
     }
 
-    /// Queues the outcome of one read by the reader thread. Returns how long to sleep before the next read, if at all.
+    /// Queues the outcome of one read. Returns how long to sleep before the next read, if at all.
     fn publish(
         &self,
         result: io::Result<usize>,
         mut raw: Vec<u8>,
         was_unframed: bool,
-        frame: Option<(QueuedFrame, Next)>,
+        frame: Option<(QueuedFrame, Option<Duration>)>,
         commit: &GroupCommit,
     ) -> Option<Duration> {
         raw.shrink_to_fit();
-        let (frame, next) = frame.unzip();
         let mut state = lock(&self.state);
-        debug_assert!(!state.is_lent, "two threads read the socket");
         let had_input = state.has_input();
         match result {
             Ok(count) if was_unframed => {
                 state.raw[0].advance(count);
                 state.raw.pop_front_if(|bytes| bytes.is_empty());
-                state.push(frame);
             }
-            result => state.record(result, frame),
+            Ok(count) => state.has_partial_frame = frame.is_none() && (count > 0 || state.has_partial_frame),
+            Err(error) => state.end = Some(error.to_string()),
         }
         if !raw.is_empty() {
             state.queued += if state.framing.is_none() { raw.len() } else { 0 };
             state.raw.push_back(raw.into());
         }
-        let mut delay = None;
-        match next.filter(|_| state.has_room() && !state.is_draining) {
-            Some(Next::Delay(time)) => delay = Some(time),
-            // Input from before framing started must be framed first, and nothing follows the end.
-            Some(Next::Lend) => state.is_lent = state.raw.is_empty() && state.end.is_none(),
-            Some(Next::Read) | None => {}
-        }
+        let delay = frame.and_then(|(frame, delay)| {
+            state.queued += frame.size();
+            state.frames.push_back(frame);
+            delay.filter(|_| state.has_room())
+        });
         let wakes = std::mem::replace(&mut state.is_delaying, delay.is_some()) || !had_input && state.has_input();
         drop(state);
         if wakes {
             commit.wake_bus();
         }
         delay
-    }
-}
-
-/// How the socket is best read after a frame.
-enum Next {
-    /// At once, by the reader thread.
-    Read,
-    /// By the reader thread, after a read delay.
-    Delay(Duration),
-    /// By the bus core.
-    Lend,
-}
-
-/// Turns the stream's plaintext into routed frames.
-#[derive(Default)]
-struct Decoder {
-    /// `None` until framing starts.
-    framer: Option<Framer>,
-    pacing: Pacing,
-}
-
-impl Decoder {
-    /// Returns the frame that the last `read` has completed, if any.
-    fn cut(&mut self, framing: &Framing, read: &io::Result<usize>) -> Option<(QueuedFrame, Next)> {
-        let frame = self.framer.as_mut()?.next_frame()?;
-        let is_fast = self.pacing.record(frame.size.0, frame.wants_ack, clock::monotonic_ns() / 1_000_000);
-        let next = match *read {
-            // Lend only well below the limit, so that reads near it do not pass the socket back and forth.
-            Ok(count) if frame.wants_ack && self.is_small(2 * count) => Next::Lend,
-            Ok(count) if is_fast && count < small_read() * 3 / 4 && !framing.read_delay.is_zero() => {
-                Next::Delay(framing.read_delay)
-            }
-            _ => Next::Read,
-        };
-        Some((QueuedFrame::new(frame, &framing.router), next))
-    }
-
-    /// Returns whether a read of `count` bytes, and the input that remains unframed, are small enough for the bus core.
-    fn is_small(&mut self, count: usize) -> bool {
-        self.framer.as_mut().is_some_and(|framer| count.max(framer.input().len()) < lent_read())
     }
 }
 

@@ -13,16 +13,11 @@ use smallvec::SmallVec;
 use socket2::Socket;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::mem::MaybeUninit;
 use std::sync::Mutex;
 use std::time::Duration;
 
 /// The maximum plaintext size of a TLS record.
 const RECORD: usize = 16 * 1024;
-
-fn end_of_file() -> io::Error {
-    io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer")
-}
 
 /// An established connection.
 pub struct Transport {
@@ -112,18 +107,10 @@ impl Transport {
             buffer.reserve(size);
         }
         let count = match recv(&self.socket, spare_capacity(buffer), RecvFlags::DONTWAIT)? {
-            (0, _) => return Err(end_of_file()),
+            (0, _) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer")),
             (count, _) => count,
         };
         self.open(wire, plain).map(|()| count)
-    }
-
-    /// Like [`receive`](Self::receive), but reads no more than fits in `wire`.
-    pub(super) fn receive_through(&self, plain: &mut Vec<u8>, wire: &mut [MaybeUninit<u8>]) -> io::Result<usize> {
-        match recv(&self.socket, wire, RecvFlags::DONTWAIT)? {
-            (_, 0) => Err(end_of_file()),
-            ((wire, _), count) => self.open(wire, plain).map(|()| count),
-        }
     }
 
     /// Appends the plaintext of `wire` to `plain`.

@@ -7,15 +7,12 @@ use coreslot_replication::apply_queue::{ApplyQueue, RouteTask};
 use coreslot_replication::router::{Router, Target};
 use coreslot_tls::testing::Certificates;
 use coreslot_tls::{Options, Pair};
-use futures_lite::AsyncReadExt;
-use futures_lite::future::{or, poll_fn};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 
 const LINK: LinkId = LinkId(1);
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n";
-const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 
 /// Ignores all events.
 #[derive(Clone)]
@@ -55,47 +52,6 @@ impl Bus {
         }
     }
 
-    /// Like `next_input`, but also watches lent sockets.
-    async fn next_input_async(&mut self) -> Input {
-        let mut wakeups = Connection::new(self.wakeups.try_clone().unwrap()).unwrap();
-        loop {
-            if !self.streams.has_input() {
-                let has_input = poll_fn(|context| self.streams.poll_lent(context).map(|()| Ok(0)));
-                runtime::timeout(Duration::from_secs(30), or(wakeups.read(&mut [0; 64]), has_input)).await.unwrap();
-            }
-            if let Some((_, input)) = self.streams.take_input().pop() {
-                return input;
-            }
-        }
-    }
-
-    /// Asserts that the next frames consist of exactly `expected`.
-    async fn expect_frames(&mut self, router: &Arc<Router>, expected: &[u8]) {
-        let (mut queue, mut applied) = (ApplyQueue::default(), Vec::new());
-        while queue.waiting() < expected.len() {
-            match self.next_input_async().await {
-                Input::Frame(frame) => queue.push(frame),
-                Input::Bytes(bytes) => assert!(bytes.is_empty()),
-                Input::End(reason) => panic!("the stream ended: {reason}"),
-            }
-        }
-        while let Some(window) = queue.pop_if(router, |_| true).unwrap() {
-            applied.extend(window.stream);
-        }
-        assert!(applied == expected, "{} of {} bytes", applied.len(), expected.len());
-    }
-
-    fn start_framing(&mut self) -> Arc<Router> {
-        let router = Arc::new(Router::new(1, Box::new(|_| Target::Core(CoreId(0)))));
-        let framing = Framing { router: router.clone(), read_delay: Duration::ZERO };
-        self.execute(StreamCommand::StartFraming(LINK, framing, Db(0), Vec::new()));
-        router
-    }
-
-    fn is_watching(&self) -> bool {
-        self.streams.all[&LINK].watch.borrow().is_some()
-    }
-
     /// Returns all remaining raw input, and the reason why the stream closed.
     fn read_to_end(&mut self) -> (Vec<u8>, String) {
         let mut all = Vec::new();
@@ -111,20 +67,16 @@ impl Bus {
 
 /// Runs `test` with a mock bus core that has adopted one connection, and with the peer's socket of that connection.
 fn with_stream(direction: Direction, session: Option<Session>, test: impl FnOnce(&mut Bus, TcpStream)) {
-    with_stream_async(direction, session, async |bus, peer| test(bus, peer));
-}
-
-fn with_stream_async(direction: Direction, session: Option<Session>, test: impl AsyncFnOnce(&mut Bus, TcpStream)) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     peer.set_nodelay(true).unwrap();
     let (waker, wake_socket) = wake::waker().unwrap();
     let streams = Streams::new(GroupCommit::new(waker));
     let mut bus = Bus { streams, wakeups: wake_socket.to_stream().unwrap() };
-    runtime::Runtime::new().unwrap().run(async {
+    runtime::Runtime::on_epoll().unwrap().run(async {
         let ours = listener.accept().unwrap().0.into();
         bus.execute(StreamCommand::Adopt(LINK, direction, ours, true, session.map(Box::new)));
-        test(&mut bus, peer).await;
+        test(&mut bus, peer);
         bus.streams.close_all();
     });
 }
@@ -260,67 +212,4 @@ fn a_failed_write_does_not_discard_input_that_has_arrived() {
         assert_eq!(bus.streams.flush(), []);
         assert!(bus.read_to_end().0 == [&written[..], b"last"].concat());
     });
-}
-
-/// Returns SET commands that differ, so that their order shows.
-fn numbered_sets(count: usize) -> Vec<u8> {
-    (0..count).flat_map(|number| format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\n{number:05}\r\n").into_bytes()).collect()
-}
-
-#[test]
-fn the_bus_core_reads_only_small_input_after_a_getack() {
-    for sessions in [None, Some(sessions())] {
-        let (ours, mut theirs) = sessions.unzip();
-        with_stream_async(Direction::In, ours, async |bus, mut primary| {
-            let mut send = |plain: &[u8]| {
-                let mut wire = Vec::new();
-                match &mut theirs {
-                    Some(session) => session.send_into(plain, &mut wire).unwrap(),
-                    None => wire.extend(plain),
-                }
-                primary.write_all(&wire).unwrap();
-            };
-            let (router, burst) = (bus.start_framing(), numbered_sets(1000));
-            for (input, is_lent) in [(SET, false), (GETACK, true), (SET, true), (&burst, false), (GETACK, true)] {
-                send(input);
-                bus.expect_frames(&router, input).await;
-                assert_eq!(bus.is_watching(), is_lent);
-            }
-            // A large transaction arrives in small reads.
-            let transaction = [b"*1\r\n$5\r\nMULTI\r\n", &burst[..], b"*1\r\n$4\r\nEXEC\r\n"].concat();
-            for piece in transaction[..5000].chunks(1000) {
-                send(piece);
-                assert!(matches!(bus.next_input_async().await, Input::Bytes(bytes) if bytes.is_empty()));
-            }
-            assert!(!bus.is_watching());
-            send(&transaction[5000..]);
-            bus.expect_frames(&router, &transaction).await;
-        });
-    }
-}
-
-#[test]
-fn a_lent_stream_delivers_all_input_before_its_end() {
-    for (is_drained, count) in [(false, 1), (false, 1000), (true, 1), (true, 1000)] {
-        with_stream_async(Direction::In, None, async |bus, mut primary| {
-            let (router, last) = (bus.start_framing(), numbered_sets(count));
-            primary.write_all(GETACK).unwrap();
-            bus.expect_frames(&router, GETACK).await;
-            assert!(bus.is_watching());
-            bus.execute(StreamCommand::Pause(LINK, true));
-            primary.write_all(&last).unwrap();
-            if is_drained {
-                bus.execute(StreamCommand::Drain(LINK));
-            } else {
-                primary.shutdown(std::net::Shutdown::Write).unwrap();
-            }
-            runtime::let_others_run().await;
-            assert!(bus.streams.take_input().is_empty());
-            assert!(poll_fn(|context| Poll::Ready(bus.streams.poll_lent(context))).await.is_pending());
-            bus.execute(StreamCommand::Pause(LINK, false));
-            bus.expect_frames(&router, &last).await;
-            let Input::End(reason) = bus.next_input_async().await else { panic!("expected the end") };
-            assert_eq!(reason == crate::stream::reader::DRAINED, is_drained);
-        });
-    }
 }
