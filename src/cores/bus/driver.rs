@@ -4,8 +4,8 @@
 //! and handles signals. It passes each event to the *controller*, which implements [`ControlPlane`], and sends the resulting
 //! [`Outgoing`]. Client load cannot starve the loop: it has its own thread and, if there are enough CPUs, its own CPU.
 
-use crate::bus::links::{self, Link, LinkCommand, LinkSettings, Links};
-use crate::bus::replica_links::{StreamCommand, Streams};
+use crate::bus::links::{self, Link, LinkSettings, Links};
+use crate::bus::replica_links::Streams;
 use crate::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
 use crate::bus::{replica_links, short_wait};
 use crate::clock;
@@ -15,14 +15,12 @@ use crate::wake::{WakeSocket, Waker};
 use bytes::Bytes;
 use coreslot_base::limits;
 use coreslot_base::simulation::Threshold;
-use coreslot_cluster::stats::MessageKind;
-use coreslot_cluster::wire::{Packet, codec};
+use coreslot_cluster::wire::codec;
 use coreslot_cluster::{LinkEnd, LinkId};
-use coreslot_mesh::{self as mesh, Endpoint};
+use coreslot_mesh::Endpoint;
 use coreslot_plane::message::query::Query;
 use coreslot_plane::message::{Message, Notice, ThreadId};
 use coreslot_replication as replication;
-use coreslot_replication::apply_queue::QueuedFrame;
 use coreslot_replication::commit::Effort;
 use coreslot_ring as ring;
 use futures_lite::AsyncReadExt;
@@ -35,104 +33,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The output of the controller, in order.
-#[derive(Default)]
-pub struct Outgoing {
-    /// Messages to other threads.
-    pub messages: Vec<(ThreadId, Message)>,
-    /// Cluster bus commands, each with the number of entries of `messages` that must be sent before it.
-    links: Vec<(usize, LinkCommand)>,
-    /// Commands for replication connections.
-    pub streams: Vec<StreamCommand>,
-    /// The mesh links and wakers of newly started data cores.
-    pub new_cores: Vec<(mesh::Link<Message>, Waker)>,
-    /// How long to block after sending, for DEBUG SLEEP.
-    pub sleep: Option<Duration>,
-}
-
-impl Outgoing {
-    /// Adds a message to another thread.
-    pub fn push(&mut self, message: (ThreadId, Message)) {
-        self.messages.push(message);
-    }
-
-    /// Queues a cluster bus command, to be executed after the messages that are already queued.
-    pub fn push_link(&mut self, command: LinkCommand) {
-        self.links.push((self.messages.len(), command));
-    }
-
-    /// Queues bytes for a replication connection.
-    pub fn send_stream(&mut self, link: replication::LinkId, bytes: impl Into<Bytes>) {
-        self.streams.push(StreamCommand::Send(link, bytes.into()));
-    }
-
-    /// Queues a one-way message for a data core.
-    pub fn notify(&mut self, core: ThreadId, notice: Notice) {
-        self.push((core, Message::Notice(notice)));
-    }
-}
-
-/// A signal that the node handles.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signal {
-    /// SIGTERM.
-    Terminate,
-    /// SIGINT.
-    Interrupt,
-    /// SIGUSR1: reload the certificates and the ACL file.
-    Reload,
-}
-
-/// The event handler of the bus core.
-pub trait ControlPlane {
-    /// Handles a message from a data core.
-    fn message(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing);
-    /// Runs periodic work at 10 Hz. `loads` has the queued output bytes of each link.
-    fn tick(&mut self, loads: &[(LinkId, usize)], outgoing: &mut Outgoing);
-    /// Records how many bytes the `loads` of the next tick count more than once.
-    #[doc(hidden)]
-    fn links_share(&mut self, _bytes: usize) {}
-    /// Returns the next deadline that cannot wait for a tick, in monotonic ms.
-    fn alarm_at(&self) -> Option<u64>;
-    /// Handles the expiry of the deadline that `alarm_at` returned.
-    fn alarm(&mut self, outgoing: &mut Outgoing);
-    /// Polls the background threads after a wakeup.
-    fn woken(&mut self, outgoing: &mut Outgoing);
-    /// Runs after every event. Flushes the server log, so that a log line precedes the effect that it explains.
-    fn before_sending(&mut self, outgoing: &mut Outgoing);
-    /// Runs after every event, once short messages have been written to the replication connections and before cluster bus
-    /// packets are sent.
-    fn streams_flushed(&mut self, _outgoing: &mut Outgoing) {}
-    /// Returns whether further work is waiting for the data cores to apply replicated or migrated commands. Returns false if
-    /// the only remaining step is to advance the replication offset.
-    fn awaits_applies(&self) -> bool;
-    /// Handles a new cluster bus link between `ip` and our address `local`.
-    fn opened(&mut self, link: LinkId, ip: &str, local: &str, outgoing: &mut Outgoing);
-    /// Handles a link that closed or failed to connect.
-    fn closed(&mut self, link: LinkId, end: LinkEnd, outgoing: &mut Outgoing);
-    /// Handles a link that was closed for exceeding its output limit.
-    fn overfull(&mut self, link: LinkId, outgoing: &mut Outgoing);
-    /// Handles a packet from the node at `ip`.
-    fn received(&mut self, link: LinkId, packet: Packet, ip: &str, outgoing: &mut Outgoing);
-    /// Handles a packet that could not be decoded.
-    fn malformed(&mut self, kind: Option<MessageKind>, ip: &str, error: codec::Malformed);
-    /// Handles an established outgoing replication connection.
-    fn stream_opened(&mut self, link: replication::LinkId, outgoing: &mut Outgoing);
-    /// Handles input on a replication connection.
-    fn stream_received(&mut self, link: replication::LinkId, bytes: Bytes, outgoing: &mut Outgoing);
-    /// Handles a frame of commands from a replication connection.
-    fn stream_frame(&mut self, link: replication::LinkId, frame: QueuedFrame, outgoing: &mut Outgoing);
-    /// Handles the completed write of `count` bytes to a replication connection.
-    fn stream_sent(&mut self, link: replication::LinkId, count: usize, outgoing: &mut Outgoing);
-    /// Records that `bytes` of the unsent output of a replication connection are now on disk.
-    fn stream_spooled(&mut self, _link: replication::LinkId, _bytes: usize, _outgoing: &mut Outgoing) {}
-    /// Handles a closed replication connection.
-    fn stream_ended(&mut self, link: replication::LinkId, reason: &str, outgoing: &mut Outgoing);
-    /// Handles a signal.
-    fn signalled(&mut self, signal: Signal, outgoing: &mut Outgoing);
-    /// Returns whether the event loop should exit.
-    fn is_over(&self) -> bool;
-}
+pub use super::control_plane::{ControlPlane, Outgoing, Signal};
 
 /// The resources of the bus core, acquired at startup.
 pub struct BusResources {

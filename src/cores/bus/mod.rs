@@ -2,6 +2,7 @@
 //! replication connections ([`replica_links`]).
 
 mod channel;
+mod control_plane;
 mod dns;
 pub mod driver;
 pub mod links;
