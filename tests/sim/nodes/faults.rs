@@ -18,6 +18,9 @@ use crate::kernel::{self, MS, Pid, SECOND, US};
 use crate::net::Verdict;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The default of `cluster-manual-failover-timeout`.
+const MANUAL_FAILOVER_TIMEOUT: u64 = 5 * SECOND;
+
 /// How long a node may take to shut down before it is killed, as a service manager would do.
 const STOP_TIMEOUT: u64 = 3 * SECOND;
 /// How long it may wait before that for a replica to take over.
@@ -120,6 +123,8 @@ pub struct Injector<'a> {
     erased: BTreeSet<Node>,
     flood: Vec<Client>,
     has_promoted: bool,
+    /// The cluster nodes that were told to fail over.
+    candidates: Vec<Node>,
     has_swapped: bool,
 }
 
@@ -139,6 +144,7 @@ impl<'a> Injector<'a> {
             erased,
             flood,
             has_promoted,
+            candidates: Vec::new(),
             has_swapped,
         }
     }
@@ -190,8 +196,20 @@ impl<'a> Injector<'a> {
             self.fleet.nodes().for_each(|node| _ = self.fleet.run_until_ok(node, &self.replicaof(node)));
         }
         self.erased.iter().for_each(|node| self.readmit(*node));
+        self.await_forced_failovers();
         trace!("=== healed");
         self.round.mark_healed();
+    }
+
+    /// A forced failover retries until it wins or times out, and would otherwise change the roles during the checkpoint.
+    fn await_forced_failovers(&self) {
+        let deadline = kernel::now() + MANUAL_FAILOVER_TIMEOUT;
+        for node in &self.candidates {
+            let has_won = || self.fleet.run(*node, "ROLE").is_ok_and(|role| role.items()[0].text() == "master");
+            while kernel::now() < deadline && !has_won() {
+                kernel::sleep(100 * MS);
+            }
+        }
     }
 
     fn run_until(&mut self, time: u64) {
@@ -489,6 +507,7 @@ impl<'a> Injector<'a> {
         let primary = self.chance.pick(&self.fleet.siblings(self.round.route(0)));
         self.round.risks().force_failover();
         if self.fleet.plan.is_cluster {
+            self.candidates.push(primary);
             _ = self.fleet.run(primary, self.chance.pick(&["CLUSTER FAILOVER TAKEOVER", "CLUSTER FAILOVER FORCE"]));
         } else if is_first {
             self.fleet.set_standalone_primary(primary);
