@@ -20,9 +20,10 @@ LINE_WIDTH = 150
 
 
 def collect_blocks(report: Result) -> dict[str, list[Block]]:
-    if missing := [part for part in SECTIONS if not list_steps(report, part)] + list(report["failures"]):
+    sections = {name: section for name, section in SECTIONS.items() if section.is_in_manual}
+    if missing := [part for part in sections if not list_steps(report, part)] + list(report["failures"]):
         raise RuntimeError(f"the manual is unchanged, because the result lacks: {', '.join(dict.fromkeys(missing))}")
-    blocks = {name: list(section.show(report)) for name, section in SECTIONS.items()}
+    blocks = {name: list(section.show(report)) for name, section in sections.items()}
     return blocks | {"machine": [describe_run(report)], "overview": list(show_overview(report))}
 
 

@@ -304,6 +304,16 @@ def show_nodes(report: Result) -> Blocks:
     yield Table(["", "CPU, %", "packets sent per second", "recovery after two primaries crash, s"], rows)
 
 
+def show_offered_load(report: Result) -> Blocks:
+    step = report["steps"]["offered load"]
+    yield Text(
+        f"Method: valkey-benchmark offers each rate over 50 connections, without pipelines, to {step['cores']} data cores with "
+        "default settings and to one Valkey process. Keys have no hash tags. CPU time includes that of idle threads."
+    )
+    draw = partial(plots.draw_offered_load, step["results"])
+    yield Plot("offered-load.svg", "Latency and CPU time against offered load, next to Valkey", draw)
+
+
 def show_example(report: Result) -> Blocks:
     yield Console(report["steps"]["example"]["lines"])
 
@@ -315,6 +325,7 @@ class Section:
     title: str
     purpose: str
     show: Callable[[Result], Blocks]
+    is_in_manual: bool = True
 
 
 SECTIONS = {
@@ -334,6 +345,12 @@ SECTIONS = {
         show_production,
     ),
     "latency": Section("Latency", "Latency below saturation, where most services run.", show_latency),
+    "offered-load": Section(
+        "Many cores under a light load",
+        "The default is one data core for each CPU, and most servers run far below their peak.",
+        show_offered_load,
+        is_in_manual=False,
+    ),
     "commands": Section("Commands", "Other types, large values and TLS.", show_commands),
     "cross-core": Section("Commands across cores", "The cost of keys without a common hash tag.", show_cross_core),
     "documents": Section(
