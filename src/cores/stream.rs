@@ -1,7 +1,7 @@
 //! The threads that move the payload of replication and slot migration connections, so that the bus core does not.
 //!
-//! Every connection has a [`writer`]. A connection that receives a stream of commands also has a [`reader`]. The bus core opens
-//! and closes the connections (see [`replica_links`](super::bus::replica_links)).
+//! Every connection has a [`writer`] and a [`reader`]. The bus core opens and closes the connections (see
+//! [`replica_links`](super::bus::replica_links)).
 
 mod backlog;
 pub mod reader;

@@ -108,6 +108,12 @@ pub trait ControlPlane {
     fn stream_ended(&mut self, link: replication::LinkId, reason: &str, outgoing: &mut Outgoing);
     /// Handles a signal.
     fn signalled(&mut self, signal: Signal, outgoing: &mut Outgoing);
+    /// Returns whether other threads may call these methods, one at a time. That requires the handler to share nothing that is not
+    /// `Sync`, and to use no thread-local storage.
+    #[doc(hidden)]
+    fn is_portable(&self) -> bool {
+        false
+    }
     /// Returns whether the event loop should exit.
     fn is_over(&self) -> bool;
 }

@@ -5,20 +5,19 @@
 //! [`Outgoing`]. Client load cannot starve the loop: it has its own thread and, if there are enough CPUs, its own CPU.
 
 use crate::bus::links::{self, Link, LinkSettings, Links};
-use crate::bus::replica_links::Streams;
+use crate::bus::replica_links::{InputHandler, Streams};
 use crate::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
+use crate::bus::state::{BusState, SharedState, handle_input, wake};
 use crate::bus::{replica_links, short_wait};
 use crate::clock;
 use crate::commit::GroupCommit;
 use crate::stream::reader::Input;
 use crate::wake::{WakeSocket, Waker};
-use bytes::Bytes;
 use coreslot_base::limits;
-use coreslot_base::simulation::Threshold;
+use coreslot_base::lock::lock;
 use coreslot_cluster::wire::codec;
 use coreslot_cluster::{LinkEnd, LinkId};
 use coreslot_mesh::Endpoint;
-use coreslot_plane::message::query::Query;
 use coreslot_plane::message::{Message, Notice, ThreadId};
 use coreslot_replication as replication;
 use coreslot_replication::commit::Effort;
@@ -62,19 +61,20 @@ pub struct BusResources {
 }
 
 struct Bus {
-    controller: Box<dyn ControlPlane>,
-    group_commit: Arc<GroupCommit>,
-    port: Endpoint<Message>,
-    wakers: Vec<Waker>,
+    state: SharedState,
     /// Wakes `serve_mesh`, which runs on this thread.
     own_waker: Waker,
-    outgoing: Outgoing,
-    /// Messages that are waiting for room in a mesh queue.
-    backlog: VecDeque<(ThreadId, Message)>,
     links: Links,
     streams: Streams,
-    alarm: Option<u64>,
     me: Handle,
+}
+
+/// What the event loop does after a turn.
+#[derive(PartialEq, Eq)]
+enum Next {
+    Work,
+    Park,
+    Exit,
 }
 
 /// A task's reference to the event loop.
@@ -89,18 +89,26 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
     let runtime = create_runtime(&resources)?;
     started();
     runtime.run(async move {
+        let (state, commit) = (SharedState::default(), resources.group_commit.clone());
+        let input_handler = resources.controller.is_portable().then(|| -> InputHandler {
+            let (state, commit) = (state.clone(), commit.clone());
+            Arc::new(move |stream| handle_input(&state, &commit, stream))
+        });
+        *lock(&state) = Some(BusState {
+            controller: resources.controller,
+            group_commit: resources.group_commit,
+            port: resources.port,
+            wakers: resources.wakers,
+            outgoing: Outgoing::default(),
+            backlog: VecDeque::new(),
+            alarm: None,
+        });
         let bus = Rc::new_cyclic(|me| {
             RefCell::new(Bus {
-                controller: resources.controller,
-                streams: Streams::new(resources.group_commit.clone()),
-                group_commit: resources.group_commit,
-                port: resources.port,
-                wakers: resources.wakers,
+                state,
                 own_waker: resources.waker,
-                outgoing: Outgoing::default(),
-                backlog: VecDeque::new(),
                 links: Links::new(resources.links),
-                alarm: None,
+                streams: Streams::new(commit, input_handler),
                 me: Handle(me.clone()),
             })
         });
@@ -108,12 +116,12 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
             let listener = bus.borrow().me.clone();
             runtime::spawn(links::accept(ListenSocket::new(socket)?, listener));
         }
-        bus.borrow_mut().tick();
+        bus.borrow_mut().enter(Bus::tick);
         let ticking = bus.clone();
         runtime::spawn(async move {
             loop {
                 sleep(Duration::from_millis(100)).await;
-                ticking.borrow_mut().tick();
+                ticking.borrow_mut().enter(Bus::tick);
             }
         });
         for (signal, stream) in resources.signals {
@@ -121,13 +129,13 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
             runtime::spawn(async move {
                 let mut byte = [0; 1];
                 while stream.read_exact(&mut byte).await.is_ok() {
-                    handle.dispatch(|bus| bus.controller.signalled(signal, &mut bus.outgoing));
+                    handle.dispatch(|_, state| state.controller.signalled(signal, &mut state.outgoing));
                     handle.0.upgrade().inspect(|bus| bus.borrow().own_waker.ring());
                 }
             });
         }
         serve_mesh(&bus, &resources.wake_socket, Connection::new(resources.wake_socket.to_stream()?)?).await;
-        bus.borrow_mut().stop_all();
+        bus.borrow_mut().enter(Bus::stop_all);
         Ok(())
     })
 }
@@ -150,12 +158,12 @@ fn create_runtime(resources: &BusResources) -> io::Result<Runtime> {
 async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Connection) {
     let descriptor = stream.as_fd().as_raw_fd();
     let (mut wake_bytes, mut polled_at, mut is_busy) = ([0; 64], Instant::now(), false);
-    while !bus.borrow().controller.is_over() {
-        let may_park = bus.borrow_mut().work();
-        if bus.borrow().controller.is_over() {
+    loop {
+        let next = bus.borrow_mut().enter(Bus::work);
+        if next == Next::Exit {
             return;
         }
-        if !may_park {
+        if next == Next::Work {
             runtime::yield_if_needed().await;
             continue;
         }
@@ -174,53 +182,62 @@ async fn serve_mesh(bus: &RefCell<Bus>, wake_socket: &WakeSocket, mut stream: Co
         } else {
             return;
         }
-        bus.borrow_mut().port.end_park();
     }
 }
 
 impl Handle {
     /// Runs an event handler and sends its output.
-    fn dispatch(&self, work: impl FnOnce(&mut Bus)) {
+    fn dispatch(&self, work: impl FnOnce(&mut Bus, &mut BusState)) {
         if let Some(bus) = self.0.upgrade() {
-            let mut bus = bus.borrow_mut();
-            work(&mut bus);
-            bus.send();
-            bus.poll_streams_soon();
+            bus.borrow_mut().enter(|bus, state| {
+                work(bus, state);
+                bus.send(state);
+                bus.poll_streams_soon();
+            });
         }
+    }
+
+    /// Dispatches an event of a link, unless a reader's output has just closed it.
+    fn dispatch_for_link(&self, link: LinkId, work: impl FnOnce(&mut dyn ControlPlane, &mut Outgoing)) {
+        self.dispatch(|bus, state| {
+            if bus.links.is_open(link) {
+                work(&mut *state.controller, &mut state.outgoing);
+            }
+        });
     }
 }
 
 impl replica_links::Listener for Handle {
     fn stream_opened(&self, link: replication::LinkId) {
-        self.dispatch(|bus| bus.controller.stream_opened(link, &mut bus.outgoing));
-    }
-
-    fn stream_received(&self, link: replication::LinkId, bytes: Bytes) {
-        self.dispatch(|bus| bus.controller.stream_received(link, bytes, &mut bus.outgoing));
+        self.dispatch(|bus, state| {
+            if bus.streams.is_open(link) {
+                state.controller.stream_opened(link, &mut state.outgoing);
+            }
+        });
     }
 
     fn stream_ended(&self, link: replication::LinkId, reason: &str) {
-        self.dispatch(|bus| bus.end_stream(link, reason));
+        self.dispatch(|bus, state| bus.end_stream(state, link, reason));
     }
 }
 
 impl links::Listener for Handle {
     fn opened(&self, link: LinkId, ip: &str, local: &str) {
-        self.dispatch(|bus| bus.controller.opened(link, ip, local, &mut bus.outgoing));
+        self.dispatch_for_link(link, |controller, outgoing| controller.opened(link, ip, local, outgoing));
     }
 
     fn ended(&self, link: LinkId, end: LinkEnd) {
-        self.dispatch(|bus| {
+        self.dispatch(|bus, state| {
             if bus.links.close(link) {
-                bus.controller.closed(link, end, &mut bus.outgoing);
+                state.controller.closed(link, end, &mut state.outgoing);
             }
         });
     }
 
     fn received(&self, link: LinkId, ip: &str, frame: &[u8]) {
-        self.dispatch(|bus| match codec::decode(frame) {
-            Ok(packet) => bus.controller.received(link, packet, ip, &mut bus.outgoing),
-            Err(error) => bus.controller.malformed(codec::kind(frame), ip, error),
+        self.dispatch_for_link(link, |controller, outgoing| match codec::decode(frame) {
+            Ok(packet) => controller.received(link, packet, ip, outgoing),
+            Err(error) => controller.malformed(codec::kind(frame), ip, error),
         });
     }
 
@@ -229,45 +246,62 @@ impl links::Listener for Handle {
     }
 }
 
+impl Drop for Bus {
+    /// Drops the controller on this thread, although readers may outlive it.
+    fn drop(&mut self) {
+        let state = lock(&self.state).take();
+        drop(state);
+    }
+}
+
 impl Bus {
-    /// Processes the streams' input and a batch of messages. Returns whether the thread may park.
-    fn work(&mut self) -> bool {
-        self.poll_streams();
-        self.port.look();
-        if self.group_commit.submitter().has_pending() {
-            // A core's writes must reach the log before its messages are handled.
-            self.group_commit.update(|_| ());
+    /// Locks the state for an event. Output that a reader has left is sent first.
+    fn enter<T>(&mut self, event: impl FnOnce(&mut Bus, &mut BusState) -> T) -> T {
+        let shared = self.state.clone();
+        let mut state = lock(&shared);
+        let state = state.as_mut().expect("the state lives as long as the event loop");
+        if state.has_output() {
+            self.send(state);
         }
-        for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
-            let Some((peer, message)) = self.port.take() else { break };
-            self.controller.message(ThreadId::at(peer), message, &mut self.outgoing);
+        event(self, state)
+    }
+
+    /// Processes the streams' input and a batch of messages.
+    fn work(&mut self, state: &mut BusState) -> Next {
+        state.port.end_park();
+        if !state.controller.is_over() {
+            self.poll_streams(state);
+            state.take_messages(|_| true);
+            self.send(state);
         }
-        self.controller.woken(&mut self.outgoing);
-        self.send();
+        if state.controller.is_over() {
+            return Next::Exit;
+        }
         // A stream reader that is delaying its next read will wake this thread when the delay expires. Until then, the data
         // cores need not wake this thread to report the batches that they have applied.
-        self.port.set_polling(self.streams.is_delaying() && !self.controller.awaits_applies());
-        self.backlog.is_empty() && !self.streams.has_input() && self.port.prepare_park()
+        state.port.set_polling(self.streams.is_delaying() && !state.controller.awaits_applies());
+        let may_park = state.backlog.is_empty() && !self.streams.has_input() && state.port.prepare_park();
+        if may_park { Next::Park } else { Next::Work }
     }
 
     /// Passes the stream threads' input and write progress to the controller. Call only at the start of an event, when no stream
     /// command is pending.
-    fn poll_streams(&mut self) {
-        debug_assert!(self.outgoing.streams.is_empty());
+    fn poll_streams(&mut self, state: &mut BusState) {
+        debug_assert!(state.outgoing.streams.is_empty());
         for (link, input) in self.streams.take_input() {
             match input {
-                Input::Bytes(bytes) => self.controller.stream_received(link, bytes, &mut self.outgoing),
-                Input::Frame(frame) => self.controller.stream_frame(link, frame, &mut self.outgoing),
-                Input::End(reason) => self.end_stream(link, &reason),
+                Input::Bytes(bytes) => state.controller.stream_received(link, bytes, &mut state.outgoing),
+                Input::Frame(frame) => state.controller.stream_frame(link, frame, &mut state.outgoing),
+                Input::End(reason) => self.end_stream(state, link, &reason),
             }
         }
         // Sent bytes are counted first and reported last, so that none count as both sent and spooled.
         let sent = self.streams.take_sent();
         for (link, bytes) in self.streams.take_spooled() {
-            self.controller.stream_spooled(link, bytes as usize, &mut self.outgoing);
+            state.controller.stream_spooled(link, bytes as usize, &mut state.outgoing);
         }
         for (link, count) in sent {
-            self.controller.stream_sent(link, count, &mut self.outgoing);
+            state.controller.stream_sent(link, count, &mut state.outgoing);
         }
     }
 
@@ -277,48 +311,48 @@ impl Bus {
         }
     }
 
-    fn end_stream(&mut self, link: replication::LinkId, reason: &str) {
+    fn end_stream(&mut self, state: &mut BusState, link: replication::LinkId, reason: &str) {
         if self.streams.close(link) {
-            self.controller.stream_ended(link, reason, &mut self.outgoing);
+            state.controller.stream_ended(link, reason, &mut state.outgoing);
         }
     }
 
-    fn tick(&mut self) {
+    fn tick(&mut self, state: &mut BusState) {
         // Process pending stream input first, so that a peer whose data has already arrived does not time out.
-        self.poll_streams();
+        self.poll_streams(state);
         for link in self.links.close_overfull() {
-            self.controller.overfull(link, &mut self.outgoing);
+            state.controller.overfull(link, &mut state.outgoing);
         }
         let loads: Vec<(LinkId, usize)> = self.links.loads().collect();
-        self.controller.links_share(self.links.shared_bytes());
-        self.controller.tick(&loads, &mut self.outgoing);
-        self.send();
+        state.controller.links_share(self.links.shared_bytes());
+        state.controller.tick(&loads, &mut state.outgoing);
+        self.send(state);
         self.poll_streams_soon();
     }
 
-    fn send(&mut self) {
-        self.controller.before_sending(&mut self.outgoing);
-        for (link, waker) in self.outgoing.new_cores.drain(..) {
-            self.port.attach(link);
-            self.wakers.push(waker);
+    fn send(&mut self, state: &mut BusState) {
+        state.controller.before_sending(&mut state.outgoing);
+        for (link, waker) in state.outgoing.new_cores.drain(..) {
+            state.port.attach(link);
+            state.wakers.push(waker);
         }
-        self.send_streams();
-        let has_miss = self.group_commit.commit(Effort::Send, |log| log.has_unreported_miss());
-        self.controller.streams_flushed(&mut self.outgoing);
-        self.send_streams();
-        self.send_in_order();
+        self.send_streams(state);
+        let has_miss = state.group_commit.commit(Effort::Send, |log| log.has_unreported_miss());
+        state.controller.streams_flushed(&mut state.outgoing);
+        self.send_streams(state);
+        self.send_in_order(state);
         if has_miss {
-            self.group_commit.update(|log| log.mark_reported());
+            state.group_commit.update(|log| log.mark_reported());
         }
-        if !self.backlog.is_empty() {
+        if !state.backlog.is_empty() {
             // Wake `serve_mesh` to retry the unsent messages, because nothing signals when a full queue has room again.
             self.own_waker.ring();
             std::thread::yield_now();
         }
-        self.set_alarm();
+        self.set_alarm(state);
         // Cores may have found the log locked by the controller.
-        self.group_commit.try_commit(Effort::Send);
-        if let Some(time) = self.outgoing.sleep.take() {
+        state.group_commit.try_commit(Effort::Send);
+        if let Some(time) = state.outgoing.sleep.take() {
             std::thread::sleep(time);
         }
     }
@@ -328,81 +362,67 @@ impl Bus {
     /// lose them after the client has received the reply.
     ///
     /// This never blocks: output for a full socket or mesh queue is sent later. Pub/sub packets are also deferred.
-    fn send_in_order(&mut self) {
-        let mut messages = std::mem::take(&mut self.outgoing.messages);
+    fn send_in_order(&mut self, state: &mut BusState) {
+        let mut messages = std::mem::take(&mut state.outgoing.messages);
         let (mut rest, mut sent) = (messages.drain(..), 0);
-        for (before, command) in std::mem::take(&mut self.outgoing.links) {
+        for (before, command) in std::mem::take(&mut state.outgoing.links) {
             if before > sent {
-                self.send_messages(rest.by_ref().take(before - sent));
+                send_messages(state, rest.by_ref().take(before - sent));
                 sent = before;
             }
             self.links.execute(command, &self.me);
         }
         self.links.clear_cache();
-        self.send_messages(rest);
-        self.outgoing.messages = messages; // Reuse the allocation.
-    }
-
-    fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {
-        self.backlog.extend(messages);
-        if self
-            .backlog
-            .iter()
-            .any(|(_, message)| matches!(message, Message::Apply(_) | Message::Ask(_, Query::SetState(_))))
-        {
-            // All cores receive ordered flushes in the same order. Use one, so that the cores agree on whether replicated
-            // writes, or a change of role, come before or after a client's round.
-            self.port.order_next_flush();
-        }
-        let has_windows = self.backlog.iter().any(|(_, message)| matches!(message, Message::Apply(_)));
-        self.port.push_all(&mut self.backlog);
-        let wake = |peer| {
-            if let Some(waker) = self.wakers.get(usize::from(ThreadId::at(peer).0)) {
-                waker.ring();
-            }
-        };
-        if has_windows { self.port.flush_to_host(ThreadId(0).into(), wake) } else { self.port.flush(wake) }
+        send_messages(state, rest);
+        state.outgoing.messages = messages; // Reuse the allocation.
     }
 
     /// Executes the stream commands, including any that the controller issues when a write completes immediately.
-    fn send_streams(&mut self) {
-        while !self.outgoing.streams.is_empty() {
-            for command in std::mem::take(&mut self.outgoing.streams) {
+    fn send_streams(&mut self, state: &mut BusState) {
+        while !state.outgoing.streams.is_empty() {
+            for command in std::mem::take(&mut state.outgoing.streams) {
                 self.streams.execute(command, &self.me);
             }
             for (link, sent) in self.streams.flush() {
-                self.controller.stream_sent(link, sent, &mut self.outgoing);
+                state.controller.stream_sent(link, sent, &mut state.outgoing);
             }
         }
     }
 
     /// Arms a timer for the controller's deadline. Timers for previous deadlines are not cancelled, because an extra call to
     /// `alarm` is harmless.
-    fn set_alarm(&mut self) {
-        let wanted = self.controller.alarm_at();
-        if std::mem::replace(&mut self.alarm, wanted) == wanted {
+    fn set_alarm(&mut self, state: &mut BusState) {
+        let wanted = state.controller.alarm_at();
+        if std::mem::replace(&mut state.alarm, wanted) == wanted {
             return;
         }
         if let Some(at) = wanted {
             let (me, now) = (self.me.clone(), clock::monotonic_ns() / 1_000_000);
             runtime::spawn(async move {
                 sleep(Duration::from_millis(at.saturating_sub(now))).await;
-                me.dispatch(|bus| bus.controller.alarm(&mut bus.outgoing));
+                me.dispatch(|_, state| state.controller.alarm(&mut state.outgoing));
             });
         }
     }
 
-    fn stop_all(&mut self) {
+    fn stop_all(&mut self, state: &mut BusState) {
         self.links.close_all();
         self.streams.close_all();
-        for core in 0..self.wakers.len() as u16 {
-            self.outgoing.push((ThreadId(core), Message::Notice(Notice::Stop)));
+        for core in 0..state.wakers.len() as u16 {
+            state.outgoing.push((ThreadId(core), Message::Notice(Notice::Stop)));
         }
-        self.send();
+        self.send(state);
         let deadline = Instant::now() + limits::STOP_DELIVERY;
-        while !self.backlog.is_empty() && Instant::now() < deadline {
+        while !state.backlog.is_empty() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
-            self.send_messages(std::iter::empty());
+            send_messages(state, std::iter::empty());
         }
     }
+}
+
+fn send_messages(state: &mut BusState, messages: impl Iterator<Item = (ThreadId, Message)>) {
+    state.backlog.extend(messages);
+    let has_windows = state.stage_backlog();
+    let wake = |peer| wake(&state.wakers, peer);
+    if has_windows { state.port.flush_to_host(ThreadId(0).into(), wake) } else { state.port.flush(wake) }
 }

@@ -141,6 +141,10 @@ impl Links {
         std::mem::take(&mut self.links).values().for_each(|link| link.queue.close());
     }
 
+    pub fn is_open(&self, link: LinkId) -> bool {
+        self.links.contains_key(&link)
+    }
+
     /// Closes a link. Returns whether it was still registered.
     pub fn close(&mut self, link: LinkId) -> bool {
         self.links.remove(&link).inspect(|link| link.queue.close()).is_some()

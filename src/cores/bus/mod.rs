@@ -11,4 +11,5 @@ mod runtime;
 mod send_queue;
 mod short_wait;
 pub mod socket;
+mod state;
 mod tls;

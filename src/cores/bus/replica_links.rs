@@ -1,9 +1,8 @@
 //! The bus core's side of replication and slot migration connections, called *streams* here. A stream is *incoming* if this
 //! node receives the payload and *outgoing* if it sends the payload, regardless of which side connected.
 //!
-//! Each connection has [dedicated threads](crate::stream) that transfer its payload. The bus core only opens and closes
-//! the connection and, on an outgoing stream, reads the peer's short replies. Events go to the [event
-//! loop](crate::bus::driver), and the controller sends [`StreamCommand`]s.
+//! Each connection has [dedicated threads](crate::stream) that read and write it. The bus core only opens and closes the
+//! connection. Events go to the [event loop](crate::bus::driver), and the controller sends [`StreamCommand`]s.
 //!
 //! Invariants: a stream closed by `StreamCommand::Close` produces no more events; any other close is reported exactly once. A
 //! paused stream delivers no input, which applies backpressure. If the socket has capacity, a short message is written before
@@ -11,16 +10,15 @@
 
 use crate::bus::runtime::{self, Connection};
 use crate::bus::send_queue::SendQueue;
-use crate::bus::socket::{SharedStream, dial};
+use crate::bus::socket::dial;
 use crate::bus::tls::Tls;
 use crate::commit::GroupCommit;
-use crate::stream::reader::{Input, Reader};
+use crate::stream::reader::{Input, Reader, Shortcut};
 use crate::stream::spool::SpoolOptions;
 use crate::stream::transport::Transport;
 use crate::stream::writer::Writer;
 use bytes::Bytes;
 use coreslot_base::ids::Db;
-use coreslot_base::limits;
 use coreslot_replication::LinkId;
 use coreslot_replication::apply_queue::Framing;
 use coreslot_replication::commit::Effort;
@@ -33,6 +31,7 @@ use std::net::IpAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Which way the payload of a connection flows.
@@ -78,69 +77,117 @@ pub enum StreamCommand {
 /// Receives the events of the streams' tasks.
 pub(crate) trait Listener: Clone + 'static {
     fn stream_opened(&self, link: LinkId);
-    fn stream_received(&self, link: LinkId, bytes: Bytes);
     fn stream_ended(&self, link: LinkId, reason: &str);
 }
 
 pub(crate) struct Streams {
     all: BTreeMap<LinkId, Rc<Stream>>,
     commit: Arc<GroupCommit>,
+    input_handler: Option<InputHandler>,
     /// Whether a reader may have input for which it will not wake the bus core.
     has_input: bool,
 }
 
 #[derive(Default)]
 struct Stream {
-    /// Used only to wake or cancel the stream's task. No data is ever queued in it.
+    /// Used only to cancel the stream's task. No data is ever queued in it.
     signal: SendQueue,
     handles: OnceCell<Handles>,
-    paused: Cell<bool>,
-    /// Set by [`StreamCommand::HoldAll`].
-    held: Cell<bool>,
+    pauses: Arc<Pauses>,
     /// Whether bytes were queued since the last flush.
     is_dirty: Cell<bool>,
 }
 
-/// The transport, writer and reader of an open connection. Only an incoming stream has a reader.
+/// The reasons for a stream to deliver no input. They change only while the bus core's state is locked.
+#[derive(Default)]
+struct Pauses {
+    paused: AtomicBool,
+    /// Set by [`StreamCommand::HoldAll`].
+    held: AtomicBool,
+}
+
+impl Pauses {
+    fn is_readable(&self) -> bool {
+        !self.paused.load(Ordering::Relaxed) && !self.held.load(Ordering::Relaxed)
+    }
+}
+
+/// Handles a stream's next input on its reader thread, or wakes the bus core.
+pub(crate) type InputHandler = Arc<dyn Fn(&ReadStream) + Send + Sync>;
+
+/// A stream, as its reader thread sees it. Use it only while the bus core's state is locked.
+pub(crate) struct ReadStream<'a> {
+    link: LinkId,
+    reader: &'a Reader,
+    writer: &'a Writer,
+    pauses: &'a Pauses,
+}
+
+impl ReadStream<'_> {
+    pub fn link(&self) -> LinkId {
+        self.link
+    }
+
+    /// Returns the next input, and whether more is queued, unless the stream is paused, has ended or is closed.
+    pub fn take_input(&self) -> Option<(Input, bool)> {
+        self.pauses.is_readable().then(|| self.reader.take_data())?
+    }
+
+    /// Executes this stream's `Send` commands. Returns the number of bytes sent.
+    pub fn send(&self, commands: impl Iterator<Item = StreamCommand>) -> usize {
+        for command in commands {
+            let StreamCommand::Send(_, bytes) = command else { unreachable!("only the bus core executes {command:?}") };
+            self.writer.queue(bytes);
+        }
+        self.writer.flush();
+        self.writer.take_sent()
+    }
+}
+
+/// What the threads of a stream share with the bus core.
+struct Context {
+    link: LinkId,
+    commit: Arc<GroupCommit>,
+    input_handler: Option<InputHandler>,
+    pauses: Arc<Pauses>,
+}
+
+/// The transport, writer and reader of an open connection.
 struct Handles {
     transport: Arc<Transport>,
     writer: Arc<Writer>,
-    reader: Option<Arc<Reader>>,
+    reader: Arc<Reader>,
 }
 
 impl Handles {
     fn close(&self) {
-        self.reader.iter().for_each(|reader| reader.close());
+        self.reader.close();
         self.writer.close();
     }
 
-    /// Starts the threads of a connection. `initial_input` is the input already received, or `None` for an outgoing stream.
-    fn start(
-        link: LinkId,
-        transport: Transport,
-        initial_input: Option<Vec<u8>>,
-        commit: &Arc<GroupCommit>,
-    ) -> io::Result<Handles> {
+    /// Starts the threads of a connection. `first` is the input already received.
+    fn start(context: Context, transport: Transport, first: Vec<u8>, shortcut: Shortcut) -> io::Result<Handles> {
+        let Context { link, commit, input_handler, pauses } = context;
         let transport = Arc::new(transport);
         let writer = Writer::start(link, transport.clone(), commit.clone())?;
-        let reader = initial_input.map(|initial_input| Reader::start(transport.clone(), initial_input, commit.clone()));
-        let reader = reader.transpose().inspect_err(|_| writer.close())?;
+        let (own_writer, own_commit) = (writer.clone(), commit.clone());
+        let deliver = move |reader: &Reader| match &input_handler {
+            Some(handle) => handle(&ReadStream { link, reader, writer: &own_writer, pauses: &pauses }),
+            None => own_commit.wake_bus(),
+        };
+        let reader = Reader::start_with(transport.clone(), first, commit, shortcut, deliver);
+        let reader = reader.inspect_err(|_| writer.close())?;
         Ok(Handles { transport, writer, reader })
     }
 }
 
 impl Stream {
     fn is_readable(&self) -> bool {
-        !self.paused.get() && !self.held.get()
+        self.pauses.is_readable()
     }
 
     fn reader(&self) -> Option<&Reader> {
-        self.handles.get()?.reader.as_deref()
-    }
-
-    fn set(&self, flag: &Cell<bool>, value: bool) {
-        flag.set(value);
-        self.signal.wake();
+        Some(&self.handles.get()?.reader)
     }
 
     fn flush(&self) -> Option<usize> {
@@ -154,33 +201,22 @@ impl Stream {
         self.signal.close();
         self.handles.get().into_iter().for_each(Handles::close);
     }
-
-    /// Reads the peer's replies on an outgoing stream, until a read fails or the stream is closed.
-    async fn read_replies(&self, link: LinkId, connection: Connection, listener: &impl Listener) -> io::Result<()> {
-        let Some(Handles { transport, .. }) = self.handles.get() else { return Ok(()) };
-        let (socket, mut wire) = (SharedStream::new(connection), vec![0; limits::LINK_READ]);
-        while !self.signal.is_closed() {
-            let count = socket.read(&mut wire).await?;
-            self.signal.until(|| self.is_readable()).await;
-            let mut plain = Vec::new();
-            transport.open(&wire[..count], &mut plain)?;
-            listener.stream_received(link, plain.into());
-            runtime::yield_if_needed().await;
-        }
-        Ok(())
-    }
 }
 
 impl Streams {
-    pub fn new(commit: Arc<GroupCommit>) -> Streams {
-        Streams { all: BTreeMap::new(), commit, has_input: false }
+    pub fn new(commit: Arc<GroupCommit>, input_handler: Option<InputHandler>) -> Streams {
+        Streams { all: BTreeMap::new(), commit, input_handler, has_input: false }
+    }
+
+    pub fn is_open(&self, link: LinkId) -> bool {
+        self.all.contains_key(&link)
     }
 
     /// Executes a command. Output is sent by [`flush`](Self::flush).
     pub fn execute(&mut self, command: StreamCommand, listener: &impl Listener) -> Option<()> {
         match command {
-            StreamCommand::Connect(link, direction, host, port, source, tls) => {
-                self.connect(link, direction, dial(host, port, source), tls, listener)
+            StreamCommand::Connect(link, _, host, port, source, tls) => {
+                self.connect(link, dial(host, port, source), tls, listener)
             }
             StreamCommand::Adopt(link, direction, fd, nodelay, session) => {
                 let socket = Socket::from(fd);
@@ -211,7 +247,7 @@ impl Streams {
             }
             StreamCommand::Reframe(link, framing) => self.all.get(&link)?.reader()?.reframe(framing),
             StreamCommand::Pause(link, paused) => {
-                self.all.get(&link).map(|stream| stream.set(&stream.paused, paused))?;
+                self.all.get(&link)?.pauses.paused.store(paused, Ordering::Relaxed);
                 self.has_input |= !paused;
             }
             StreamCommand::SetStallTimeout(link, ms) => {
@@ -221,7 +257,9 @@ impl Streams {
                 }
             }
             StreamCommand::HoldAll(held) => {
-                self.all.values().for_each(|stream| stream.set(&stream.held, held));
+                for stream in self.all.values() {
+                    stream.pauses.held.store(held, Ordering::Relaxed);
+                }
                 self.has_input |= !held;
             }
             StreamCommand::Close(link) => _ = self.close(link),
@@ -250,7 +288,7 @@ impl Streams {
             .collect()
     }
 
-    /// Returns at most one input per incoming stream. Any stream commands that the controller issues in response must be
+    /// Returns at most one input per stream. Any stream commands that the controller issues in response must be
     /// executed before the next call.
     pub fn take_input(&mut self) -> Vec<(LinkId, Input)> {
         self.has_input = false;
@@ -284,47 +322,40 @@ impl Streams {
         std::mem::take(&mut self.all).values().for_each(|stream| stream.close());
     }
 
+    fn context(&self, link: LinkId, stream: &Stream) -> Context {
+        let input_handler = self.input_handler.clone();
+        Context { link, commit: self.commit.clone(), input_handler, pauses: stream.pauses.clone() }
+    }
+
     fn connect(
         &mut self,
         link: LinkId,
-        direction: Direction,
         dial: impl Future<Output = io::Result<Connection>> + 'static,
         identity: Option<Identity>,
         listener: &impl Listener,
     ) {
         let (commit, events) = (self.commit.clone(), listener.clone());
-        self.spawn(link, Stream::default(), listener, async move |stream| {
+        let stream = Stream::default();
+        let context = self.context(link, &stream);
+        self.spawn(link, stream, listener, async move |stream| {
             let (mut connection, tls) = (dial.await?, Tls::new(identity.map(|identity| identity.connect())));
             let initial_input = tls.handshake(&mut connection).await?;
             let transport = Transport::new(connection.as_fd().try_clone_to_owned()?.into(), tls.into_session());
-            let handles =
-                Handles::start(link, transport, (direction == Direction::In).then(|| initial_input.clone()), &commit)?;
+            let handles = Handles::start(context, transport, initial_input, Shortcut::Frames)?;
             stream.handles.get_or_init(|| handles);
             events.stream_opened(link);
-            if direction == Direction::In {
-                connection.deregister();
-                commit.wake_bus();
-                return Ok(());
-            }
-            if !initial_input.is_empty() {
-                events.stream_received(link, initial_input.into());
-            }
-            stream.read_replies(link, connection, &events).await
+            connection.deregister();
+            commit.wake_bus();
+            Ok(())
         });
     }
 
     fn adopt(&mut self, link: LinkId, direction: Direction, transport: Transport, listener: &impl Listener) {
-        let (stream, events) = (Stream::default(), listener.clone());
-        let replies = (direction == Direction::Out).then(|| transport.socket().try_clone()).transpose();
-        let started = replies.and_then(|replies| {
-            let handles = Handles::start(link, transport, (direction == Direction::In).then(Vec::new), &self.commit)?;
-            stream.handles.get_or_init(|| handles);
-            Ok(replies)
-        });
-        self.spawn(link, stream, listener, async move |stream| match started? {
-            Some(socket) => stream.read_replies(link, Connection::new(socket)?, &events).await,
-            None => Ok(()),
-        });
+        let stream = Stream::default();
+        let shortcut = if direction == Direction::Out { Shortcut::Replies } else { Shortcut::Frames };
+        let started = Handles::start(self.context(link, &stream), transport, Vec::new(), shortcut)
+            .map(|handles| _ = stream.handles.set(handles));
+        self.spawn(link, stream, listener, async move |_| started);
     }
 
     /// Registers a stream, and runs its task until the stream is closed. An error ends the stream.

@@ -64,7 +64,7 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
     }
 
     /// Suspends the connection's task until `condition` holds. The condition is checked after each [`wake`](Self::wake).
-    pub fn until(&self, condition: impl Fn() -> bool) -> impl Future<Output = ()> {
+    fn until(&self, condition: impl Fn() -> bool) -> impl Future<Output = ()> {
         poll_fn(move |context| {
             if condition() {
                 return Poll::Ready(());
@@ -74,7 +74,7 @@ impl<F: AsRef<[u8]>> SendQueue<F> {
         })
     }
 
-    pub fn wake(&self) {
+    fn wake(&self) {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }

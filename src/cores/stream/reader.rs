@@ -1,4 +1,4 @@
-//! Reads a connection that carries commands to apply, from a primary or from the source of a slot migration.
+//! Reads a replication or slot migration connection: commands to apply, or the replies of the peer that applies them.
 //!
 //! A thread reads the socket into a short queue for the bus core. A full queue applies backpressure to the peer. The input is raw
 //! bytes during the handshake and the snapshot, and [frames](coreslot_replication::framer) after [`Reader::start_framing`].
@@ -28,6 +28,9 @@ const DRAIN_IDLE: Duration = Duration::from_millis(20);
 /// The limit on the total time that a drain waits for input. If it is reached, the peer is alive and still sending.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// The most bytes that this thread delivers itself. For more, reading on meanwhile is worth the wakeups.
+const SMALL_INPUT: usize = 4096;
+
 /// The close reason reported for a drained connection.
 pub const DRAINED: &str = "drained all input";
 
@@ -44,6 +47,22 @@ pub enum Input {
     Frame(QueuedFrame),
     /// The connection has ended for this reason.
     End(String),
+}
+
+/// The input that a reader thread delivers itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shortcut {
+    Frames,
+    /// Raw bytes, which are a replica's acknowledgements.
+    Replies,
+}
+
+/// Why the bus core needs a turn after a read.
+enum Wakeup {
+    None,
+    ForInput,
+    /// It relies on this wakeup: see [`Reader::is_delaying`].
+    AfterDelay,
 }
 
 #[derive(Default)]
@@ -95,6 +114,17 @@ impl Reader {
     /// # Errors
     /// If its thread or its waker cannot be created.
     pub fn start(transport: Arc<Transport>, first: Vec<u8>, commit: Arc<GroupCommit>) -> io::Result<Arc<Reader>> {
+        Reader::start_with(transport, first, commit.clone(), Shortcut::Frames, move |_| commit.wake_bus())
+    }
+
+    /// Like `start`, but for small input of the `shortcut` kind, the thread calls `deliver` instead of waking the bus core.
+    pub(crate) fn start_with(
+        transport: Arc<Transport>,
+        first: Vec<u8>,
+        commit: Arc<GroupCommit>,
+        shortcut: Shortcut,
+        deliver: impl Fn(&Reader) + Send + 'static,
+    ) -> io::Result<Arc<Reader>> {
         let (waker, wake_socket) = wake::waker()?;
         let (queued, raw) = (first.len(), (!first.is_empty()).then(|| first.into()).into_iter().collect());
         let state = Mutex::new(State { raw, queued, ..State::default() });
@@ -102,13 +132,22 @@ impl Reader {
         let source =
             Source { transport, wake_socket, wire: Vec::new(), is_busy: false, may_have_input: false, drain: None };
         let thread = reader.clone();
-        unpinned::spawn("link-reader", move || thread.run(source, &commit)).map(|()| reader)
+        unpinned::spawn_host("link-reader", move || thread.run(source, &commit, shortcut, deliver)).map(|()| reader)
     }
 
     /// Returns the next input, and whether more is queued. If more is queued, the bus core must call again, because it will not
     /// be woken for input that is already queued.
     pub fn take(&self) -> Option<(Input, bool)> {
+        self.take_from(&mut lock(&self.state))
+    }
+
+    /// Like `take`, unless the connection has ended or is closed.
+    pub(crate) fn take_data(&self) -> Option<(Input, bool)> {
         let mut state = lock(&self.state);
+        (!state.is_closed && state.end.is_none()).then(|| self.take_from(&mut state))?
+    }
+
+    fn take_from(&self, state: &mut State) -> Option<(Input, bool)> {
         let had_room = state.has_room();
         let input = if let Some(frame) = state.frames.pop_front() {
             state.queued -= frame.size();
@@ -164,8 +203,8 @@ impl Reader {
         self.waker.ring();
     }
 
-    fn run(&self, mut source: Source, commit: &GroupCommit) {
-        let (mut framer, mut pacing) = (None, Pacing::default());
+    fn run(&self, mut source: Source, commit: &GroupCommit, shortcut: Shortcut, deliver: impl Fn(&Reader)) {
+        let (mut framer, mut pacing, mut raw) = (None, Pacing::default(), Vec::new());
         loop {
             let has_work = |it: &State| it.is_closed || it.has_room() && (it.end.is_none() || it.unframed().is_some());
             let mut state = wait_until(&self.changed, lock(&self.state), None, has_work);
@@ -176,7 +215,6 @@ impl Reader {
             framer = state.start.take().map(Framer::new).or(framer);
             let (framing, unframed, is_draining) = (state.framing.clone(), state.unframed(), state.is_draining);
             drop(state);
-            let mut raw = Vec::new();
             let buffer = framer.as_mut().map_or(&mut raw, Framer::input);
             let result = match &unframed {
                 Some(bytes) => {
@@ -192,23 +230,32 @@ impl Reader {
                 let delays = is_fast && is_short && !is_draining && !read_delay.is_zero();
                 (QueuedFrame::new(frame, &router), delays.then_some(read_delay))
             });
-            if let Some(delay) = self.publish(result, raw, unframed.is_some(), frame, commit) {
+            let size = match shortcut {
+                Shortcut::Frames => frame.as_ref().map_or(0, |(frame, _)| frame.size()),
+                Shortcut::Replies => raw.len(),
+            };
+            let is_small = (1..=SMALL_INPUT).contains(&size);
+            let (wakeup, delay) = self.publish(result, take_bytes(&mut raw), unframed.is_some(), frame);
+            match wakeup {
+                Wakeup::ForInput if is_small && delay.is_none() => deliver(self),
+                Wakeup::ForInput | Wakeup::AfterDelay => commit.wake_bus(),
+                Wakeup::None => {}
+            }
+            if let Some(delay) = delay {
                 std::thread::sleep(delay);
                 source.may_have_input = true;
             }
         }
     }
 
-    /// Queues the outcome of one read. Returns how long to sleep before the next read, if at all.
+    /// Queues the outcome of one read. Returns whether the bus core must know, and how long to sleep before the next read.
     fn publish(
         &self,
         result: io::Result<usize>,
-        mut raw: Vec<u8>,
+        raw: Bytes,
         was_unframed: bool,
         frame: Option<(QueuedFrame, Option<Duration>)>,
-        commit: &GroupCommit,
-    ) -> Option<Duration> {
-        raw.shrink_to_fit();
+    ) -> (Wakeup, Option<Duration>) {
         let mut state = lock(&self.state);
         let had_input = state.has_input();
         match result {
@@ -221,20 +268,32 @@ impl Reader {
         }
         if !raw.is_empty() {
             state.queued += if state.framing.is_none() { raw.len() } else { 0 };
-            state.raw.push_back(raw.into());
+            state.raw.push_back(raw);
         }
         let delay = frame.and_then(|(frame, delay)| {
             state.queued += frame.size();
             state.frames.push_back(frame);
             delay.filter(|_| state.has_room())
         });
-        let wakes = std::mem::replace(&mut state.is_delaying, delay.is_some()) || !had_input && state.has_input();
-        drop(state);
-        if wakes {
-            commit.wake_bus();
-        }
-        delay
+        let wakeup = if std::mem::replace(&mut state.is_delaying, delay.is_some()) {
+            Wakeup::AfterDelay
+        } else if !had_input && state.has_input() {
+            Wakeup::ForInput
+        } else {
+            Wakeup::None
+        };
+        (wakeup, delay)
     }
+}
+
+/// Empties a read buffer. After a small read, it keeps its capacity for the next.
+fn take_bytes(buffer: &mut Vec<u8>) -> Bytes {
+    if buffer.len() > SMALL_INPUT {
+        return std::mem::take(buffer).into_boxed_slice().into();
+    }
+    let bytes = Bytes::copy_from_slice(buffer);
+    buffer.clear();
+    bytes
 }
 
 /// The reader thread's socket and read state.

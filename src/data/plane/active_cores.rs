@@ -51,8 +51,9 @@ impl ActiveCores {
         }
     }
 
+    /// Returns whether the load may pack the node.
     #[inline]
-    fn is_enabled(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.state.see(IS_OFF)[0] == 0
     }
 

@@ -556,6 +556,10 @@ impl ControlPlane for Controller {
         }
     }
 
+    fn is_portable(&self) -> bool {
+        true
+    }
+
     fn is_over(&self) -> bool {
         self.is_over
     }

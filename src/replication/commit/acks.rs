@@ -1,7 +1,7 @@
 //! Holds confirmation requests (`ack-policy`, `read-policy`) until their writes have offsets.
 //!
 //! A `REPLCONF GETACK` is appended only when a replica's writer is about to send. The GETACK is therefore sent together with the
-//! writes that it covers, and serves all requests since the last send. The replica's ACK wakes the bus core, which then collects
+//! writes that it covers, and serves all requests since the last send. The replica's ACK starts a turn of the bus core, which collects
 //! the requests.
 
 use super::CommitLog;

@@ -31,7 +31,14 @@ fn length(node: &Node, writer: usize) -> usize {
 #[test]
 fn acknowledged_writes_survive_a_crash_in_the_aof_and_on_a_redis_replica() {
     for fsync in ["everysec", "always"] {
-        let args = ["--data-cores 16", "--core-packing no", "--appendonly yes", "--appendfsync", fsync, "--repl-diskless-sync-delay 0"];
+        let args = [
+            "--data-cores 16",
+            "--core-packing no",
+            "--appendonly yes",
+            "--appendfsync",
+            fsync,
+            "--repl-diskless-sync-delay 0",
+        ];
         let mut primary = Node::start(&args);
         let replica = Node::redis(&[]);
         replica.follow(&primary);

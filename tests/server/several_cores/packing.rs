@@ -170,3 +170,59 @@ fn sleeping_cores_expire_keys_and_serve_blocked_clients_and_long_scripts() {
     }
     eventually("the keys expire", || number(&node, "expired_keys") == 8);
 }
+
+/// Returns how often the bus core, which is the main thread, has slept.
+fn bus_core_sleeps(node: &Node) -> u64 {
+    let pid = node.info("process_id");
+    let status = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/status")).unwrap();
+    status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")).unwrap().trim().parse().unwrap()
+}
+
+fn confirming_pair(cores: &str) -> (Node, Node) {
+    let start = || {
+        let node = Node::start(&["--data-cores", cores, "--enable-debug-command yes", "--repl-diskless-sync-delay 0"]);
+        node.connect().run_all("DEBUG ACTIVE-CORES 1");
+        node
+    };
+    let (primary, replica) = (start(), start());
+    replica.follow(&primary);
+    assert_eq!(primary.connect().call(&["CONFIG", "SET", "ack-policy", "replicas 1"]), "+OK\r\n");
+    eventually("the replica confirms", || primary.connect().run("SET first 1") == "+OK\r\n");
+    (primary, replica)
+}
+
+#[test]
+fn readers_confirm_small_writes_while_the_bus_cores_sleep() {
+    const WRITES: u64 = 500;
+    for cores in ["1", "4"] {
+        let (primary, replica) = confirming_pair(cores);
+        let (mut writer, mut reader) = (primary.connect(), replica.connect());
+        let before = [&primary, &replica].map(bus_core_sleeps);
+        for round in 0..WRITES {
+            // Some writes are too large for the reader, and must keep their place among the others.
+            let size = if round % 50 == 49 { 5000 } else { 1 };
+            let (key, value) = (format!("k{}", round % 7), format!("{round:0size$}"));
+            assert_eq!(writer.call(&["SET", &key, &value]), "+OK\r\n");
+            assert_eq!(reader.call(&["GET", &key]).text(), value, "a confirmed write is applied");
+        }
+        for (node, before) in [&primary, &replica].into_iter().zip(before) {
+            let sleeps = bus_core_sleeps(node) - before;
+            assert!(sleeps < WRITES * 3 / 4, "{sleeps} wakeups with {cores} cores");
+        }
+        assert!(number(&replica, "guest_turns") > 0);
+    }
+}
+
+#[test]
+fn the_reader_of_a_paused_replica_confirms_nothing() {
+    for cores in ["1", "4"] {
+        let (primary, replica) = confirming_pair(cores);
+        primary.connect().run_all("CONFIG SET ack-timeout 200");
+        replica.connect().run_all("CLIENT PAUSE 600000 WRITE");
+        assert!(primary.connect().run("SET k 1").starts_with(b"-UNCONFIRMED"));
+        assert_eq!(replica.connect().run("EXISTS k").int(), 0);
+        replica.connect().run_all("CLIENT UNPAUSE");
+        replica.catch_up(&primary);
+        assert_eq!(replica.connect().run("GET k").text(), "1");
+    }
+}

@@ -3,6 +3,7 @@
 use super::*;
 use crate::wake;
 use coreslot_base::ids::CoreId;
+use coreslot_base::limits;
 use coreslot_replication::apply_queue::{ApplyQueue, RouteTask};
 use coreslot_replication::router::{Router, Target};
 use coreslot_tls::testing::Certificates;
@@ -20,7 +21,6 @@ struct NullListener;
 
 impl Listener for NullListener {
     fn stream_opened(&self, _: LinkId) {}
-    fn stream_received(&self, _: LinkId, _: Bytes) {}
     fn stream_ended(&self, _: LinkId, _: &str) {}
 }
 
@@ -71,7 +71,7 @@ fn with_stream(direction: Direction, session: Option<Session>, test: impl FnOnce
     let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     peer.set_nodelay(true).unwrap();
     let (waker, wake_socket) = wake::waker().unwrap();
-    let streams = Streams::new(GroupCommit::new(waker));
+    let streams = Streams::new(GroupCommit::new(waker), None);
     let mut bus = Bus { streams, wakeups: wake_socket.to_stream().unwrap() };
     runtime::Runtime::on_epoll().unwrap().run(async {
         let ours = listener.accept().unwrap().0.into();
