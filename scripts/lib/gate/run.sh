@@ -4,7 +4,7 @@
 results() { PYTHONPATH=${root:?}/scripts python3 -m lib.gate.results "$@"; }
 
 # record STATUS NAME [REASON]
-record() { printf '%s\t%s\t%s\n' "$1" "$2" "${3:-}" >>"$TEST_RESULTS"; }
+record() { printf '%s\t%s\t%s\n' "$1" "${2//$'\n'/ }" "${3:-}" >>"$TEST_RESULTS"; }
 
 # Runs a program, and terminates it after $TEST_TIMEOUT seconds.
 bounded() { timeout --verbose --foreground --kill-after=60 "${TEST_TIMEOUT:-1200}" "$@"; }
