@@ -19,6 +19,7 @@ use crate::stream::transport::Transport;
 use crate::stream::writer::Writer;
 use bytes::Bytes;
 use coreslot_base::ids::Db;
+use coreslot_base::lock::lock;
 use coreslot_replication::LinkId;
 use coreslot_replication::apply_queue::Framing;
 use coreslot_replication::commit::Effort;
@@ -30,8 +31,7 @@ use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Which way the payload of a connection flows.
@@ -93,7 +93,7 @@ struct Stream {
     /// Used only to cancel the stream's task. No data is ever queued in it.
     signal: SendQueue,
     handles: OnceCell<Handles>,
-    pauses: Arc<Pauses>,
+    pauses: Arc<Mutex<Pauses>>,
     /// Whether bytes were queued since the last flush.
     is_dirty: Cell<bool>,
 }
@@ -101,14 +101,14 @@ struct Stream {
 /// The reasons for a stream to deliver no input. They change only while the bus core's state is locked.
 #[derive(Default)]
 struct Pauses {
-    paused: AtomicBool,
+    paused: bool,
     /// Set by [`StreamCommand::HoldAll`].
-    held: AtomicBool,
+    held: bool,
 }
 
 impl Pauses {
     fn is_readable(&self) -> bool {
-        !self.paused.load(Ordering::Relaxed) && !self.held.load(Ordering::Relaxed)
+        !self.paused && !self.held
     }
 }
 
@@ -120,7 +120,7 @@ pub(crate) struct ReadStream<'a> {
     link: LinkId,
     reader: &'a Reader,
     writer: &'a Writer,
-    pauses: &'a Pauses,
+    pauses: &'a Mutex<Pauses>,
 }
 
 impl ReadStream<'_> {
@@ -130,7 +130,8 @@ impl ReadStream<'_> {
 
     /// Returns the next input, and whether more is queued, unless the stream is paused, has ended or is closed.
     pub fn take_input(&self) -> Option<(Input, bool)> {
-        self.pauses.is_readable().then(|| self.reader.take_data())?
+        let is_readable = lock(self.pauses).is_readable();
+        is_readable.then(|| self.reader.take_data())?
     }
 
     /// Executes this stream's `Send` commands. Returns the number of bytes sent.
@@ -149,7 +150,7 @@ struct Context {
     link: LinkId,
     commit: Arc<GroupCommit>,
     input_handler: Option<InputHandler>,
-    pauses: Arc<Pauses>,
+    pauses: Arc<Mutex<Pauses>>,
 }
 
 /// The transport, writer and reader of an open connection.
@@ -183,7 +184,7 @@ impl Handles {
 
 impl Stream {
     fn is_readable(&self) -> bool {
-        self.pauses.is_readable()
+        lock(&self.pauses).is_readable()
     }
 
     fn reader(&self) -> Option<&Reader> {
@@ -247,7 +248,7 @@ impl Streams {
             }
             StreamCommand::Reframe(link, framing) => self.all.get(&link)?.reader()?.reframe(framing),
             StreamCommand::Pause(link, paused) => {
-                self.all.get(&link)?.pauses.paused.store(paused, Ordering::Relaxed);
+                lock(&self.all.get(&link)?.pauses).paused = paused;
                 self.has_input |= !paused;
             }
             StreamCommand::SetStallTimeout(link, ms) => {
@@ -258,7 +259,7 @@ impl Streams {
             }
             StreamCommand::HoldAll(held) => {
                 for stream in self.all.values() {
-                    stream.pauses.held.store(held, Ordering::Relaxed);
+                    lock(&stream.pauses).held = held;
                 }
                 self.has_input |= !held;
             }
