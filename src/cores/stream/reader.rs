@@ -104,8 +104,8 @@ impl State {
 pub struct Reader {
     state: Mutex<State>,
     changed: Condvar,
-    /// Interrupts the thread's wait for input.
-    waker: Waker,
+    /// Interrupts the thread's wait for input. Replies need none: they are neither framed nor drained, and a close ends the wait.
+    waker: Option<Waker>,
 }
 
 impl Reader {
@@ -125,7 +125,7 @@ impl Reader {
         shortcut: Shortcut,
         deliver: impl Fn(&Reader) + Send + 'static,
     ) -> io::Result<Arc<Reader>> {
-        let (waker, wake_socket) = wake::waker()?;
+        let (waker, wake_socket) = (shortcut == Shortcut::Frames).then(wake::waker).transpose()?.unzip();
         let (queued, raw) = (first.len(), (!first.is_empty()).then(|| first.into()).into_iter().collect());
         let state = Mutex::new(State { raw, queued, ..State::default() });
         let reader = Arc::new(Reader { state, changed: Condvar::new(), waker });
@@ -200,7 +200,9 @@ impl Reader {
     fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut lock(&self.state));
         self.changed.notify_one();
-        self.waker.ring();
+        if let Some(waker) = &self.waker {
+            waker.ring();
+        }
     }
 
     fn run(&self, mut source: Source, commit: &GroupCommit, shortcut: Shortcut, deliver: impl Fn(&Reader)) {
@@ -299,7 +301,7 @@ fn take_bytes(buffer: &mut Vec<u8>) -> Bytes {
 /// The reader thread's socket and read state.
 struct Source {
     transport: Arc<Transport>,
-    wake_socket: WakeSocket,
+    wake_socket: Option<WakeSocket>,
     wire: Vec<u8>,
     /// Whether the last read was large.
     is_busy: bool,
@@ -320,7 +322,7 @@ impl Source {
         }
         if !std::mem::take(&mut self.may_have_input) {
             let began = is_draining.then(Instant::now);
-            if !self.transport.wait_for_input(&self.wake_socket, is_draining.then_some(DRAIN_IDLE)) {
+            if !self.transport.wait_for_input(self.wake_socket.as_ref(), is_draining.then_some(DRAIN_IDLE)) {
                 return Err(io::Error::other(DRAINED));
             }
             if let Some(((_, waited), began)) = self.drain.as_mut().zip(began) {

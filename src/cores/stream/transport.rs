@@ -134,10 +134,14 @@ impl Transport {
     }
 
     /// Waits for input or a wakeup. Returns false on timeout.
-    pub(super) fn wait_for_input(&self, wake: &WakeSocket, timeout: Option<Duration>) -> bool {
-        let mut fds = [PollFd::new(&self.socket, PollFlags::IN), PollFd::new(wake, PollFlags::IN)];
+    pub(super) fn wait_for_input(&self, wake: Option<&WakeSocket>, timeout: Option<Duration>) -> bool {
+        let mut fds = SmallVec::<[_; 2]>::new();
+        fds.push(PollFd::new(&self.socket, PollFlags::IN));
+        fds.extend(wake.map(|wake| PollFd::new(wake, PollFlags::IN)));
         let ready = poll(&mut fds, timeout.and_then(|time| Timespec::try_from(time).ok()).as_ref());
-        if !fds[1].revents().is_empty() {
+        if let Some(wake) = wake
+            && !fds[1].revents().is_empty()
+        {
             wake.drain();
         }
         ready != Ok(0)
