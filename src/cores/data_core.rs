@@ -331,7 +331,10 @@ impl DataCore {
             Completion::Installed(socket, fd) if self.handoffs.has(socket) => self.finish_handoff(socket, fd),
             Completion::Installed(socket, fd) => self.send_connection(socket, fd),
             Completion::Readable(ACCEPT_TOKEN) => self.accept_pending(),
-            Completion::Readable(_) => rearm(&self.wake_socket, &mut self.ring),
+            Completion::Readable(_) => {
+                self.wake_socket.drain();
+                self.ring.watch(self.wake_socket.raw_fd(), WAKE_TOKEN);
+            }
             Completion::Woken | Completion::SendShort(..) => {}
         }
         Ok(())
@@ -463,12 +466,6 @@ impl DataCore {
     }
 }
 
-/// Consumes a wakeup from a thread without a ring, and waits for the next.
-fn rearm(wake_socket: &WakeSocket, ring: &mut Ring) {
-    wake_socket.drain();
-    ring.watch(wake_socket.raw_fd(), WAKE_TOKEN);
-}
-
 /// Wakes a thread: the bus core at once, and a data core with the next submission of `ring`.
 #[inline]
 fn wake(peer: ThreadId, ring: &mut Ring, rings: &[RawFd], bus: &Waker) {
@@ -499,7 +496,6 @@ mod waiting;
 use crate::data_core::replica_handoff::ReplicaHandoffs;
 use crate::data_core::state::CoreState;
 use hosting::Hosting;
-pub(crate) use hosting::run_lenders;
 use load::{Meter, Packer};
 use secure::TlsSessions;
 

@@ -1,11 +1,9 @@
 //! Sets the CPU affinity of background threads. They would otherwise inherit the bus core's CPU, and compete with gossip.
 
 use crate::affinity::{self, Assignment, Role};
-use coreslot_base::limits;
 use coreslot_base::lock::lock;
 use std::io;
 use std::sync::Mutex;
-use std::thread::Builder;
 
 /// The CPUs for background threads. An empty list leaves a thread's affinity as it is.
 #[derive(Debug, PartialEq)]
@@ -62,11 +60,6 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()>
     spawn_as(Role::Worker, name, work)
 }
 
-/// Starts a background thread that may run a data core's turn, and so needs as large a stack.
-pub(crate) fn spawn_host(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    spawn_with(Role::Worker, Builder::new().name(name.into()).stack_size(limits::SCRIPT_STACK), work)
-}
-
 /// Starts a background thread that mostly sleeps, and so needs no CPU of its own.
 ///
 /// # Errors
@@ -84,15 +77,11 @@ pub fn spawn_near(core: usize, name: &str, work: impl FnOnce() + Send + 'static)
 }
 
 fn spawn_as(role: Role, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    spawn_with(role, Builder::new().name(name.into()), work)
-}
-
-fn spawn_with(role: Role, builder: Builder, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let run = move || {
         let _assignment = enter_as(role);
         work();
     };
-    builder.spawn(run).map(drop)
+    std::thread::Builder::new().name(name.into()).spawn(run).map(drop)
 }
 
 fn enter_as(role: Role) -> Option<Assignment> {

@@ -42,18 +42,6 @@ impl<T: Send> Endpoint<T> {
         wake(host);
     }
 
-    /// Like [`flush`](Endpoint::flush), but adds the recipients that have lent their state to `lenders`. The caller must run or wake them.
-    pub fn flush_to_lenders(&mut self, lenders: &mut Vec<(usize, Loan)>, mut wake: impl FnMut(usize)) {
-        let mut sleepers = Vec::new();
-        self.flush(|peer| sleepers.push(peer));
-        for peer in sleepers {
-            match self.loan_of(peer) {
-                loan if loan.is_offered() => lenders.push((peer, loan.clone())),
-                _ => wake(peer),
-            }
-        }
-    }
-
     /// Returns whether [`take_duties`](Endpoint::take_duties) would find any.
     #[inline]
     pub fn has_duties(&self) -> bool {

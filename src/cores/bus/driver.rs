@@ -7,7 +7,7 @@
 use crate::bus::links::{self, Link, LinkSettings, Links};
 use crate::bus::replica_links::{InputHandler, Streams};
 use crate::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
-use crate::bus::state::{BusState, SharedState, handle_input, wake};
+use crate::bus::state::{BusState, SharedState, handle_input};
 use crate::bus::{replica_links, short_wait};
 use crate::clock;
 use crate::commit::GroupCommit;
@@ -15,6 +15,7 @@ use crate::stream::reader::Input;
 use crate::wake::{WakeSocket, Waker};
 use coreslot_base::limits;
 use coreslot_base::lock::lock;
+use coreslot_base::simulation::Threshold;
 use coreslot_cluster::wire::codec;
 use coreslot_cluster::{LinkEnd, LinkId};
 use coreslot_mesh::Endpoint;
@@ -268,12 +269,22 @@ impl Bus {
 
     /// Processes the streams' input and a batch of messages.
     fn work(&mut self, state: &mut BusState) -> Next {
-        state.port.end_park();
-        if !state.controller.is_over() {
-            self.poll_streams(state);
-            state.take_messages(|_| true);
-            self.send(state);
+        if state.controller.is_over() {
+            return Next::Exit;
         }
+        state.port.end_park();
+        self.poll_streams(state);
+        state.port.look();
+        if state.group_commit.submitter().has_pending() {
+            // A core's writes must reach the log before its messages are handled.
+            state.group_commit.update(|_| ());
+        }
+        for _ in 0..Threshold::MessagesPerTurn.get() * state.port.nodes() {
+            let Some((peer, message)) = state.port.take() else { break };
+            state.controller.message(ThreadId::at(peer), message, &mut state.outgoing);
+        }
+        state.controller.woken(&mut state.outgoing);
+        self.send(state);
         if state.controller.is_over() {
             return Next::Exit;
         }
@@ -367,13 +378,13 @@ impl Bus {
         let (mut rest, mut sent) = (messages.drain(..), 0);
         for (before, command) in std::mem::take(&mut state.outgoing.links) {
             if before > sent {
-                send_messages(state, rest.by_ref().take(before - sent));
+                state.send_messages(rest.by_ref().take(before - sent));
                 sent = before;
             }
             self.links.execute(command, &self.me);
         }
         self.links.clear_cache();
-        send_messages(state, rest);
+        state.send_messages(rest);
         state.outgoing.messages = messages; // Reuse the allocation.
     }
 
@@ -415,14 +426,7 @@ impl Bus {
         let deadline = Instant::now() + limits::STOP_DELIVERY;
         while !state.backlog.is_empty() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
-            send_messages(state, std::iter::empty());
+            state.send_messages(std::iter::empty());
         }
     }
-}
-
-fn send_messages(state: &mut BusState, messages: impl Iterator<Item = (ThreadId, Message)>) {
-    state.backlog.extend(messages);
-    let has_windows = state.stage_backlog();
-    let wake = |peer| wake(&state.wakers, peer);
-    if has_windows { state.port.flush_to_host(ThreadId(0).into(), wake) } else { state.port.flush(wake) }
 }

@@ -1,8 +1,7 @@
 //! The part of the bus core that needs no async runtime: the controller, and its end of the mesh.
 //!
-//! A small frame would wake the bus core, the keys' owners, and the bus core again. If they all sleep, its reader thread runs those
-//! turns itself, as a data core [does for its guests](coreslot_plane::active_cores). It never holds this state while it runs a
-//! command, so a slow command cannot delay gossip. On a primary, the reader of a replica's acknowledgements does the same.
+//! If the bus core sleeps, a stream's reader thread passes small input to the controller itself, which saves a wake-up. It runs
+//! no command: a slow one would leave the socket unread, and a crash of the primary would then lose more writes.
 //!
 //! **Invariant:** the controller sees one sequence of events, which the bus core alone could have produced. Offsets, acknowledgements
 //! and elections therefore need no rule of their own. Output that a reader cannot send stays in order, and precedes the next event.
@@ -11,20 +10,14 @@
 use super::control_plane::{ControlPlane, Outgoing};
 use super::replica_links::{ReadStream, StreamCommand};
 use crate::commit::GroupCommit;
-use crate::data_core::run_lenders;
 use crate::stream::reader::Input;
 use crate::wake::Waker;
-use coreslot_base::simulation::Threshold;
 use coreslot_mesh::Endpoint;
-use coreslot_mesh::loan::Loan;
 use coreslot_plane::message::query::Query;
 use coreslot_plane::message::{Message, ThreadId};
 use coreslot_replication::commit::Effort;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
-
-/// The most turns of the bus core that a reader runs for one input. Each can release further windows.
-const MAX_READER_TURNS: usize = 4;
 
 /// The bus core locks its state for each event. A reader only tries the lock. The state is gone once the event loop has ended.
 pub(super) type SharedState = Arc<Mutex<Option<BusState>>>;
@@ -47,25 +40,9 @@ pub(super) struct BusState {
 unsafe impl Send for BusState {}
 
 impl BusState {
-    /// Passes a batch of mesh messages to the controller, up to the first that is not `wanted`.
-    pub fn take_messages(&mut self, is_wanted: impl Fn(&Message) -> bool) {
-        self.port.look();
-        if self.group_commit.submitter().has_pending() {
-            // A core's writes must reach the log before its messages are handled.
-            self.group_commit.update(|_| ());
-        }
-        for _ in 0..Threshold::MessagesPerTurn.get() * self.port.nodes() {
-            if self.port.peek().is_some_and(|message| !is_wanted(message)) {
-                break;
-            }
-            let Some((peer, message)) = self.port.take() else { break };
-            self.controller.message(ThreadId::at(peer), message, &mut self.outgoing);
-        }
-        self.controller.woken(&mut self.outgoing);
-    }
-
-    /// Stages as much of the backlog as fits. Returns whether it had any replicated writes.
-    pub fn stage_backlog(&mut self) -> bool {
+    /// Sends `messages` after the backlog, as far as the mesh has room.
+    pub fn send_messages(&mut self, messages: impl Iterator<Item = (ThreadId, Message)>) {
+        self.backlog.extend(messages);
         let has_windows = self.backlog.iter().any(|(_, message)| matches!(message, Message::Apply(_)));
         if has_windows || self.backlog.iter().any(|(_, message)| matches!(message, Message::Ask(_, Query::SetState(_))))
         {
@@ -74,7 +51,12 @@ impl BusState {
             self.port.order_next_flush();
         }
         self.port.push_all(&mut self.backlog);
-        has_windows
+        let wake = |peer| {
+            if let Some(waker) = self.wakers.get(usize::from(ThreadId::at(peer).0)) {
+                waker.ring();
+            }
+        };
+        if has_windows { self.port.flush_to_host(ThreadId(0).into(), wake) } else { self.port.flush(wake) }
     }
 
     /// Returns whether a reader has left output for the bus core's thread.
@@ -87,32 +69,26 @@ impl BusState {
         !links.is_empty() || !new_cores.is_empty() || sleep.is_some()
     }
 
-    /// Runs a turn on the reader thread of `stream`, with its next input if `takes_input`. Adds the receivers that have lent their
-    /// state to `lenders`. Returns whether the bus core's thread can sleep on.
-    fn run_on_reader(&mut self, stream: &ReadStream, takes_input: bool, lenders: &mut Vec<(usize, Loan)>) -> bool {
+    /// Handles the next input of `stream` on its reader thread. Returns whether the bus core's thread can sleep on.
+    fn run_on_reader(&mut self, stream: &ReadStream) -> bool {
         if self.has_output() || !self.backlog.is_empty() || self.controller.is_over() {
             return false;
         }
-        let mut has_input = false;
-        if takes_input {
-            let Some((input, is_followed)) = stream.take_input() else { return false };
-            match input {
-                Input::Bytes(bytes) => self.controller.stream_received(stream.link(), bytes, &mut self.outgoing),
-                Input::Frame(frame) => self.controller.stream_frame(stream.link(), frame, &mut self.outgoing),
-                Input::End(_) => unreachable!("only the bus core ends a stream"),
-            }
-            has_input = is_followed;
+        let Some((input, is_followed)) = stream.take_input() else { return false };
+        match input {
+            Input::Bytes(bytes) => self.controller.stream_received(stream.link(), bytes, &mut self.outgoing),
+            Input::Frame(frame) => self.controller.stream_frame(stream.link(), frame, &mut self.outgoing),
+            Input::End(_) => unreachable!("only the bus core ends a stream"),
         }
-        self.take_messages(|message| matches!(message, Message::Applied(_)));
-        self.send_on_reader(stream, lenders)
-            && !has_input
+        self.controller.woken(&mut self.outgoing);
+        self.send_on_reader(stream)
+            && !is_followed
             && !self.controller.is_over()
             && self.controller.alarm_at() == self.alarm
-            && self.port.prepare_park()
     }
 
     /// Takes the steps of `Bus::send` until one needs the runtime or another stream. Returns whether all output is sent.
-    fn send_on_reader(&mut self, stream: &ReadStream, lenders: &mut Vec<(usize, Loan)>) -> bool {
+    fn send_on_reader(&mut self, stream: &ReadStream) -> bool {
         self.controller.before_sending(&mut self.outgoing);
         let is_own =
             |command: &StreamCommand| matches!(command, StreamCommand::Send(link, _) if *link == stream.link());
@@ -133,35 +109,17 @@ impl BusState {
         if self.needs_runtime() || !self.outgoing.streams.is_empty() {
             return false;
         }
-        self.backlog.extend(self.outgoing.messages.drain(..));
-        self.stage_backlog();
-        self.port.flush_to_lenders(lenders, |peer| wake(&self.wakers, peer));
+        let messages = std::mem::take(&mut self.outgoing.messages);
+        self.send_messages(messages.into_iter());
         self.group_commit.try_commit(Effort::Send);
         self.backlog.is_empty()
     }
 }
 
-/// Wakes the data core that is node `peer` of the mesh.
-pub(super) fn wake(wakers: &[Waker], peer: usize) {
-    if let Some(waker) = wakers.get(usize::from(ThreadId::at(peer).0)) {
-        waker.ring();
-    }
-}
-
-/// Handles the next input of `stream` on its reader thread, as far as the bus core and the data cores sleep. Wakes them for the rest.
+/// Handles the next input of `stream` on its reader thread. Wakes the bus core if that is busy, or for what is left.
 pub(super) fn handle_input(state: &SharedState, commit: &GroupCommit, stream: &ReadStream) {
-    let mut lenders = Vec::new();
-    for turn in 0..MAX_READER_TURNS {
-        let is_done = match state.try_lock().as_deref_mut() {
-            Ok(Some(state)) => state.run_on_reader(stream, turn == 0, &mut lenders),
-            _ => false,
-        };
-        if !is_done {
-            commit.wake_bus();
-        }
-        if !run_lenders(lenders.drain(..), commit) {
-            return;
-        }
+    let is_done = state.try_lock().is_ok_and(|mut state| state.as_mut().is_some_and(|it| it.run_on_reader(stream)));
+    if !is_done {
+        commit.wake_bus();
     }
-    commit.wake_bus();
 }

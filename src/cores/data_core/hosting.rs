@@ -7,18 +7,15 @@
 //! **Invariant:** a guest's turn is one that its own thread could have run then, so the ordering protocol is the same. It leaves nothing
 //! for that thread without waking it. The simulator and the order checker switch between packed and spread, and would see a stall.
 
+use super::DataCore;
 use super::load::{Reading, long_turn_ns};
 use super::state::CoreState;
-use super::{DataCore, WAKE_TOKEN, rearm};
 use crate::clock;
-use crate::commit::GroupCommit;
 use coreslot_base::ids::CoreId;
 use coreslot_base::prefetch::prefetch_whole;
 use coreslot_base::simulation::Threshold;
-use coreslot_mesh::loan::Loan;
 use coreslot_plane::message::{Message, ThreadId};
-use coreslot_replication::commit::Effort;
-use coreslot_ring::{Completion, Wait};
+use coreslot_ring::Wait;
 use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
@@ -64,22 +61,27 @@ impl DataCore {
         let mut turns_left = if self.state.is_packed() { MAX_GUEST_TURNS * self.rings.len() } else { 0 };
         let (mut has_hosted, mut has_wakeups) = (false, false);
         while let Some(peer) = self.hosting.sleepers.pop_front() {
-            let loan = self.state.port.loan_of(peer.into());
-            let needs_thread = match (turns_left > 0).then(|| Guest::borrow(loan)).flatten() {
-                Some(mut guest) => {
-                    if guest.has_portable_message() {
-                        if std::mem::take(&mut has_wakeups) {
-                            self.ring.submit()?;
-                        }
-                        guest.run(|peer| self.hosting.sleepers.push_back(peer));
-                        self.state.commit_for(&mut guest.state);
-                        turns_left = if guest.leaves_time(started) { turns_left - 1 } else { 0 };
-                        has_hosted = true;
+            let lent = (turns_left > 0).then(|| self.state.port.loan_of(peer.into()).borrow()).flatten();
+            let mut needs_thread = true;
+            if let Some(lent) = lent {
+                let mut guest = lent.downcast::<CoreState>().expect("only data cores lend");
+                // With many guests, each is cold, and its turn would miss the cache one line at a time.
+                prefetch_whole(&*guest);
+                if guest.has_portable_message() {
+                    if std::mem::take(&mut has_wakeups) {
+                        self.ring.submit()?;
                     }
-                    guest.give_back(self.state.port.loan_of(peer.into()))
+                    needs_thread = !guest.run_as_guest(|peer| self.hosting.sleepers.push_back(peer));
+                    self.state.commit_for(&mut guest);
+                    turns_left = if guest.idle_since.saturating_sub(started) < long_turn_ns() / HOSTING_SHARE {
+                        turns_left - 1
+                    } else {
+                        0
+                    };
+                    has_hosted = true;
                 }
-                None => true,
-            };
+                needs_thread |= self.state.port.loan_of(peer.into()).give_back(guest);
+            }
             if needs_thread {
                 super::wake(peer, &mut self.ring, &self.rings, &self.bus_waker);
                 has_wakeups |= peer != ThreadId::BUS;
@@ -100,7 +102,7 @@ impl DataCore {
     /// Returns whether the core can sleep without its state, because it has nothing to send or to close.
     #[inline]
     pub(super) fn may_lend(&self) -> bool {
-        self.state.has_hosts() && self.state.is_quiet() && self.to_close.is_empty() && !self.secure.has_output()
+        self.state.is_packed() && self.state.is_quiet() && self.to_close.is_empty() && !self.secure.has_output()
     }
 
     /// Sleeps for at most `time`, and lends the state meanwhile.
@@ -113,9 +115,6 @@ impl DataCore {
                 break state;
             }
             self.ring.completions(&mut self.reaped)?;
-            if self.reaped.extract_if(.., |it| matches!(it, Completion::Readable(WAKE_TOKEN))).count() > 0 {
-                rearm(&self.wake_socket, &mut self.ring);
-            }
             // That may have consumed the borrower's wakeup.
             if let Some(state) = self.loan.reclaim() {
                 break state;
@@ -159,85 +158,7 @@ impl DataCore {
     }
 }
 
-/// Runs the turns of `lenders` on a stream's reader thread, or wakes them. Returns whether the caller must run or wake the bus core.
-pub(crate) fn run_lenders(lenders: impl ExactSizeIterator<Item = (usize, Loan)>, commit: &GroupCommit) -> bool {
-    if lenders.len() == 0 {
-        return false;
-    }
-    let (started, cpu_ns) = (clock::monotonic_ns(), clock::thread_cpu_ns());
-    let (mut has_time, mut has_writes, mut needs_bus) = (true, false, false);
-    for (peer, loan) in lenders {
-        let mut wake = |peer| match peer {
-            ThreadId::BUS => needs_bus = true,
-            ThreadId(core) => commit.wake_core(core.into()),
-        };
-        let Some(mut guest) = has_time.then(|| Guest::borrow(&loan)).flatten() else {
-            wake(ThreadId::at(peer));
-            continue;
-        };
-        if guest.has_portable_message() {
-            guest.run(&mut wake);
-            has_writes |= guest.state.commit_after.take().is_some();
-            has_time = guest.leaves_time(started);
-            if !has_time && clock::thread_cpu_ns().saturating_sub(cpu_ns) > long_turn_ns() {
-                guest.state.plane.options.common.active.spread(guest.state.idle_since);
-            }
-        }
-        if guest.give_back(&loan) {
-            wake(ThreadId::at(peer));
-        }
-    }
-    if has_writes {
-        // A stalled disk must not keep a reader from noticing that its peer is gone.
-        commit.try_commit(Effort::Delegate);
-    }
-    needs_bus
-}
-
-/// A borrowed state.
-struct Guest {
-    state: Box<CoreState>,
-    needs_thread: bool,
-}
-
-impl Guest {
-    #[inline]
-    fn borrow(loan: &Loan) -> Option<Guest> {
-        let state = loan.borrow()?.downcast::<CoreState>().expect("only data cores lend");
-        // With many guests, each is cold, and its turn would miss the cache one line at a time.
-        prefetch_whole(&*state);
-        Some(Guest { state, needs_thread: true })
-    }
-
-    fn has_portable_message(&mut self) -> bool {
-        self.state.port.look();
-        self.state.port.peek().is_some_and(Message::is_portable)
-    }
-
-    fn run(&mut self, wake: impl FnMut(ThreadId)) {
-        self.needs_thread = !self.state.run_as_guest(wake);
-    }
-
-    /// Returns whether a host that has `started` then may run further guests after this one.
-    fn leaves_time(&self, started: u64) -> bool {
-        self.state.idle_since.saturating_sub(started) < long_turn_ns() / HOSTING_SHARE
-    }
-
-    /// Returns whether the caller must wake the guest's own thread.
-    #[inline]
-    fn give_back(self, loan: &Loan) -> bool {
-        loan.give_back(self.state) | self.needs_thread
-    }
-}
-
 impl CoreState {
-    /// Returns whether another thread may want to run this core's turns. An only core has no host but a replica's reader.
-    #[inline]
-    fn has_hosts(&self) -> bool {
-        let options = &self.plane.options;
-        self.is_packed() || options.cores == 1 && self.plane.role.state().replica && options.common.active.is_enabled()
-    }
-
     /// Returns whether nothing waits to be sent, or for the core's own thread.
     #[inline]
     fn is_quiet(&self) -> bool {
@@ -250,6 +171,11 @@ impl CoreState {
             && !self.reply_gate.has_messages()
             && !self.plane.relocations.has_leaving()
             && self.plane.is_portable()
+    }
+
+    fn has_portable_message(&mut self) -> bool {
+        self.port.look();
+        self.port.peek().is_some_and(Message::is_portable)
     }
 
     /// Runs a turn without client input, timers or a commit. Returns whether the core's own thread can sleep on.

@@ -132,7 +132,7 @@ impl Reader {
         let source =
             Source { transport, wake_socket, wire: Vec::new(), is_busy: false, may_have_input: false, drain: None };
         let thread = reader.clone();
-        unpinned::spawn_host("link-reader", move || thread.run(source, &commit, shortcut, deliver)).map(|()| reader)
+        unpinned::spawn("link-reader", move || thread.run(source, &commit, shortcut, deliver)).map(|()| reader)
     }
 
     /// Returns the next input, and whether more is queued. If more is queued, the bus core must call again, because it will not

@@ -51,9 +51,8 @@ impl ActiveCores {
         }
     }
 
-    /// Returns whether the load may pack the node.
     #[inline]
-    pub fn is_enabled(&self) -> bool {
+    fn is_enabled(&self) -> bool {
         self.state.see(IS_OFF)[0] == 0
     }
 

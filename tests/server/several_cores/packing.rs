@@ -192,12 +192,12 @@ fn confirming_pair(cores: &str) -> (Node, Node) {
 }
 
 #[test]
-fn readers_confirm_small_writes_while_the_bus_cores_sleep() {
+fn writes_are_confirmed_while_the_primarys_bus_core_sleeps() {
     const WRITES: u64 = 500;
     for cores in ["1", "4"] {
         let (primary, replica) = confirming_pair(cores);
         let (mut writer, mut reader) = (primary.connect(), replica.connect());
-        let before = [&primary, &replica].map(bus_core_sleeps);
+        let before = bus_core_sleeps(&primary);
         for round in 0..WRITES {
             // Some writes are too large for the reader, and must keep their place among the others.
             let size = if round % 50 == 49 { 5000 } else { 1 };
@@ -205,11 +205,8 @@ fn readers_confirm_small_writes_while_the_bus_cores_sleep() {
             assert_eq!(writer.call(&["SET", &key, &value]), "+OK\r\n");
             assert_eq!(reader.call(&["GET", &key]).text(), value, "a confirmed write is applied");
         }
-        for (node, before) in [&primary, &replica].into_iter().zip(before) {
-            let sleeps = bus_core_sleeps(node) - before;
-            assert!(sleeps < WRITES * 3 / 4, "{sleeps} wakeups with {cores} cores");
-        }
-        assert!(number(&replica, "guest_turns") > 0);
+        let sleeps = bus_core_sleeps(&primary) - before;
+        assert!(sleeps < WRITES * 3 / 4, "{sleeps} wakeups with {cores} cores");
     }
 }
 
