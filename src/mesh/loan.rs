@@ -14,6 +14,7 @@
 use crate::inbox::{Inbox, Parcel};
 use crate::sync::{Arc, AtomicBool, Ordering, fence};
 use std::any::Any;
+use std::panic::RefUnwindSafe;
 
 /// The state of a node.
 pub type State = Box<dyn Any + Send>;
@@ -28,6 +29,9 @@ struct Slot {
     state: Inbox<State>,
     is_wanted: AtomicBool,
 }
+
+// A state is only ever moved in or out whole, so a panic cannot leave the slot half changed.
+impl RefUnwindSafe for Slot {}
 
 impl Loan {
     /// Offers the lender's state to other threads.
