@@ -110,7 +110,7 @@ impl DataCore {
             hosting: Hosting::default(),
             meter: Meter::default(),
             packer: Packer::default(),
-            state: Box::new(CoreState::new(parts.plane, parts.port, parts.group_commit)),
+            state: Box::new(CoreState::new(parts.plane, parts.port, parts.group_commit, parts.sockets)),
             ring: parts.ring,
             sockets: Sockets::new(parts.sockets),
             acceptor: parts.acceptor,

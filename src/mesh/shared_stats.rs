@@ -136,6 +136,13 @@ impl Quota {
             .is_ok()
     }
 
+    /// Returns a recent count.
+    #[inline]
+    #[doc(hidden)]
+    pub fn count(&self) -> usize {
+        self.0.load(Ordering::Relaxed) as usize
+    }
+
     /// Changes the caller's contribution to the count from `old` to `new`, without checking the limit.
     #[inline]
     pub fn replace(&self, old: usize, new: usize) {

@@ -47,7 +47,14 @@ impl DataCore {
     /// Serves a connection that comes from another core.
     pub(super) fn take_connection(&mut self, from: ThreadId, Relocated { fd, tls, client, former }: Relocated) {
         self.state.plane.outbox.queue().push((from, Message::Notice(Notice::Relocated(former))));
-        let Some(socket) = self.sockets.open().filter(|socket| self.register_with_ring(*socket, fd)) else { return };
+        let Some(socket) = self.sockets.open() else {
+            return log::warn!(
+                "Closed a connection, because its core has no free socket. Restart with a higher maxclients."
+            );
+        };
+        if !self.register_with_ring(socket, fd) {
+            return;
+        }
         if let Some(session) = tls.and_then(|tls| tls.downcast::<Session>().ok()) {
             self.secure.put(socket, session);
         }

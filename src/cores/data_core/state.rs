@@ -41,6 +41,8 @@ pub(super) struct CoreState {
     /// Set while submissions await their commit: the value of `revealed` before the first.
     pub commit_after: Option<u64>,
     is_packed: bool,
+    /// The size of each core's socket table, which `maxclients` can outgrow.
+    max_sockets: usize,
 }
 
 // SAFETY: only `plane` is not `Send`, because of its Lua interpreters, `Rc`s and boxed closures. They are shared with nothing outside
@@ -51,7 +53,7 @@ pub(super) struct CoreState {
 unsafe impl Send for CoreState {}
 
 impl CoreState {
-    pub fn new(plane: Plane, port: Endpoint<Message>, group_commit: Arc<GroupCommit>) -> CoreState {
+    pub fn new(plane: Plane, port: Endpoint<Message>, group_commit: Arc<GroupCommit>, max_sockets: u32) -> CoreState {
         CoreState {
             plane,
             port,
@@ -68,6 +70,7 @@ impl CoreState {
             policy: WaitPolicy::default(),
             commit_after: None,
             is_packed: false,
+            max_sockets: max_sockets as usize,
         }
     }
 
@@ -120,7 +123,9 @@ impl CoreState {
         let cores = options.owners.active();
         let active = options.common.active.count(cores);
         self.is_packed = active < cores;
-        self.plane.relocations.set_active(options.core, if moves_clients { active } else { cores }, cores);
+        // An active core must have room for every connection, and for as many that it is given later.
+        let has_room = self.is_packed && options.common.admitted.count() <= self.max_sockets / 2;
+        self.plane.relocations.set_active(options.core, if moves_clients { active } else { cores }, cores, has_room);
     }
 
     /// Returns whether fewer than all cores are active.

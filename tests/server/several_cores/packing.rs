@@ -223,3 +223,46 @@ fn the_reader_of_a_paused_replica_confirms_nothing() {
         assert_eq!(replica.connect().run("GET k").text(), "1");
     }
 }
+
+/// Returns the CPU time of the threads whose names start with `name`.
+fn cpu_ns(node: &Node, name: &str) -> u64 {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.info("process_id"))).unwrap().flatten();
+    let read = |thread: &std::fs::DirEntry, file| std::fs::read_to_string(thread.path().join(file)).unwrap_or_default();
+    let named = threads.filter(|thread| read(thread, "comm").starts_with(name));
+    named.map(|thread| read(&thread, "schedstat").split(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+/// Meanwhile, acknowledged writes would stay in the primary's socket, where a crash loses them.
+#[test]
+fn a_reader_runs_no_slow_command() {
+    for cores in ["1", "4"] {
+        let (primary, replica) = confirming_pair(cores);
+        let mut client = primary.connect();
+        client.run_all("CONFIG SET ack-timeout 60000");
+        let members = Vec::from_iter((0..2000).map(|number| format!("{number} m{number}")));
+        assert_eq!(client.run(&format!("ZADD z {}", members.join(" "))).int(), 2000);
+        let before = ["link-reader", "data-"].map(|name| cpu_ns(&replica, name));
+        for _ in 0..5 {
+            assert_eq!(client.run(&format!("ZUNIONSTORE {{z}}all 100{}", " z".repeat(100))).int(), 2000);
+        }
+        let (reader, cores) = (cpu_ns(&replica, "link-reader") - before[0], cpu_ns(&replica, "data-") - before[1]);
+        assert!(reader * 4 < cores, "the reader took {reader} ns, and the cores {cores}");
+    }
+}
+
+#[test]
+fn more_clients_than_one_core_can_hold_stay_connected() {
+    for gathers_first in [false, true] {
+        let node = start_packed(&["--maxclients", "100"]);
+        let mut clients = vec![node.connect()];
+        for count in [if gathers_first { 70 } else { 1 }, 300] {
+            clients.resize_with(count, || node.connect());
+            for _ in 0..20 {
+                for client in &mut clients {
+                    assert_eq!(client.run("PING"), "+PONG\r\n");
+                }
+            }
+            clients[0].run_all("CONFIG SET maxclients 400");
+        }
+    }
+}

@@ -59,14 +59,16 @@ pub struct Relocations {
     active: usize,
     /// Whether that is fewer than all.
     is_packed: bool,
+    /// Whether they have room for the connections of other cores.
+    has_room: bool,
 }
 
 impl Relocations {
-    /// Sets this core's ID, and how many of the node's `cores` take connections.
+    /// Sets this core's ID, how many of the node's `cores` take connections, and whether they have room for those of others.
     #[inline]
     #[doc(hidden)]
-    pub fn set_active(&mut self, here: CoreId, active: usize, cores: usize) {
-        (self.here, self.active, self.is_packed) = (here, active, active < cores);
+    pub fn set_active(&mut self, here: CoreId, active: usize, cores: usize, has_room: bool) {
+        (self.here, self.active, self.is_packed, self.has_room) = (here, active, active < cores, has_room);
     }
 
     /// Stalls a client whose next input should run on another core.
@@ -81,6 +83,7 @@ impl Relocations {
     fn check_place(&mut self, client: &mut Client, now_ns: u64) {
         if self.active > 0
             && let Some(to) = client.hops.placement.destination(self.here, self.active)
+            && (self.has_room || client.hops.placement.home() == Some(to))
             && self.leaving.len() < MAX_LEAVING
             && self.leave(client, to, now_ns)
         {
