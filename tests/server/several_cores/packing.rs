@@ -203,7 +203,7 @@ fn writes_are_confirmed_while_the_primarys_bus_core_sleeps() {
             let size = if round % 50 == 49 { 5000 } else { 1 };
             let (key, value) = (format!("k{}", round % 7), format!("{round:0size$}"));
             assert_eq!(writer.call(&["SET", &key, &value]), "+OK\r\n");
-            assert_eq!(reader.call(&["GET", &key]).text(), value, "a confirmed write is applied");
+            assert_eq!(reader.call(&["MGET", &key]).strings(), [value], "a confirmed write is applied");
         }
         let sleeps = bus_core_sleeps(&primary) - before;
         assert!(sleeps < WRITES * 3 / 4, "{sleeps} wakeups with {cores} cores");
@@ -220,7 +220,7 @@ fn the_reader_of_a_paused_replica_confirms_nothing() {
         assert_eq!(replica.connect().run("EXISTS k").int(), 0);
         replica.connect().run_all("CLIENT UNPAUSE");
         replica.catch_up(&primary);
-        assert_eq!(replica.connect().run("GET k").text(), "1");
+        assert_eq!(replica.connect().run("GET k"), "$1\r\n1\r\n");
     }
 }
 
