@@ -9,7 +9,8 @@ fn main() {
     println!("cargo:rerun-if-changed={HEADER}");
     println!("cargo:rerun-if-env-changed=CC");
     println!("cargo:rerun-if-env-changed=CFLAGS");
-    let flags = format!("{} -I. -DLUA_USER_H=<{HEADER}>", env::var("CFLAGS").unwrap_or_default());
+    // The speed of the interpreter's loop varies by a quarter with its position in a cache line.
+    let flags = format!("{} -falign-functions=64 -I. -DLUA_USER_H=<{HEADER}>", env::var("CFLAGS").unwrap_or_default());
     // SAFETY: there is no other thread.
     unsafe { env::set_var("CFLAGS", flags) };
     let lua = lua_src::Build::new().build(lua_src::Lua51);
