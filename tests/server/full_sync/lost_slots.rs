@@ -104,6 +104,8 @@ fn a_cache_reports_lost_slots_only_if_they_have_keys() {
 #[test]
 fn migrated_slots_cause_no_rollback() {
     let [primary, replica, other] = &start(&args(AOF));
+    // Otherwise the replica can get the other shard's data through its primary before it knows of the move, and keep a file.
+    ok(primary, "CONFIG SET repl-diskless-sync-delay 5");
     ok(primary, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 4000 NODE {}", other.id()));
     await_keys(primary, 1);
     ok(primary, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 4001 8191 NODE {}", other.id()));
