@@ -3,6 +3,7 @@
 //! It receives mesh messages, owns the cluster bus connections (*links*) and replication connections (*streams*), runs timers
 //! and handles signals. It passes each event to the *controller*, which implements [`ControlPlane`], and sends the resulting
 //! [`Outgoing`]. Client load cannot starve the loop: it has its own thread and, if there are enough CPUs, its own CPU.
+//! It does wait while a stream's reader passes small input to the controller (`state.rs`).
 
 use crate::bus::links::{self, Link, LinkSettings, Links};
 use crate::bus::replica_links::{InputHandler, Streams};

@@ -51,7 +51,7 @@ impl Transport {
         let (mut wire, mut plain) = (Vec::from(std::mem::take(&mut *lock(&self.sealed))), Vec::new());
         wire.clear();
         wire.reserve(size + size / 32 + 128);
-        // Lock the TLS session for one record at a time, because the bus core also locks it to decrypt the peer's ACKs.
+        // Lock the TLS session for one record at a time, because the reader also locks it to decrypt the peer's ACKs.
         let mut encrypt = |plain: &[u8]| lock(session).send_into(plain, &mut wire).map_err(io::Error::other);
         while let Some(mut chunk) = chunks.pop_front() {
             while !chunk.is_empty() {
