@@ -103,6 +103,36 @@ fn truncated_aof_loads_complete_commands() {
 }
 
 #[test]
+fn a_power_loss_after_the_cut_of_a_rewrite_keeps_the_writes_before_the_gap() {
+    let command = "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n";
+    // The earlier file is torn, ends between two commands, or is whole because only the process died.
+    for (lost, expected) in [(3, 2), (command.len(), 2), (0, 13)] {
+        let mut node = Node::start(&args(&[]));
+        kill(&mut node);
+        let folder = node.folder().join("appendonlydir");
+        let file = |name: &str| folder.join(format!("appendonly.aof.{name}"));
+        let (earlier, manifest) = (command.repeat(3), std::fs::read_to_string(file("manifest")).unwrap());
+        let marker = file(&format!("1.incr.aof.{}.unsynced", earlier.len()));
+        std::fs::write(file("1.incr.aof"), &earlier[..earlier.len() - lost]).unwrap();
+        std::fs::write(file("2.incr.aof"), command.repeat(10)).unwrap();
+        std::fs::write(file("manifest"), manifest + "file appendonly.aof.2.incr.aof seq 2 type i\n").unwrap();
+        std::fs::write(&marker, "").unwrap();
+        if lost > 0 {
+            node.relaunch(&args(&["--aof-load-truncated", "no"]));
+            assert!(!node.wait().success());
+            assert!(node.log().contains("A power loss has cut the append only file appendonly.aof.1.incr.aof short"));
+        }
+        for restarts in 1..=2 {
+            node.restart(&args(&[]));
+            assert_eq!(node.connect().call(&["INCR", "n"]).int(), expected + restarts);
+            kill(&mut node);
+        }
+        assert!(!marker.exists());
+        assert_eq!(file("2.incr.aof.unlisted").exists(), lost > 0);
+    }
+}
+
+#[test]
 fn truncated_aof_is_repaired_only_if_later_files_are_empty() {
     let mut node = Node::start(&args(&[]));
     node.connect().run("SET whole 1");

@@ -4,6 +4,7 @@
 //! next startup therefore describes a complete AOF.
 
 use super::manifest::Manifest;
+use super::unsynced;
 use crate::folder;
 use coreslot_base::text_file;
 use std::fs::{self, File, OpenOptions};
@@ -203,6 +204,32 @@ impl Directory {
         self.manifest.parts().skip(index + 1).all(|part| !is_base && self.size(&part.name) == Ok(0))
     }
 
+    /// Unlists the files after an incremental file that a power loss has cut short. Their writes would follow a gap.
+    pub(super) fn drop_files_after_gap(&mut self, may_truncate: bool) -> Outcome<()> {
+        let markers = with_context(unsynced::list(&self.names), "Cannot list the AOF directory")?;
+        let is_short = |name: &str| {
+            markers.iter().any(|marker| marker.file == name && self.size(name).is_ok_and(|size| size < marker.size))
+        };
+        let Some(index) = self.manifest.incr.iter().position(|part| is_short(&part.name)) else { return Ok(()) };
+        let short = self.manifest.incr[index].name.clone();
+        if !may_truncate {
+            return Err(format!(
+                "A power loss has cut the append only file {short} short. To load the writes before the gap, set \
+                 'aof-load-truncated' to yes and restart the server."
+            ));
+        }
+        log::warn!("A power loss has cut the AOF {short} short. Loading only the writes before the gap.");
+        let mut manifest = self.manifest.clone();
+        let later = manifest.incr.split_off(index + 1);
+        self.save_manifest(manifest)?;
+        later.iter().try_for_each(|part| self.names.set_aside(&part.name))
+    }
+
+    /// Records that the incremental files before the current one are fsynced, or no longer in the manifest.
+    pub(super) fn clear_markers(&self) -> Outcome<()> {
+        with_context(unsynced::clear(&self.names), "Cannot remove an .unsynced file from the AOF directory")
+    }
+
     /// Returns the size of a file.
     ///
     /// # Errors
@@ -242,6 +269,7 @@ impl Directory {
             let synced = File::open(self.names.path(&part.name)).and_then(|file| file.sync_data());
             with_context(synced, format_args!("Cannot fsync the AOF file {}", part.name))?;
         }
+        self.clear_markers()?;
         let last = manifest.incr.last().map(|part| part.name.clone());
         let (is_new, verb) = if last.is_some() { (false, "Opening") } else { (true, "Creating") };
         let name = last.unwrap_or_else(|| manifest.new_incr(&self.names.file));
@@ -266,6 +294,10 @@ impl Directory {
         let name = if temporary { self.names.temporary() } else { manifest.new_incr(&self.names.file) };
         let file = self.names.open_incr(&name, true)?;
         if !temporary {
+            let mut sizes = self.manifest.incr.iter().filter_map(|it| Some((&it.name, self.size(&it.name).ok()?)));
+            if let Some((earlier, size)) = sizes.rfind(|(_, size)| *size > 0) {
+                with_context(unsynced::mark(&self.names, earlier, size), "Cannot write to the AOF directory")?;
+            }
             self.save_manifest(manifest)?;
         }
         log::info!("Creating AOF incr file {name} on background rewrite");
@@ -296,6 +328,10 @@ impl Directory {
             log::info!("Successfully renamed the temporary AOF incr file {from} into {name}");
         }
         manifest.retire_incr(writing);
+        // A marker from before the AOF was disabled could name the file that was just added.
+        if temporary {
+            self.clear_markers()?;
+        }
         self.save_manifest(manifest)
     }
 

@@ -22,4 +22,5 @@ pub mod reader;
 pub(crate) mod received;
 pub mod scan;
 mod tickets;
+mod unsynced;
 pub mod writer;

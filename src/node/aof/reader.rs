@@ -125,7 +125,8 @@ impl Notifier {
 }
 
 fn read(request: Request, lineage: &OnceLock<Lineage>, notifier: &Notifier) -> Result<Directory, String> {
-    let opened = Directory::open(request.names.clone())?;
+    let mut opened = Directory::open(request.names.clone())?;
+    opened.drop_files_after_gap(request.may_truncate)?;
     let directory = opened.legacy()?.unwrap_or_else(|| opened.clone());
     let parts = directory.parts();
     let mut total = 0;

@@ -63,7 +63,10 @@ fn only_an_fsync_of_the_current_file_postpones_a_write() {
     run(append("one"));
     run(Task::Cut(1, Incr::Listed, names(dir.path())));
     assert_eq!(run(append("two")), 0);
+    let marker = dir.path().join("logs/a.1.incr.aof.3.unsynced");
+    assert!(marker.exists());
     run(Task::Synced(Ok(()), Vec::new()));
+    assert!(!marker.exists());
     run(Task::Sync(7));
     assert_eq!(run(append("three")), 5);
 }

@@ -252,7 +252,7 @@ impl Thread {
                 self.syncing = self.syncing.saturating_sub(1);
                 self.syncing_previous = self.syncing_previous.saturating_sub(1);
                 if result.is_ok() && self.syncing == 0 {
-                    self.previous.clear();
+                    self.forget_previous();
                 }
                 match &result {
                     Err(error) if !self.deferred.is_empty() => exit_after_failed_sync(error),
@@ -331,6 +331,15 @@ impl Thread {
         Ok(Rewrite::InPlace)
     }
 
+    /// Closes the earlier files, which are fsynced or replaced.
+    fn forget_previous(&mut self) {
+        if !std::mem::take(&mut self.previous).is_empty()
+            && let Err(error) = self.directory.clear_markers()
+        {
+            log::warn!("{error}");
+        }
+    }
+
     fn rewritten(&mut self, path: &std::path::Path, snapshot: bool) {
         let mut result = match std::mem::take(&mut self.rewrite) {
             Rewrite::InPlace => self.directory.rewritten(path, snapshot, self.file.is_some(), self.temporary),
@@ -345,7 +354,7 @@ impl Thread {
         if result.is_ok() {
             self.temporary = false;
             self.tickets.damaged = self.is_damaged_after_cut;
-            self.previous.clear();
+            self.forget_previous();
             self.base = self.directory.base_size();
             self.delete_history_if_enabled();
             result = self.recover();
@@ -522,8 +531,9 @@ impl Thread {
         if !self.buffer.is_empty() {
             log::warn!("Closing the AOF without its last {} bytes, which could not be written", self.buffer.size);
         }
-        if let Err(error) = self.sync_files() {
-            log::warn!("Fail to fsync the AOF file: {error}");
+        match self.sync_files() {
+            Ok(()) => self.forget_previous(),
+            Err(error) => log::warn!("Fail to fsync the AOF file: {error}"),
         }
         if self.temporary {
             self.directory.delete_temporary();
