@@ -87,10 +87,12 @@ pub struct Request {
     is_in_memory: bool,
     creates_folder: bool,
     demand: Demand,
+    /// The files of rollbacks that discarded nothing.
+    cancelled: Vec<PathBuf>,
 }
 
 impl Request {
-    pub fn new(number: u64, config: &Config, creates_folder: bool, demand: Demand) -> Request {
+    pub fn new(number: u64, config: &Config, creates_folder: bool, demand: Demand, cancelled: Vec<PathBuf>) -> Request {
         Request {
             number,
             dir: config.dir().to_owned(),
@@ -101,6 +103,7 @@ impl Request {
             is_in_memory: config.is_dir_in_memory(),
             creates_folder,
             demand,
+            cancelled,
         }
     }
 
@@ -108,6 +111,10 @@ impl Request {
         if self.creates_folder {
             // The save reports a missing folder.
             _ = fs::create_dir(self.dir.join(FOLDER)).and_then(|()| folder::sync(&self.dir));
+        }
+        for path in &self.cancelled {
+            // The save may not have finished.
+            _ = fs::remove_file(path);
         }
         let files = self.list();
         let (free, margin) = self.space().unwrap_or((u64::MAX / 2, 0));

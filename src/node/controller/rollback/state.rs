@@ -46,6 +46,8 @@ pub struct Rollbacks {
     survey: Survey,
     /// Whether the folder cannot have gained a file since the last request.
     is_surveyed: bool,
+    /// The times of cancelled rollbacks, whose files the next survey deletes.
+    cancelled: Vec<u64>,
     /// When the transfer of the last full sync began, in monotonic milliseconds.
     transfer_began: u64,
     count: u64,
@@ -82,8 +84,13 @@ impl Rollbacks {
         self.current = Some(Rollback { cause, stage, unix_ms: now.unix_ms, deadline });
     }
 
+    /// Ends a rollback that discards nothing.
     pub fn cancel(&mut self) -> Option<u64> {
-        self.take().map(|rollback| rollback.unix_ms)
+        let rollback = self.take()?;
+        if matches!(rollback.stage, Stage::Saving | Stage::Checking(_)) {
+            self.cancelled.push(rollback.unix_ms);
+        }
+        Some(rollback.unix_ms)
     }
 
     fn take(&mut self) -> Option<Rollback> {
@@ -156,7 +163,8 @@ impl Rollbacks {
             let creates = matches!(self.current, Some(Rollback { stage: Stage::Preparing(_), .. }));
             self.requested += 1;
             self.is_surveyed = true;
-            janitor.request(Request::new(self.requested, config, creates, demand));
+            let cancelled = self.cancelled.drain(..).map(|time| file_path(config, time)).collect();
+            janitor.request(Request::new(self.requested, config, creates, demand, cancelled));
         }
     }
 
