@@ -389,6 +389,10 @@ impl Controller {
         if let Some(reason) = self.replication.refusal_from(resumed_at(&handoff.command)) {
             return refuse(handoff, reason);
         }
+        if self.cluster.as_ref().is_some_and(|driver| driver.is_unannounced_replica()) {
+            // A former replica would take another shard's data for a loss of its own.
+            return refuse(handoff, "NOMASTERLINK Can't SYNC before my role is announced");
+        }
         adopt(&mut handoff, link, Direction::Out, !self.config.flag(key!("repl-disable-tcp-nodelay")), outgoing);
         let ReplicaHandoff { id, user, addr, laddr, replica_info, command, input, .. } = handoff;
         self.connections.add(link, Some((id, user)), addr, laddr);

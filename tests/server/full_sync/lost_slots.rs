@@ -104,14 +104,23 @@ fn a_cache_reports_lost_slots_only_if_they_have_keys() {
 #[test]
 fn migrated_slots_cause_no_rollback() {
     let [primary, replica, other] = &start(&args(AOF));
-    // Otherwise the replica can get the other shard's data through its primary before it knows of the move, and keep a file.
-    ok(primary, "CONFIG SET repl-diskless-sync-delay 5");
     ok(primary, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 4000 NODE {}", other.id()));
     await_keys(primary, 1);
     ok(primary, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 4001 8191 NODE {}", other.id()));
     for node in [primary, replica] {
         assert_eq!(outcome(node, other), [0, 0]);
     }
+}
+
+#[test]
+fn a_demoted_primary_serves_no_sync_before_it_has_announced_its_role() {
+    let [primary, _replica, other] = &start(&args(AOF));
+    let mut mkfifo = std::process::Command::new("mkfifo");
+    mkfifo.arg(primary.folder().join("nodes.conf.tmp"));
+    eventually("saves hang", || mkfifo.status().unwrap().success());
+    take(other, "0", "8191");
+    eventually("it has the other shard's data", || primary.log().contains("sync: Finished with success"));
+    assert_eq!(primary.connect().run("PSYNC ? -1"), "-NOMASTERLINK Can't SYNC before my role is announced\r\n");
 }
 
 #[test]

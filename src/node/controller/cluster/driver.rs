@@ -230,6 +230,11 @@ impl ClusterDriver {
         self.lists.iter().flat_map(|list| &list.actions).any(|action| matches!(action, Action::DropSlots(_)))
     }
 
+    /// Returns whether this node is a replica whose packets wait for nodes.conf. Its peers may still take it for a primary.
+    pub(crate) fn is_unannounced_replica(&self) -> bool {
+        self.cluster.is_replica() && !self.lists.is_empty()
+    }
+
     /// Returns the next step, unless it has to wait for nodes.conf.
     pub(crate) fn next_step(&mut self) -> Option<ClusterStep> {
         let list = self.lists.front_mut()?;
