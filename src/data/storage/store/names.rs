@@ -1,58 +1,69 @@
 //! A set of key names, ordered by the time of each key's next expiry check. The set can also be scanned incrementally.
 
 use crate::key::KeyHasher;
-use crate::types::hash::expiry_index::ExpiryIndex;
+use crate::types::dict::Dict;
+use crate::types::dict::times::Moment;
+use crate::types::hash::expiry_order::ExpiryOrder;
 
 /// The approximate number of names that one call to `sweep` returns.
 const SWEEP_STEP: usize = 64;
 
 /// Key names, each with the time of its next check.
 pub struct Names {
-    index: ExpiryIndex,
+    times: Dict<Moment>,
+    order: ExpiryOrder,
     /// The position of the *sweep*: a repeating scan of all names, which lets the caller find names whose keys no longer exist.
     cursor: u64,
 }
 
 impl Names {
     pub fn new(hasher: KeyHasher) -> Names {
-        Names { index: ExpiryIndex::new(hasher), cursor: 0 }
+        Names { times: Dict::new(hasher), order: ExpiryOrder::default(), cursor: 0 }
     }
 
     /// Returns the time of a name's next check.
     pub fn time_of(&self, name: &[u8]) -> Option<u64> {
-        self.index.get(name)
+        self.times.get(name)
     }
 
     /// Returns the number of names.
     pub fn count(&self) -> usize {
-        self.index.names().len()
+        self.times.len()
     }
 
     /// Returns the heap usage in bytes.
     pub fn bytes(&self) -> usize {
-        if self.count() == 0 { 0 } else { self.index.heap_bytes() }
+        if self.count() == 0 { 0 } else { self.times.heap_bytes() + self.order.heap_bytes() }
     }
 
     /// Frees about `budget` names. Returns whether any are left.
     pub fn release(&mut self, budget: usize) -> bool {
-        self.index.release(budget)
+        self.order.release(budget) || self.times.release(budget)
     }
 
     /// Sets the time of a name's next check, or removes the name if `time` is `None`.
     pub fn set(&mut self, name: &[u8], time: Option<u64>) {
-        self.index.replace(name, time);
+        let old = self.times.get(name);
+        if old != time {
+            self.order.replace(self.times.hash(name), old, time);
+            match time {
+                Some(time) => self.times.insert(name, time),
+                None => self.times.remove(name),
+            };
+        }
     }
 
     /// Returns a name that is due for a check.
     pub fn due(&self, now: u64) -> Option<Box<[u8]>> {
-        self.index.earliest().filter(|time| *time <= now).and_then(|_| self.index.first()).map(Box::from)
+        let due = self.order.first().filter(|due| due.time <= now)?;
+        Some(self.times.key_due_at(due.time, due.hash).expect("each listed name has its time").into())
     }
 
     /// Returns the next names of the sweep.
     pub fn sweep(&mut self) -> Vec<Box<[u8]>> {
         let mut found: Vec<Box<[u8]>> = Vec::new();
         loop {
-            self.cursor = self.index.names().scan(self.cursor, |name, _| found.push(name.into()));
+            self.cursor = self.times.scan(self.cursor, |name, _| found.push(name.into()));
             if self.cursor == 0 || found.len() >= SWEEP_STEP {
                 return found;
             }

@@ -4,8 +4,8 @@
 //! ```text
 //! bucket  head head head | zeroed free space | body body body          bodies are in reverse order
 //! head    mark: u8 | key length: u8 | value length: u8, if it varies
-//! mark    a tag of 1 to 127 from the key's hash; the top bit is set for a large item
-//! body    key | value          a large item stores its index (u32) instead of the key
+//! mark    LARGE | TIMED, if the value length varies | a nonzero tag from the key's hash
+//! body    key | value | expiry time: u64, if TIMED          a large item stores its index (u32) instead of key and value
 //! ```
 
 use super::Value;
@@ -16,8 +16,11 @@ use std::ops::Range;
 use wide::u8x16;
 
 /// Maximum length of a key or value stored inline. A few items of this size are still cheap to move.
-pub const LONGEST: usize = 250;
+pub const LONGEST: usize = u8::MAX as usize - TIME;
 const LARGE: u8 = 0x80;
+/// The item has an expiry time, which its value length includes.
+const TIMED: u8 = 0x40;
+const TIME: usize = size_of::<u64>();
 /// A bucket of up to this many cache lines is prefetched whole.
 const PREFETCH_LINES: usize = 3;
 
@@ -49,8 +52,8 @@ pub struct Tag(u8);
 impl Tag {
     /// Returns the tag of a hash.
     #[inline]
-    pub fn of(hash: u64) -> Tag {
-        Tag(((hash >> 57) as u8).max(1))
+    pub fn of<V: Value>(hash: u64) -> Tag {
+        Tag(((hash >> (u64::BITS - Bucket::<V>::TAG.count_ones())) as u8).max(1))
     }
 }
 
@@ -71,6 +74,8 @@ impl<V: Value> Bucket<V> {
     const HEAD: usize = if V::SIZE.is_some() { 2 } else { 3 };
     /// Bit mask of the offsets in the first 32 bytes that can hold a mark.
     const MARKS: u32 = if V::SIZE.is_some() { 0x5555_5555 } else { 0x4924_9249 };
+    /// The bits of a mark that hold the tag.
+    const TAG: u8 = if V::SIZE.is_some() { !LARGE } else { !(LARGE | TIMED) };
 
     /// Builds a bucket by copying items from other buckets.
     pub fn of<'b>(items: impl Iterator<Item = (&'b Self, Place)> + Clone) -> Self
@@ -108,7 +113,7 @@ impl<V: Value> Bucket<V> {
     /// Iterates over the positions of the items with this tag.
     #[inline(always)]
     pub fn candidates(&self, tag: Tag) -> impl Iterator<Item = Place> {
-        self.places().filter(move |place| place.mark & !LARGE == tag.0)
+        self.places().filter(move |place| place.mark & Self::TAG == tag.0)
     }
 
     /// Returns whether an item may have this tag. A SIMD check of the first 32 bytes avoids the unpredictable exit branch of a
@@ -118,7 +123,7 @@ impl<V: Value> Bucket<V> {
         let Some(([low, high], _)) = self.0.first_chunk::<32>().map(|first| first.as_chunks()) else { return true };
         let marks_equal_to = |value: u8| {
             let mask =
-                |bytes| (u8x16::new(bytes) & u8x16::splat(!LARGE)).cmp_eq(u8x16::splat(value)).move_mask() as u32;
+                |bytes| (u8x16::new(bytes) & u8x16::splat(Self::TAG)).cmp_eq(u8x16::splat(value)).move_mask() as u32;
             (mask(*low) | mask(*high) << 16) & Self::MARKS
         };
         // No head has the mark 0, so a match after the first zero mark lies beyond the heads and is ignored.
@@ -128,7 +133,7 @@ impl<V: Value> Bucket<V> {
     /// Returns the item at `place`.
     #[inline(always)]
     pub fn item(&self, place: &Place) -> Item<'_> {
-        let (key, value) = self.0[place.body.clone()].split_at(place.key_len.into());
+        let (key, value) = self.0[place.body.start..Self::value_end(place)].split_at(place.key_len.into());
         match key.first_chunk() {
             Some(number) if place.mark & LARGE != 0 => Item::Large(u32::from_le_bytes(*number)),
             _ => Item::Small(key, value),
@@ -137,7 +142,40 @@ impl<V: Value> Bucket<V> {
 
     /// Returns a mutable reference to a small item's value.
     pub fn value_mut(&mut self, place: &Place) -> &mut [u8] {
-        &mut self.0[place.body.start + usize::from(place.key_len)..place.body.end]
+        &mut self.0[place.body.start + usize::from(place.key_len)..Self::value_end(place)]
+    }
+
+    #[inline(always)]
+    fn value_end(place: &Place) -> usize {
+        place.body.end - if V::SIZE.is_none() && place.mark & TIMED != 0 { TIME } else { 0 }
+    }
+
+    /// Returns an item's expiry time.
+    #[inline]
+    pub fn time(&self, place: &Place) -> Option<u64> {
+        self.0[Self::value_end(place)..place.body.end].try_into().ok().map(u64::from_le_bytes)
+    }
+
+    /// Sets or removes an item's expiry time. The item keeps its position among the others.
+    pub fn set_time(&mut self, place: &Place, time: Option<u64>) {
+        assert!(V::SIZE.is_none(), "a time counts toward the value length");
+        let (old, new) = (place.body.end - Self::value_end(place), if time.is_some() { TIME } else { 0 });
+        let mut end = place.body.end;
+        if old != new {
+            let mut gap = self.gap();
+            if gap.len() < new {
+                let size = self.0.len();
+                gap = self.resize(gap.clone(), rounded(size - gap.len() + new));
+                end += self.0.len() - size;
+            }
+            self.0.copy_within(gap.end..end - old, gap.end + old - new);
+            self.0[gap.end..gap.end + old].fill(0);
+            self.0[place.head] ^= TIMED;
+            self.0[place.head + 2] = self.0[place.head + 2] + new as u8 - old as u8;
+        }
+        if let Some(time) = time {
+            self.0[end - TIME..end].copy_from_slice(&time.to_le_bytes());
+        }
     }
 
     /// Updates the index of the large item at `place`.

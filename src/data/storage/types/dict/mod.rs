@@ -18,6 +18,7 @@
 
 mod bucket;
 mod large;
+pub(crate) mod times;
 
 use super::segments::Segments;
 use crate::key::KeyHasher;
@@ -165,20 +166,13 @@ impl<V: Value> Dict<V> {
         self.hasher.hash(key)
     }
 
-    /// Iterates over the items whose key has this hash. The dict must not be empty.
-    pub(crate) fn with_hash(&self, hash: u64) -> impl Iterator<Item = (&[u8], V::Of<'_>)> {
-        let bucket = &self.buckets[self.bucket_of(hash)];
-        let items = bucket.candidates(Tag::of(hash)).map(|place| self.pair(bucket.item(&place)));
-        items.filter(move |(key, _)| self.hash(key) == hash).map(|(key, value)| (key, V::read(value)))
-    }
-
     /// Starts a staged prefetch of `key`.
     #[inline]
     pub fn probe(&self, key: &[u8]) -> Option<Probe<'_, V>> {
         let hash = self.hasher.hash(key);
         let bucket = (self.len > 0).then(|| &self.buckets[self.bucket_of(hash)])?;
         prefetch(bucket);
-        Some(Probe { bucket, tag: Tag::of(hash) })
+        Some(Probe { bucket, tag: Tag::of::<V>(hash) })
     }
 
     /// Returns whether `key` exists.
@@ -186,7 +180,9 @@ impl<V: Value> Dict<V> {
     pub fn contains(&self, key: &[u8]) -> bool {
         let hash = self.hasher.hash(key);
         // Optimized for misses, which are common in commands such as SINTER.
-        self.len > 0 && self.buckets[self.bucket_of(hash)].may_have(Tag::of(hash)) && self.find(key, hash).is_some()
+        self.len > 0
+            && self.buckets[self.bucket_of(hash)].may_have(Tag::of::<V>(hash))
+            && self.find(key, hash).is_some()
     }
 
     /// Inserts or replaces the value of `key`. Returns true if the key is new.
@@ -194,6 +190,7 @@ impl<V: Value> Dict<V> {
         let (hash, raw) = (self.hasher.hash(key), value.raw());
         let found = self.find(key, hash).map(|(found, old)| (found, old.len()));
         let is_new = found.is_none();
+        let mut time = None;
         if let Some((found, length)) = found {
             if V::SIZE == Some(0) {
                 return false;
@@ -211,9 +208,16 @@ impl<V: Value> Dict<V> {
                 self.bytes -= std::mem::replace(&mut large[number as usize], item).heap_bytes();
                 return false;
             }
+            time = self.buckets[found.bucket].time(&found.place);
             self.remove_item(&found);
         }
         self.add_item(key, hash, raw.as_ref());
+        if time.is_some() {
+            self.change(self.bucket_of(hash), |bucket| {
+                let added = bucket.places().last().expect("an item was added");
+                bucket.set_time(&added, time);
+            });
+        }
         if self.len > self.buckets.len() * MAX_LOAD && !self.postpones_split() {
             self.split();
         }
@@ -361,7 +365,7 @@ impl<V: Value> Dict<V> {
     fn find(&self, key: &[u8], hash: u64) -> Option<(Found, &[u8])> {
         let number = (self.len > 0).then(|| self.bucket_of(hash))?;
         let bucket = &self.buckets[number];
-        for place in bucket.candidates(Tag::of(hash)) {
+        for place in bucket.candidates(Tag::of::<V>(hash)) {
             let (own, value) = self.pair(bucket.item(&place));
             if are_equal(own, key) {
                 return Some((Found { bucket: number, place }, value));
@@ -383,7 +387,7 @@ impl<V: Value> Dict<V> {
         if self.buckets.len() == 0 {
             self.buckets.push(Bucket::default());
         }
-        let (bucket, tag) = (self.bucket_of(hash), Tag::of(hash));
+        let (bucket, tag) = (self.bucket_of(hash), Tag::of::<V>(hash));
         if is_small(key, value) {
             self.change(bucket, |bucket| bucket.push(tag, key, value));
         } else {

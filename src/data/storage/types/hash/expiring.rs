@@ -3,20 +3,18 @@
 //! An expired field remains until `expire_some` removes it. Client reads use [`Hash::at`](super::Hash::at), which hides such
 //! fields. A hash reverts to the plain form when its last TTL is removed, so hashes without TTLs have no overhead.
 //!
-//! **Invariant:** times are stored by position only while the hash is a listpack of at most `MAX_POSITIONS` fields. Every change of
+//! **Invariant:** times are stored by position while the hash is a listpack, and in the dict's items afterwards. Every change of
 //! the plain hash therefore goes through [`Expiring`]. The model test below checks this.
 
-pub use super::expiry_index::Moment;
+pub use crate::types::dict::times::Moment;
 
-use super::expiry_index::ExpiryIndex;
-use super::{Hash, Pair};
-use crate::key::KeyHasher;
+use super::expiry_order::ExpiryOrder;
+use super::{Form, FormMut, Hash, Pair};
 use crate::types::EncodingConfig;
+use crate::types::dict::{Bytes, Dict};
 use crate::types::listpack::{Entry, Place};
 use coreslot_base::heap::{Defrag, Relocator, rounded};
 
-/// The most fields whose times are found by searching the listpack.
-const MAX_POSITIONS: usize = 64;
 /// Stands for no TTL. Real times have at most 63 bits.
 const NEVER: u64 = u64::MAX;
 
@@ -65,18 +63,27 @@ impl Finder {
 enum Times {
     /// The time of each field, in the listpack's order. It can be shorter or longer than the hash.
     ByPosition(Box<[u64]>),
-    ByField(Box<ExpiryIndex>),
+    InDict(ExpiryOrder),
+}
+
+fn dict(plain: &Hash) -> &Dict<Bytes> {
+    let Form::Dict(dict) = plain.form() else { unreachable!("only the items of a dict hold times") };
+    dict
+}
+
+fn dict_mut(plain: &mut Hash) -> &mut Dict<Bytes> {
+    let FormMut::Dict(dict) = plain.form_mut() else { unreachable!("only the items of a dict hold times") };
+    dict
 }
 
 impl Expiring {
     /// Wraps a hash that has no TTLs yet.
-    pub(super) fn new(plain: Hash, hasher: KeyHasher) -> Expiring {
-        let mut expiring =
-            Expiring { plain, times: Times::ByPosition(Box::default()), earliest: NEVER, finder: Finder::default() };
-        if !matches!(expiring.plain, Hash::Listpack(_)) || expiring.plain.len() > MAX_POSITIONS {
-            expiring.index(hasher);
-        }
-        expiring
+    pub(super) fn new(plain: Hash) -> Expiring {
+        let times = match plain {
+            Hash::Listpack(_) => Times::ByPosition(Box::default()),
+            Hash::Large(_) => Times::InDict(ExpiryOrder::default()),
+        };
+        Expiring { plain, times, earliest: NEVER, finder: Finder::default() }
     }
 
     /// Returns the underlying hash, including expired fields.
@@ -95,17 +102,14 @@ impl Expiring {
 
     /// Returns the expiry time of `field`, if it has one.
     pub fn deadline(&self, field: &[u8]) -> Option<u64> {
-        match &self.times {
-            Times::ByPosition(times) => time_at(times, self.finder.position(&self.plain, field)?),
-            Times::ByField(index) => index.get(field),
-        }
+        self.find(field)?
     }
 
     /// Like `deadline`, but returns `None` if the field is missing.
     pub(super) fn find(&self, field: &[u8]) -> Option<Option<u64>> {
         match &self.times {
             Times::ByPosition(times) => Some(time_at(times, self.finder.position(&self.plain, field)?)),
-            Times::ByField(index) => index.get(field).map(Some).or_else(|| self.plain.contains(field).then_some(None)),
+            Times::InDict(_) => dict(&self.plain).time_of(field),
         }
     }
 
@@ -118,7 +122,7 @@ impl Expiring {
     pub(crate) fn deadline_at(&self, index: usize, field: Entry<'_>) -> Option<u64> {
         match &self.times {
             Times::ByPosition(times) => time_at(times, index),
-            Times::ByField(_) => self.deadline_of(field),
+            Times::InDict(_) => self.deadline_of(field),
         }
     }
 
@@ -126,9 +130,11 @@ impl Expiring {
     pub(super) fn replace_deadline(&mut self, field: &[u8], deadline: Option<u64>) -> Option<u64> {
         let times = match &mut self.times {
             Times::ByPosition(times) => times,
-            Times::ByField(index) => {
-                let old = index.replace(field, deadline);
-                self.earliest = index.earliest().unwrap_or(NEVER);
+            Times::InDict(order) => {
+                let dict = dict_mut(&mut self.plain);
+                let old = dict.replace_time(field, deadline)?;
+                order.replace(dict.hash(field), old, deadline);
+                self.earliest = order.first().map_or(NEVER, |due| due.time);
                 return old;
             }
         };
@@ -147,15 +153,17 @@ impl Expiring {
         (old != NEVER).then_some(old)
     }
 
-    /// Sets a short field, which moves only later fields, and returns whether it is new. Returns `None` if it cannot have a position.
+    /// Sets a field in the listpack, which moves only later fields, and returns whether it is new. Returns `None` if it needs a dict.
     pub(super) fn put(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> Option<bool> {
-        let Times::ByPosition(_) = self.times else { return None };
+        if !self.plain.takes(field, value, encoding) {
+            return None;
+        }
         let found = self.finder.seek(&self.plain, field);
         let position = self.plain.len();
         let Hash::Listpack(listpack) = &mut self.plain else { return None };
         match found {
             Some((place, _)) => listpack.replace(listpack.next(place)?, value),
-            None if position >= MAX_POSITIONS.min(encoding.limits.hash_entries) => return None,
+            None if position >= encoding.limits.hash_entries => return None,
             None => {
                 self.finder = Finder { offset: listpack.as_bytes().len() as u32 - 1, position: position as u32 };
                 listpack.insert_pair(None, field, Entry::Bytes(value));
@@ -164,25 +172,17 @@ impl Expiring {
         Some(found.is_none())
     }
 
-    /// Returns the plain hash for a change that may add a field or convert it, but removes nothing. `is_short` promises that the
-    /// change fits the limits on a listpack's values.
-    pub(super) fn growing(&mut self, is_short: bool, encoding: EncodingConfig<'_>) -> &mut Hash {
-        if !is_short || self.plain.len() >= MAX_POSITIONS.min(encoding.limits.hash_entries) {
-            self.index(encoding.hasher);
-        }
-        self.finder = Finder::default();
-        &mut self.plain
-    }
-
-    /// Stores the times by field.
-    fn index(&mut self, hasher: KeyHasher) {
-        if let Times::ByPosition(times) = &self.times {
-            let mut index = ExpiryIndex::new(hasher);
-            for (at, (field, _)) in self.plain.iter().take(times.len()).enumerate() {
-                index.replace(field.text(&mut itoa::Buffer::new()), time_at(times, at));
+    /// Converts the hash to a dict if it is not one, and returns that for a change that removes nothing.
+    pub(super) fn make_dict(&mut self, encoding: EncodingConfig<'_>) -> &mut Dict<Bytes> {
+        if let Times::ByPosition(_) = self.times {
+            let mut plain = self.plain.clone();
+            plain.make_dict(encoding);
+            let listed = std::mem::replace(self, Expiring::new(plain));
+            for (at, (field, _)) in listed.plain.iter().enumerate() {
+                self.replace_deadline(field.text(&mut itoa::Buffer::new()), listed.deadline_at(at, field));
             }
-            self.times = Times::ByField(Box::new(index));
         }
+        dict_mut(&mut self.plain)
     }
 
     /// Removes `field` and its TTL. Returns whether it existed.
@@ -201,7 +201,7 @@ impl Expiring {
     pub(super) fn expired(&self, now: u64) -> usize {
         match &self.times {
             Times::ByPosition(times) => times.iter().filter(|time| **time <= now && **time != NEVER).count(),
-            Times::ByField(index) => index.expired(now),
+            Times::InDict(order) => order.expired(now),
         }
     }
 
@@ -227,7 +227,9 @@ impl Expiring {
                     let first = self.plain.iter().zip(times).find(|(_, time)| **time == self.earliest);
                     first.map(|((field, _), _)| field.to_vec().into())
                 }
-                Times::ByField(index) => index.first().map(Box::from),
+                Times::InDict(order) => {
+                    order.first().and_then(|due| dict(&self.plain).key_due_at(due.time, due.hash)).map(Box::from)
+                }
             };
             let field: Box<[u8]> = field.expect("a field has the earliest time");
             self.remove(&field);
@@ -241,7 +243,7 @@ impl Expiring {
     pub(super) fn heap_bytes(&self) -> usize {
         let times = match &self.times {
             Times::ByPosition(times) => size_of_val(&**times),
-            Times::ByField(index) => index.heap_bytes(),
+            Times::InDict(order) => order.heap_bytes(),
         };
         rounded(size_of::<Expiring>()) + self.plain.heap_bytes() + times
     }
@@ -250,7 +252,7 @@ impl Expiring {
     pub fn release(&mut self, budget: usize) -> bool {
         let has_times = match &mut self.times {
             Times::ByPosition(_) => false,
-            Times::ByField(index) => index.release(budget),
+            Times::InDict(order) => order.release(budget),
         };
         has_times || self.plain.release(budget)
     }
@@ -267,7 +269,7 @@ impl Defrag for Expiring {
                 relocator.slice(times);
                 false
             }
-            Times::ByField(index) => index.defrag(part, relocator),
+            Times::InDict(order) => order.defrag(part, relocator),
         };
         has_more | self.plain.defrag(part, relocator)
     }
@@ -276,6 +278,7 @@ impl Defrag for Expiring {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key::KeyHasher;
     use coreslot_contract::settings::EncodingLimits;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
@@ -305,8 +308,12 @@ mod tests {
                         prop_assert!(expired.len() == 3 || !hash.has_dead(time));
                     }
                     _ => {
-                        hash.set_keeping(&field, b"w", encoding);
+                        // In a dict, another length moves the item, and a long value takes it out of its bucket.
+                        let length = if hash_entries == 5 { [1, 2, 247, 248][usize::from(action % 4)] } else { 1 };
+                        hash.set_keeping(&field, &vec![b'w'; length], encoding);
+                        prop_assert_eq!(hash.deadline(&field), model.get(&field).copied().flatten());
                         hash.set_deadline(&field, time, encoding.hasher);
+                        prop_assert_eq!(hash.get(&field).map(Entry::to_vec), Some(vec![b'w'; length]));
                         model.insert(field, Some(time));
                     }
                 }

@@ -2,7 +2,7 @@
 //! identical fields share the field names ([`record`]).
 
 pub mod expiring;
-pub(crate) mod expiry_index;
+pub(crate) mod expiry_order;
 pub mod record;
 pub(crate) mod template;
 
@@ -120,10 +120,7 @@ impl Hash {
 
     /// Converts a loaded hash to a dict if it exceeds the listpack limits.
     pub fn fit(&mut self, encoding: EncodingConfig<'_>) {
-        if let FormMut::Expiring(expiring) = self.form_mut() {
-            return expiring.growing(false, encoding).fit(encoding);
-        }
-        if let Hash::Listpack(listpack) = self
+        if let Hash::Listpack(listpack) = self.plain()
             && (listpack.len() / 2 > encoding.limits.hash_entries
                 || listpack.iter().any(|entry| entry.text_len() > encoding.limits.hash_value))
         {
@@ -136,7 +133,7 @@ impl Hash {
         match self.form_mut() {
             FormMut::Dict(dict) => dict.reserve(count),
             _ if count <= encoding.limits.hash_entries => {}
-            FormMut::Expiring(expiring) => expiring.growing(false, encoding).reserve(count, encoding),
+            FormMut::Expiring(expiring) => expiring.make_dict(encoding).reserve(count),
             FormMut::Listpack(_) | FormMut::Record(_) => {
                 self.make_dict(encoding);
                 self.reserve(count, encoding);
@@ -162,10 +159,10 @@ impl Hash {
     }
 
     /// Sets the expiry time of `field`, which must exist.
-    pub fn set_deadline(&mut self, field: &[u8], deadline: u64, hasher: KeyHasher) {
+    pub fn set_deadline(&mut self, field: &[u8], deadline: u64, _hasher: KeyHasher) {
         if self.expiring().is_none() {
             self.unshare();
-            let expiring = Box::new(Expiring::new(std::mem::take(self), hasher));
+            let expiring = Box::new(Expiring::new(std::mem::take(self)));
             *self = Hash::Large(Box::new(Large::Expiring(expiring)));
         }
         if let FormMut::Expiring(expiring) = self.form_mut() {
@@ -263,9 +260,8 @@ impl Hash {
     pub fn set_keeping(&mut self, field: &[u8], value: &[u8], encoding: EncodingConfig<'_>) -> bool {
         match self.form_mut() {
             FormMut::Expiring(expiring) => {
-                let is_short = expiring.plain().takes(field, value, encoding);
-                let is_new = is_short.then(|| expiring.put(field, value, encoding)).flatten();
-                is_new.unwrap_or_else(|| expiring.growing(is_short, encoding).set(field, value, encoding))
+                let is_new = expiring.put(field, value, encoding);
+                is_new.unwrap_or_else(|| expiring.make_dict(encoding).insert(field, value))
             }
             _ => self.set(field, value, encoding),
         }
@@ -314,12 +310,14 @@ impl Hash {
 
     /// Adds a field without keeping two copies of a long value in memory. Returns false if the field exists.
     pub(crate) fn add_owned(&mut self, field: &[u8], value: Vec<u8>, encoding: EncodingConfig<'_>) -> bool {
-        if matches!(self, Hash::Listpack(_)) && value.len() > encoding.limits.hash_value {
+        if matches!(self.plain(), Hash::Listpack(_)) && value.len() > encoding.limits.hash_value {
             self.make_dict(encoding);
         }
         match self.form_mut() {
             FormMut::Dict(dict) => dict.add_owned(field, value),
-            FormMut::Expiring(expiring) => expiring.growing(false, encoding).add_owned(field, value, encoding),
+            FormMut::Expiring(expiring) if !expiring.plain().is_small() => {
+                expiring.make_dict(encoding).add_owned(field, value)
+            }
             _ => self.set(field, &value, encoding),
         }
     }
@@ -431,6 +429,10 @@ impl Hash {
     }
 
     fn make_dict(&mut self, encoding: EncodingConfig<'_>) {
+        if let FormMut::Expiring(expiring) = self.form_mut() {
+            expiring.make_dict(encoding);
+            return;
+        }
         let mut dict = Dict::new(encoding.hasher);
         for (field, value) in self.iter() {
             dict.insert(field.text(&mut itoa::Buffer::new()), value.text(&mut itoa::Buffer::new()));

@@ -43,9 +43,9 @@ impl ValueType for Hash {
     }
 
     fn add_to_digest(&self, digest: &mut Digest) {
-        for_each_field(self, |field, value| {
+        for_each_field(self, |(field, value, time)| {
             let mut element = of_pair(field, value);
-            if self.deadline(field).is_some() {
+            if time.is_some() {
                 xor(&mut element, b"!!hexpire!!");
             }
             xor(digest, &element);
@@ -68,13 +68,13 @@ impl ValueType for Hash {
             Form::Record(record) => put(out, record.to_listpack().as_bytes()),
             Form::Dict(_) | Form::Expiring(_) => {
                 self.put_head(out, style);
-                for_each_field(self, |field, value| put_field(out, self.expiring(), (field, value), style, put));
+                for_each_field(self, |field| put_field(out, self.next_expiry(), field, style, put));
             }
         }
     }
 
     fn put_commands(&self, batch: &mut Batch<'_>) {
-        for_each_field(self, |field, value| push_field(batch, self, field, value));
+        for_each_field(self, |field| push_field(batch, field));
     }
 
     fn freeze(&self) -> Option<Box<dyn Pieces>> {
@@ -124,13 +124,17 @@ impl Pieces for Hash {
 
     fn put_piece(&mut self, number: usize, out: &mut Vec<u8>, style: Style, mut put: PutString<'_>) -> bool {
         let Some(dict) = dict_of(self).filter(|dict| number < dict.pieces()) else { return false };
-        dict.piece(number).for_each(|pair| put_field(out, self.expiring(), pair, style, &mut put));
+        for field in dict.timed_items(number) {
+            put_field(out, self.next_expiry(), field, style, &mut put);
+        }
         true
     }
 
     fn put_piece_commands(&mut self, number: usize, batch: &mut Batch<'_>) -> bool {
         let Some(dict) = dict_of(self).filter(|dict| number < dict.pieces()) else { return false };
-        dict.piece(number).for_each(|(field, value)| push_field(batch, self, field, value));
+        for field in dict.timed_items(number) {
+            push_field(batch, field);
+        }
         true
     }
 
@@ -147,34 +151,39 @@ fn dict_of(hash: &Hash) -> Option<&Dict<Bytes>> {
     }
 }
 
-fn for_each_field(hash: &Hash, mut visit: impl FnMut(&[u8], &[u8])) {
-    hash.iter()
-        .for_each(|(field, value)| visit(field.text(&mut itoa::Buffer::new()), value.text(&mut itoa::Buffer::new())));
+/// A field's name, value and expiry time.
+type Field<'h> = (&'h [u8], &'h [u8], Option<u64>);
+
+fn for_each_field(hash: &Hash, mut visit: impl FnMut(Field<'_>)) {
+    for (index, (field, value)) in hash.iter().enumerate() {
+        let time = hash.expiring().and_then(|ttls| ttls.deadline_at(index, field));
+        visit((field.text(&mut itoa::Buffer::new()), value.text(&mut itoa::Buffer::new()), time));
+    }
 }
 
-fn push_field(batch: &mut Batch<'_>, hash: &Hash, field: &[u8], value: &[u8]) {
-    if let Some(time) = hash.deadline(field) {
+fn push_field(batch: &mut Batch<'_>, (field, value, time): Field<'_>) {
+    if let Some(time) = time {
         batch.follow_with(&[b"HPEXPIREAT", batch.key(), time.to_string().as_bytes(), b"FIELDS", b"1", field]);
     }
     batch.push(b"HMSET", &[field, value]);
 }
 
-/// Writes one field in RDB format, with its expiry time if `ttls` is `Some`.
+/// Writes one field in RDB format, with its expiry time if the hash has an `earliest` one.
 fn put_field(
     out: &mut Vec<u8>,
-    ttls: Option<&Expiring>,
-    (field, value): (&[u8], &[u8]),
+    earliest: Option<u64>,
+    (field, value, time): Field<'_>,
     style: Style,
     put: &mut impl FnMut(&mut Vec<u8>, &[u8]),
 ) {
-    if let Some(ttls) = ttls.filter(|_| !style.for_valkey) {
+    if let Some(earliest) = earliest.filter(|_| !style.for_valkey) {
         // The offset from the earliest expiry time, plus one. 0 means no TTL.
-        put_length(out, ttls.deadline(field).map_or(0, |time| time - ttls.earliest() + 1));
+        put_length(out, time.map_or(0, |time| time - earliest + 1));
     }
     put(out, field);
     put(out, value);
-    if let Some(ttls) = ttls.filter(|_| style.for_valkey) {
-        out.extend(ttls.deadline(field).map_or(-1, |time| time as i64).to_le_bytes());
+    if earliest.is_some() && style.for_valkey {
+        out.extend(time.map_or(-1, |time| time as i64).to_le_bytes());
     }
 }
 
