@@ -340,3 +340,34 @@ impl RarePath {
         }
     }
 }
+
+/// A change to where a small collection is stored. Simulation runs are expected to reach each one.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conversion {
+    Packed,
+    Resized,
+    Outgrown,
+    Displaced,
+    Defragmented,
+    Transferred,
+}
+
+static CONVERSION_HOOK: OnceLock<fn(Conversion, bool)> = OnceLock::new();
+
+impl Conversion {
+    /// Installs the callback of [`reached`](Self::reached).
+    pub fn install(hook: fn(Conversion, bool)) {
+        CONVERSION_HOOK.get_or_init(|| hook);
+    }
+
+    /// Reports this conversion, and whether a snapshot of its store is running.
+    #[inline(always)]
+    pub fn reached(self, is_in_snapshot: bool) {
+        if cfg!(debug_assertions)
+            && let Some(hook) = CONVERSION_HOOK.get()
+        {
+            hook(self, is_in_snapshot);
+        }
+    }
+}

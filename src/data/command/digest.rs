@@ -32,7 +32,7 @@ pub fn all(databases: &[Option<Digest>]) -> Digest {
 
 /// Adds a key's value to `digest`, followed by a marker if the key has a TTL.
 pub fn value(store: &Store, handle: Handle, digest: &mut Digest) {
-    store.value(handle).add_to_digest(digest);
+    store.with_value(handle, |value| value.add_to_digest(digest));
     if store.deadline(handle).is_some() {
         xor(digest, b"!!expire!!");
     }

@@ -14,6 +14,10 @@ impl KeyHasher {
         KeyHasher(seed)
     }
 
+    pub(crate) fn is(self, other: KeyHasher) -> bool {
+        self.0 == other.0
+    }
+
     /// Returns the hash of `bytes` for use in hash tables.
     pub fn hash(&self, bytes: &[u8]) -> u64 {
         let mut hasher = FixedState::with_seed(self.0).build_hasher();

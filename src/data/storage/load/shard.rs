@@ -161,6 +161,7 @@ impl ShardLoader {
             (false, _, Some(idle)) => store.set_idle_seconds(handle, idle, now),
             _ => {}
         }
+        store.make_room();
         self.keys += 1;
         Ok(())
     }

@@ -9,7 +9,9 @@ use super::entry::{self, Header};
 use super::lookup::key_at;
 use super::table;
 use super::values::object_table::{At, ObjectTable};
-use crate::types::value::{Kind, Value};
+use crate::key::KeyHasher;
+use crate::types::packed::{Unpacker, Views};
+use crate::types::value::{Kind, Object, Value};
 use coreslot_base::ids::Db;
 use coreslot_slot::Slot;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ pub struct Contents<'s> {
     pub(super) objects: &'s ObjectTable,
     pub(super) long_keys: &'s Slab<Box<[u8]>>,
     pub(super) clock: &'s AccessClock,
+    pub(super) hasher: &'s KeyHasher,
 }
 
 impl<'s> Contents<'s> {
@@ -40,11 +43,58 @@ impl<'s> Contents<'s> {
         key_at(self.arena.memory(), self.long_keys, cell)
     }
 
+    /// Returns an entry's value. A packed collection is copied to `copy`.
     #[inline(always)]
-    pub fn value(self, cell: u32) -> Value<'s> {
+    pub fn value<'c>(self, cell: u32, copy: &'c mut Option<Object>) -> Value<'c>
+    where
+        's: 'c,
+    {
+        self.value_or(cell, |kind, bytes| copy.insert(Object::unpack(kind, Unpacker::new(bytes, *self.hasher))).value())
+    }
+
+    /// Returns an entry's value. A packed collection is borrowed by one of `views`.
+    #[inline(always)]
+    pub fn view(self, cell: u32, views: &'s Views) -> Value<'s> {
+        self.value_or(cell, |kind, bytes| views.unpack(kind, bytes, *self.hasher))
+    }
+
+    #[inline(always)]
+    fn value_or<'v>(self, cell: u32, unpack: impl FnOnce(Kind, &'s [u8]) -> Value<'v>) -> Value<'v>
+    where
+        's: 'v,
+    {
+        let header = self.header(cell);
+        let bytes = || entry::value_part(self.arena.memory(), cell, header);
         match self.outside(cell) {
-            None => Value::Bytes(entry::value_part(self.arena.memory(), cell, self.header(cell))),
+            None if header.is_inline_string() => Value::Bytes(bytes()),
+            None => unpack(header.kind(), bytes()),
             Some(at) => self.objects.value(at),
+        }
+    }
+
+    /// Returns an entry's value if it is a string.
+    #[inline(always)]
+    pub fn string(self, cell: u32) -> Option<&'s [u8]> {
+        let header = self.header(cell);
+        if header.is_inline_string() {
+            return Some(entry::value_part(self.arena.memory(), cell, header));
+        }
+        self.long_string(cell).map(|string| string.as_slice())
+    }
+
+    /// Returns the type and the bytes of an entry's collection, if it is packed.
+    #[inline(always)]
+    pub fn packed(self, cell: u32) -> Option<(Kind, &'s [u8])> {
+        let header = self.header(cell);
+        header.is_packed().then(|| (header.kind(), entry::value_part(self.arena.memory(), cell, header)))
+    }
+
+    /// Returns a lower bound on the time at which a part of an entry's value expires.
+    #[inline(always)]
+    pub fn next_expiry(self, cell: u32) -> Option<u64> {
+        match self.outside(cell) {
+            Some(at) => self.objects.value(at).next_expiry(),
+            None => self.packed(cell).and_then(|(kind, bytes)| kind.packed_expiry(bytes)),
         }
     }
 
@@ -59,6 +109,7 @@ impl<'s> Contents<'s> {
     }
 
     /// Returns an entry's string if it is stored outside the cell.
+    #[inline]
     pub fn long_string(self, cell: u32) -> Option<&'s Arc<Vec<u8>>> {
         self.outside(cell).filter(|at| at.kind == Kind::String).map(|at| self.objects.string(at.number))
     }

@@ -8,10 +8,11 @@ use super::Store;
 use super::cells::arena::offset;
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
 use super::lookup::key_at;
-use super::table::{ENTRIES_PER_LINE, SlotTable};
+use super::table::{ENTRIES_PER_LINE, Place, SlotTable};
 use arrayvec::ArrayVec;
 use coreslot_base::heap::Relocator;
 use coreslot_base::ids::Db;
+use coreslot_base::simulation::Conversion;
 use coreslot_slot::Slot;
 
 /// The number of runs that one step of an arena pass examines. The step evacuates the emptiest of them.
@@ -47,7 +48,7 @@ impl Store {
     pub fn defrag_arena(&mut self, cursor: &mut usize) -> bool {
         let cells = self.arena.cells_to_evacuate(*cursor..*cursor + WINDOW);
         if !cells.is_empty() {
-            let in_use: Vec<Db> = Db::all(self.databases()).filter(|db| self.databases[db.index()].len() > 0).collect();
+            let in_use = self.databases_in_use();
             for cell in cells {
                 // A cell of a flushed slot cannot be moved, because no database refers to it. It will be freed soon anyway.
                 match self.relocate_entry(&in_use, cell).or_else(|| self.move_table(&in_use, cell)) {
@@ -61,12 +62,24 @@ impl Store {
         *cursor < self.arena.run_count()
     }
 
-    fn relocate_entry(&mut self, databases: &[Db], cell: u32) -> Option<()> {
+    pub(super) fn databases_in_use(&self) -> Vec<Db> {
+        Db::all(self.databases()).filter(|db| self.databases[db.index()].len() > 0).collect()
+    }
+
+    /// Returns where one of `databases` refers to an allocated cell as an entry.
+    pub(super) fn find_entry(&self, databases: &[Db], cell: u32) -> Option<(Db, Place)> {
         let (slot, hash) = self.presumed_key(cell)?;
-        let (db, (place, _)) = databases.iter().find_map(|db| {
+        databases.iter().find_map(|db| {
             let table = self.databases[db.index()].table(slot, hash)?;
-            Some((db, table.find(self.arena.memory(), hash, |handle| handle == cell)?))
-        })?;
+            Some((*db, table.find(self.arena.memory(), hash, |handle| handle == cell)?.0))
+        })
+    }
+
+    fn relocate_entry(&mut self, databases: &[Db], cell: u32) -> Option<()> {
+        let (db, place) = self.find_entry(databases, cell)?;
+        if Header::read(self.arena.memory(), cell).is_packed() {
+            Conversion::Defragmented.reached(self.observers.snapshot.is_some());
+        }
         let moved = self.arena.relocate(cell);
         SlotTable::replace(self.arena.memory_mut(), place, moved);
         self.after_relocation(cell, moved);

@@ -5,7 +5,7 @@
 //!       kind, flags  access clock  key length  value length
 //! then, only with VOLATILE:  expiry time (8 bytes), position in the database's expiry index (4)
 //! then the key; with LONG_KEY, its index in the slab of long keys (4 bytes)
-//! then the value; with OUTSIDE, its index in the object table (4 bytes)
+//! then a string or a packed collection; with OUTSIDE, its index in the object table (4 bytes)
 //! ```
 //!
 //! The cell's size is derived from the header and stored nowhere else. All integers are little-endian and unaligned. The
@@ -16,7 +16,7 @@ use crate::types::value::{KIND, Kind};
 
 /// The entry has a TTL.
 pub const VOLATILE: u64 = 1 << 4;
-/// The value (a collection or a long string) is stored outside the cell, in a slab of the store's object table. The cell holds
+/// The value (a large collection or a long string) is stored outside the cell, in a slab of the store's object table. The cell holds
 /// its index in that slab.
 pub const OUTSIDE: u64 = 1 << 5;
 /// The key is stored in the slab of long keys, and the cell holds its index.
@@ -89,6 +89,12 @@ impl Header {
     #[inline(always)]
     pub fn is_inline_string(self) -> bool {
         self.0 & (KIND | OUTSIDE) == Kind::String as u64
+    }
+
+    /// Returns whether the value is a [packed](crate::types::packed) collection.
+    #[inline(always)]
+    pub fn is_packed(self) -> bool {
+        !self.has(OUTSIDE) && !self.is_inline_string()
     }
 
     /// Returns the 24-bit access clock.
@@ -166,6 +172,14 @@ pub fn value_part(memory: &[u8], handle: u32, header: Header) -> &[u8] {
 pub fn value_part_mut(memory: &mut [u8], handle: u32, header: Header) -> &mut [u8] {
     let start = arena::offset(handle) + header.value_start();
     &mut memory[start..start + header.value_len()]
+}
+
+/// Fills the cell's value field from two parts.
+#[inline(always)]
+pub fn write_value(memory: &mut [u8], handle: u32, header: Header, [head, rest]: [&[u8]; 2]) {
+    let (front, back) = value_part_mut(memory, handle, header).split_at_mut(head.len());
+    front.copy_from_slice(head);
+    back.copy_from_slice(rest);
 }
 
 /// Returns the slab index of an OUTSIDE entry's object.

@@ -5,10 +5,11 @@
 
 use super::change::Removal;
 use super::permission::RETRY_MS;
-use super::{Handle, Removed, Store};
+use super::table::Place;
+use super::{Removed, Store};
 use crate::key::Key;
-use crate::types::hash::{Hash, expiring::Expiring};
-use crate::types::value::Value;
+use crate::types::hash::Hash;
+use crate::types::value::Kind;
 use coreslot_base::ids::Db;
 
 /// The approximate number of fields that lazy expiry checks for a command that names no fields.
@@ -36,8 +37,8 @@ impl Store {
                 let key = self.hasher.key(&name);
                 let may_expire = self.may_remove(key.slot, Removal::Expired);
                 let work = match self.earliest_field(db, &key) {
-                    Some((handle, time)) if time <= now && may_expire => {
-                        self.delete_fields(db, &key, handle, |hash| hash.expire_some(now, budget))
+                    Some((entry, time)) if time <= now && may_expire => {
+                        self.delete_fields(db, &key, entry, |hash| hash.expire_some(now, budget))
                     }
                     _ => 1,
                 };
@@ -63,20 +64,19 @@ impl Store {
         names.len() * SWEEP_STOP_RATIO > seen
     }
 
-    /// If `key` is a hash with field TTLs, returns its handle and a lower bound of the fields' expiry times.
-    fn earliest_field(&self, db: Db, key: &Key<'_>) -> Option<(Handle, u64)> {
-        let handle = self.handle(self.locate(db, key)?.1);
-        let Value::Hash(hash) = self.value(handle) else { return None };
-        Some((handle, hash.expiring().map(Expiring::earliest)?))
+    /// If `key` is a hash with field TTLs, returns its entry and a lower bound of the fields' expiry times.
+    fn earliest_field(&self, db: Db, key: &Key<'_>) -> Option<((Place, u32), u64)> {
+        let entry @ (_, cell) = self.locate(db, key).filter(|(_, cell)| self.contents().kind(*cell) == Kind::Hash)?;
+        Some((entry, self.contents().next_expiry(cell)?))
     }
 
     /// Deletes the expired fields among `fields` on access. If `fields` is empty, checks a batch of arbitrary fields.
     #[cold]
     pub fn expire_lazily(&mut self, db: Db, key: &Key<'_>, fields: &[&[u8]], now: u64) {
-        let Some(handle) = self.peek(db, key, now).filter(|_| self.may_remove(key.slot, Removal::Expired)) else {
+        let Some(entry) = self.locate_live(db, key, now).filter(|_| self.may_remove(key.slot, Removal::Expired)) else {
             return;
         };
-        self.delete_fields(db, key, handle, |hash| match fields {
+        self.delete_fields(db, key, entry, |hash| match fields {
             [] => hash.expire_some(now, LAZY_EXPIRY_BATCH),
             _ => (
                 fields.iter().filter(|field| hash.drop_dead(field, now)).map(|field| Box::from(*field)).collect(),
@@ -90,16 +90,16 @@ impl Store {
         &mut self,
         db: Db,
         key: &Key<'_>,
-        handle: Handle,
+        entry: (Place, u32),
         delete: impl FnOnce(&mut Hash) -> (Vec<Box<[u8]>>, usize),
     ) -> usize {
         debug_assert!(self.may_remove(key.slot, Removal::Expired), "only a slot's serving primary expires its fields");
-        let edited = self.edit_entry(db, key, handle.0, |hash: &mut Hash| {
+        let edited = self.edit_entry(db, key, entry, |hash: &mut Hash| {
             let (fields, seen) = delete(hash);
             let is_changed = !fields.is_empty();
             ((fields, seen, hash.is_empty()), is_changed)
         });
-        let Ok(((fields, seen, emptied), _)) = edited else { return 1 };
+        let Ok(((fields, seen, emptied), ..)) = edited else { return 1 };
         if emptied {
             self.remove(db, key, 0);
         }

@@ -3,8 +3,10 @@
 //!
 //! Lookups already ignore expired IIDs, so freeing them is not a write: it is not replicated, and replicas do it themselves.
 
-use super::{Handle, Store};
+use super::Store;
+use super::table::Place;
 use crate::types::stream::Stream;
+use crate::types::value::Kind;
 use coreslot_base::ids::Db;
 
 /// The maximum number of IIDs that one call of `free_iids` frees.
@@ -33,20 +35,19 @@ impl Store {
         has_stale_keys
     }
 
-    fn find_stream(&self, db: Db, name: &[u8]) -> Option<Handle> {
-        let handle = self.handle(self.locate(db, &self.hasher.key(name))?.1);
-        self.collection::<Stream>(handle).is_ok().then_some(handle)
+    fn find_stream(&self, db: Db, name: &[u8]) -> Option<(Place, u32)> {
+        self.locate(db, &self.hasher.key(name)).filter(|(_, cell)| self.contents().kind(*cell) == Kind::Stream)
     }
 
     /// Frees a batch of a stream's expired IIDs, without counting as an access for LRU or LFU. Returns the time at which the next
     /// IID expires.
     fn free_iids(&mut self, db: Db, name: &[u8], now: u64) -> Option<u64> {
-        let cell = self.find_stream(db, name)?.0;
+        let entry = self.find_stream(db, name)?;
         let expire = |stream: &mut Stream| {
             stream.idempotency.iter_mut().for_each(|state| _ = state.expire(now, BATCH));
             (stream.next_iid_expiry(), false)
         };
-        self.edit_entry(db, &self.hasher.key(name), cell, expire).ok()?.0
+        self.edit_entry(db, &self.hasher.key(name), entry, expire).ok()?.0
     }
 }
 

@@ -15,6 +15,7 @@ impl Store {
     /// is deleted unless `keep_expired` is set.
     #[inline]
     pub fn find(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<Handle> {
+        self.packing.views.trim();
         let Some((place, handle)) = self.locate(db, key) else {
             self.stats.misses += 1;
             return None;
@@ -33,6 +34,7 @@ impl Store {
     /// Like `find`, but does not update the hit and miss counts or the access clock.
     #[inline]
     pub fn peek(&mut self, db: Db, key: &Key<'_>, now: u64) -> Option<Handle> {
+        self.packing.views.trim();
         self.locate_live(db, key, now).map(|(_, handle)| self.handle(handle))
     }
 

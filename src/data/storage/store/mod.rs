@@ -79,6 +79,7 @@ use crate::store::cells::free_log::Epoch;
 use crate::store::cells::slab::Slab;
 use crate::store::values::lazy_free::LazyFree;
 use crate::store::values::object_table::{At, ObjectTable};
+use crate::store::values::packed::Packing;
 use coreslot_base::notify::Class;
 use coreslot_base::random::Random;
 use coreslot_contract::settings::{EvictionPolicy, Settings};
@@ -199,6 +200,7 @@ pub struct Store {
     arena: Arena,
     databases: Vec<Database>,
     objects: ObjectTable,
+    packing: Packing,
     long_keys: Slab<Box<[u8]>>,
     used: Used,
     hasher: KeyHasher,
@@ -270,6 +272,7 @@ impl Store {
             arena: Arena::new(),
             databases: (0..options.databases).map(|_| Database::default()).collect(),
             objects: ObjectTable::default(),
+            packing: Packing::default(),
             long_keys: Slab::new(),
             used: Used::default(),
             hasher: options.hasher,
@@ -332,11 +335,18 @@ impl Store {
         self.contents().key(handle.0)
     }
 
-    /// An entry's value.
+    /// An entry's value. A small collection takes some memory for each call, until the next lookup of a key.
     #[inline]
     pub fn value(&self, handle: Handle) -> Value<'_> {
         self.assert_live(handle);
-        self.contents().value(handle.0)
+        self.contents().view(handle.0, &self.packing.views)
+    }
+
+    /// Passes an entry's value to `read`. Unlike `value`, it keeps no memory, and so suits a loop over many entries.
+    #[doc(hidden)]
+    pub fn with_value<R>(&self, handle: Handle, read: impl FnOnce(Value<'_>) -> R) -> R {
+        self.assert_live(handle);
+        read(self.contents().value(handle.0, &mut None))
     }
 
     /// Returns the location of an entry's value in the object table, or `None` if the value is stored inline.
@@ -348,10 +358,8 @@ impl Store {
     /// An entry's value if it is a string.
     #[inline]
     pub fn string(&self, handle: Handle) -> Option<&[u8]> {
-        match self.value(handle) {
-            Value::Bytes(bytes) => Some(bytes),
-            _ => None,
-        }
+        self.assert_live(handle);
+        self.contents().string(handle.0)
     }
 
     /// Returns an entry's expiry time, in Unix milliseconds.

@@ -85,7 +85,7 @@ impl PartExpiry {
     /// Indexes the entry in `cell`. If its check is already scheduled for an earlier time, that time is kept: rescheduling on
     /// every write would cost more than one premature check.
     fn update(&mut self, contents: Contents<'_>, db: Db, cell: u32) {
-        let (key, time) = (contents.key(cell), contents.value(cell).next_expiry());
+        let (key, time) = (contents.key(cell), contents.next_expiry(cell));
         if time.is_none_or(|time| self.time_of(db, key).is_none_or(|scheduled| time < scheduled)) {
             self.schedule(db, key, time);
         }

@@ -111,21 +111,20 @@ impl Store {
     /// Returns read-only access to the entries.
     #[inline(always)]
     pub(super) fn contents(&self) -> Contents<'_> {
-        let Store { arena, databases, objects, long_keys, clock, .. } = self;
-        Contents { arena, databases, objects, long_keys, clock }
+        let Store { arena, databases, objects, long_keys, clock, hasher, .. } = self;
+        Contents { arena, databases, objects, long_keys, clock, hasher }
     }
 
     #[inline(always)]
     fn split(&mut self) -> (Contents<'_>, &mut Observers) {
-        let Store { arena, databases, objects, long_keys, clock, observers, .. } = self;
-        (Contents { arena, databases, objects, long_keys, clock }, observers)
+        let Store { arena, databases, objects, long_keys, clock, hasher, observers, .. } = self;
+        (Contents { arena, databases, objects, long_keys, clock, hasher }, observers)
     }
 
     /// Returns whether the replacement or removal of the entry in `cell` has to be reported.
     #[inline(always)]
     fn observes_key(&self, cell: u32) -> bool {
-        self.observers.interest >= Interest::Keys
-            || self.contents().outside(cell).is_some_and(|at| self.objects.value(at).next_expiry().is_some())
+        self.observers.interest >= Interest::Keys || self.contents().next_expiry(cell).is_some()
     }
 
     /// Returns whether in-place edits have to be reported.

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 type State = (Vec<u8>, Option<u64>, u32);
 
 fn state(contents: Contents<'_>, cell: u32) -> State {
-    (dump(contents.value(cell), Style::default()), contents.expiry(cell), cell)
+    (dump(contents.value(cell, &mut None), Style::default()), contents.expiry(cell), cell)
 }
 
 /// A copy of a store that is maintained only from notifications.

@@ -1,6 +1,6 @@
 //! Moves a slot to another core's store, preserving TTLs, LRU and LFU data, watches, tracking and SCAN cursors.
 //!
-//! Collections, long strings and long keys change owner without a copy. Entries and hash tables are copied, because they are in
+//! Large collections, long strings and long keys change owner without a copy. Entries and hash tables are copied, because they are in
 //! the store's arena, which also holds its other slots and so cannot change owner.
 
 use super::Store;
@@ -9,6 +9,7 @@ use super::entry::{self, LONG_KEY, VOLATILE};
 use super::table::SlotTable;
 use coreslot_base::ids::Db;
 use coreslot_base::prefetch::prefetch;
+use coreslot_base::simulation::Conversion;
 use coreslot_slot::Slot;
 
 /// The prefetch distance, in entries.
@@ -58,6 +59,10 @@ impl Store {
             let object = self.objects.remove(at);
             heap += object.heap_bytes();
             cell[header.value_start()..][..entry::NUMBER].copy_from_slice(&to.objects.insert(object).to_le_bytes());
+        }
+        if header.is_packed() {
+            Conversion::Transferred.reached(false);
+            to.packing.note_packed();
         }
         if header.has(LONG_KEY) {
             let key = self.long_keys.remove(entry::long_key_number(self.arena.memory(), handle, header));

@@ -9,7 +9,6 @@ use crate::key::Key;
 use crate::store::cells::arena;
 use crate::types::value::{Kind, Object};
 use coreslot_base::ids::Db;
-use std::sync::Arc;
 
 /// A value detached from its key, with its metadata.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,10 +30,12 @@ enum DetachedContent {
 pub(super) enum Content<'v> {
     /// A string that fits into a cell.
     Bytes(&'v [u8]),
+    /// A packed collection that fits into a cell, in two parts.
+    Packed(Kind, [&'v [u8]; 2]),
     Object(Object),
 }
 
-/// Returns whether a string of `value` bytes can be stored inline with `key`. The check always includes space for an expiry time,
+/// Returns whether a value of this many bytes can be stored inline with `key`. The check always includes space for an expiry time,
 /// so that setting a TTL never forces the value out of the cell.
 pub(super) fn fits(key: &[u8], value: usize) -> bool {
     let key = if key.len() > LONGEST_KEY { NUMBER } else { key.len() };
@@ -79,7 +80,7 @@ impl Store {
     /// Sets `key` to `object`, replacing any existing value.
     pub fn set_object(&mut self, db: Db, key: &Key<'_>, object: Object, deadline: Deadline, now: u64) -> Handle {
         let found = self.locate(db, key);
-        self.store(db, key, found, Content::Object(object), 0, deadline, now)
+        self.store_object(db, key, found, object, 0, deadline, now)
     }
 
     /// Frees a detached part of a value, lazily if it is large.
@@ -127,8 +128,8 @@ impl Store {
     /// Returns a copy of an entry's value with its expiry time and its LRU or LFU state.
     pub fn copy_of(&self, handle: Handle) -> DetachedValue {
         let (memory, header) = (self.arena.memory(), self.header(handle));
-        let content = match self.outside(handle) {
-            Some(at) => DetachedContent::Object(self.objects.copy(at)),
+        let content = match self.outside(handle).map(|at| self.objects.copy(at)).or_else(|| self.unpacked(handle.0)) {
+            Some(object) => DetachedContent::Object(object),
             None => DetachedContent::Bytes(entry::value_part(memory, handle.0, header).into()),
         };
         self.detached(handle, content)
@@ -144,21 +145,20 @@ impl Store {
     pub fn put(&mut self, db: Db, key: &Key<'_>, detached: DetachedValue, now: u64) -> Handle {
         let found = self.locate(db, key);
         let deadline = detached.deadline.map_or(Deadline::Clear, Deadline::At);
-        let short;
-        let content = match detached.content {
+        let flags = detached.flags;
+        // The new key's length may change whether the value fits inline.
+        let handle = match detached.content {
             DetachedContent::Bytes(bytes) if fits(key.bytes, bytes.len()) => {
-                short = bytes;
-                Content::Bytes(&short)
+                self.store(db, key, found, Content::Bytes(&bytes), flags, deadline, now)
             }
-            // The new key's length may change whether the value fits inline.
-            DetachedContent::Bytes(bytes) => Content::Object(Object::string(bytes.into_vec())),
             DetachedContent::Object(Object::String(bytes)) if fits(key.bytes, bytes.len()) => {
-                short = Arc::unwrap_or_clone(bytes).into_boxed_slice();
-                Content::Bytes(&short)
+                self.store(db, key, found, Content::Bytes(&bytes), flags, deadline, now)
             }
-            DetachedContent::Object(object) => Content::Object(object),
+            DetachedContent::Bytes(bytes) => {
+                self.store_object(db, key, found, Object::string(bytes.into_vec()), flags, deadline, now)
+            }
+            DetachedContent::Object(object) => self.store_object(db, key, found, object, flags, deadline, now),
         };
-        let handle = self.store(db, key, found, content, detached.flags, deadline, now);
         self.header(handle).with_clock(detached.clock).write(self.arena.memory_mut(), handle.0);
         handle
     }
@@ -246,6 +246,7 @@ impl Store {
         };
         let (kind, outside, length) = match &content {
             Content::Bytes(bytes) => (Kind::String, 0, bytes.len()),
+            Content::Packed(kind, [head, rest]) => (*kind, 0, head.len() + rest.len()),
             Content::Object(object) => (object.kind(), OUTSIDE, NUMBER),
         };
         let flags = flags | outside | if deadline.is_some() { VOLATILE } else { 0 };
@@ -257,7 +258,7 @@ impl Store {
                 let clock = self.clock.used(old.clock(), now, &mut self.random);
                 let flags = flags | if old.has(LONG_KEY) { LONG_KEY } else { 0 };
                 let header = Header::new(kind, flags, clock, old.key_len(), length);
-                (self.reshape(db, place, old_handle, old, header), header)
+                (self.reshape_keeping(db, place, old_handle, [old, header], 0), header)
             }
             None => self.create(db, key, kind, flags, length, now),
         };
@@ -266,10 +267,11 @@ impl Store {
             Content::Bytes(bytes) => {
                 entry::value_part_mut(self.arena.memory_mut(), handle, header).copy_from_slice(bytes);
             }
-            Content::Object(mut object) => {
-                if let Object::Hash(hash) = &mut object {
-                    self.objects.schemas.share(hash, self.hasher);
-                }
+            Content::Packed(_, parts) => {
+                entry::write_value(self.arena.memory_mut(), handle, header, parts);
+                has_expiring_parts = self.contents().next_expiry(handle).is_some();
+            }
+            Content::Object(object) => {
                 has_expiring_parts = object.value().next_expiry().is_some();
                 self.attach_object(handle, header, object);
             }
@@ -324,6 +326,18 @@ impl Store {
     /// Converts an entry to the layout of `new`, moving it to another cell if needed. Keeps the key, the expiry time if `new` has
     /// one, and as much of the value as fits. Returns the new handle.
     pub(super) fn reshape(&mut self, db: Db, place: Place, handle: u32, old: Header, new: Header) -> u32 {
+        self.reshape_keeping(db, place, handle, [old, new], new.value_len().min(old.value_len()))
+    }
+
+    /// Like `reshape`, but keeps only `kept` bytes of the value.
+    pub(super) fn reshape_keeping(
+        &mut self,
+        db: Db,
+        place: Place,
+        handle: u32,
+        [old, new]: [Header; 2],
+        kept: usize,
+    ) -> u32 {
         if new.key_start() == old.key_start() && new.class() == old.class() {
             new.write(self.arena.memory_mut(), handle);
             return handle;
@@ -332,7 +346,7 @@ impl Store {
         let memory = self.arena.memory_mut();
         new.write(memory, moved);
         let (from, to) = (arena::offset(handle), arena::offset(moved));
-        let kept = new.key_len() + new.value_len().min(old.value_len());
+        let kept = new.key_len() + kept;
         memory.copy_within(from + old.key_start()..from + old.key_start() + kept, to + new.key_start());
         match (old.has(VOLATILE), new.has(VOLATILE)) {
             (true, true) => {

@@ -7,6 +7,7 @@
 //! All integers have the width of the widest one ever inserted. As in Redis, the width never shrinks.
 
 use super::block::Block;
+use super::packed::{Packer, Unpacker, WHOLE};
 use coreslot_base::heap::{Defrag, Relocator};
 
 const HEADER: usize = 8;
@@ -114,6 +115,23 @@ impl Intset {
         self.bytes.splice(self.offset(count), self.offset(index), width, 0);
         self.write_count(count - 1);
         true
+    }
+
+    pub(crate) fn pack(&self, packer: &mut Packer<'_>) -> &[u8] {
+        let bytes = self.as_bytes();
+        let (first, rest) = if packer.is_short(bytes.len()) { (bytes[0], &bytes[HEADER..]) } else { (WHOLE, bytes) };
+        packer.head.push(first);
+        rest
+    }
+
+    #[inline]
+    pub(crate) fn unpack(mut unpacker: Unpacker<'_>) -> Intset {
+        let width = unpacker.byte();
+        if width == WHOLE {
+            return Intset { bytes: unpacker.into_block(&[], &[]) };
+        }
+        let count = (unpacker.remaining() >> width.trailing_zeros()) as u64;
+        Intset { bytes: unpacker.into_block(&(count << 32 | u64::from(width)).to_le_bytes(), &[]) }
     }
 
     fn width(&self) -> usize {

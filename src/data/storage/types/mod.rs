@@ -12,6 +12,7 @@ pub mod intset;
 pub mod json;
 pub mod list;
 pub mod listpack;
+pub(crate) mod packed;
 mod segments;
 pub mod set;
 pub mod stream;

@@ -30,6 +30,8 @@ pub struct Segments<T, const SEGMENT: usize = 127> {
 /// The segment directory. Most collections have a single segment, and few need more than one branch.
 #[derive(Clone, Debug)]
 enum List<T> {
+    /// One element, without an allocation. Clones do not share it.
+    Inline(T),
     One(Arc<[T]>),
     Few(Vec<Arc<[T]>>),
     Many(Vec<Arc<Vec<Arc<[T]>>>>),
@@ -44,33 +46,49 @@ impl<T> Default for List<T> {
 impl<T> List<T> {
     fn len(&self) -> usize {
         match self {
-            List::One(_) => 1,
+            List::Inline(_) | List::One(_) => 1,
             List::Few(list) => list.len(),
             List::Many(branches) => branches.last().map_or(0, |last| (branches.len() - 1) * BRANCH + last.len()),
         }
     }
 
+    /// Returns a segment, unless the only element is inline.
     #[inline]
-    fn get(&self, number: usize) -> &Arc<[T]> {
+    fn segment(&self, number: usize) -> Result<&Arc<[T]>, &T> {
         match self {
-            List::One(only) => only,
-            List::Few(list) => &list[number],
-            List::Many(branches) => &branches[number / BRANCH][number % BRANCH],
+            List::Inline(element) => Err(element),
+            List::One(only) => Ok(only),
+            List::Few(list) => Ok(&list[number]),
+            List::Many(branches) => Ok(&branches[number / BRANCH][number % BRANCH]),
         }
     }
 
     #[inline]
-    fn get_mut(&mut self, number: usize) -> &mut Arc<[T]> {
-        match self {
+    fn get(&self, number: usize) -> &[T] {
+        self.segment(number).map_or_else(std::slice::from_ref, |segment| segment)
+    }
+
+    /// Returns a segment after copying it if a clone shares it.
+    #[inline]
+    fn get_mut(&mut self, number: usize) -> &mut [T]
+    where
+        T: Clone,
+    {
+        Arc::make_mut(match self {
+            List::Inline(element) => return std::slice::from_mut(element),
             List::One(only) => only,
             List::Few(list) => &mut list[number],
             List::Many(branches) => &mut Arc::make_mut(&mut branches[number / BRANCH])[number % BRANCH],
-        }
+        })
+    }
+
+    fn is_shared(&self, number: usize) -> bool {
+        self.segment(number).is_ok_and(|segment| Arc::strong_count(segment) > 1)
     }
 
     fn push(&mut self, segment: Arc<[T]>) {
         match self {
-            List::Few(list) if list.is_empty() => *self = List::One(segment),
+            List::Inline(_) => unreachable!("a full segment precedes another"),
             List::One(only) => *self = List::Few(vec![only.clone(), segment]),
             List::Few(list) if list.len() < BRANCH => list.push(segment),
             List::Few(list) => *self = List::Many(vec![Arc::new(std::mem::take(list)), Arc::new(vec![segment])]),
@@ -83,7 +101,7 @@ impl<T> List<T> {
 
     fn pop(&mut self) {
         match self {
-            List::One(_) => *self = List::default(),
+            List::Inline(_) | List::One(_) => *self = List::default(),
             List::Few(list) => pop_from(list),
             List::Many(branches) => match branches.last_mut().filter(|last| last.len() > 1) {
                 Some(last) => pop_from(Arc::make_mut(last)),
@@ -102,8 +120,7 @@ impl<T> List<T> {
             self.simplify();
             return true;
         }
-        let last = self.len().checked_sub(1).map(|last| self.get(last));
-        let shared = last.is_some_and(|last| Arc::strong_count(last) > 1);
+        let shared = self.len().checked_sub(1).is_some_and(|last| self.is_shared(last));
         if shared {
             self.pop();
         }
@@ -124,7 +141,7 @@ impl<T> List<T> {
     fn heap_bytes(&self) -> usize {
         let list = |list: &Vec<_>| list.capacity() * size_of::<Arc<[T]>>();
         match self {
-            List::One(_) => 0,
+            List::Inline(_) | List::One(_) => 0,
             List::Few(few) => list(few),
             List::Many(branches) => {
                 let branch_overhead = REFCOUNT_BYTES + size_of::<Vec<Arc<[T]>>>();
@@ -151,6 +168,12 @@ impl<T, const SEGMENT: usize> Default for Segments<T, SEGMENT> {
 }
 
 impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
+    /// Creates a vector of one element, without allocating.
+    #[inline]
+    pub fn of(element: T) -> Self {
+        Segments { segments: List::Inline(element), len: 1 }
+    }
+
     /// Returns the number of elements.
     #[inline]
     pub fn len(&self) -> usize {
@@ -160,6 +183,7 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
     /// Returns the heap usage in bytes, excluding allocations that the elements own.
     pub fn heap_bytes(&self) -> usize {
         match &self.segments {
+            List::Inline(_) => 0,
             List::One(only) => rounded_arc(only.len() * size_of::<T>()),
             list => list.heap_bytes() + list.len() * rounded_arc(SEGMENT * size_of::<T>()),
         }
@@ -167,7 +191,7 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
 
     /// Returns whether a write to the element at `index` would copy its segment.
     pub fn is_shared(&self, index: usize) -> bool {
-        Arc::strong_count(self.segments.get(index / SEGMENT)) > 1
+        self.segments.is_shared(index / SEGMENT)
             || matches!(&self.segments, List::Many(branches) if Arc::strong_count(&branches[index / SEGMENT / BRANCH]) > 1)
     }
 
@@ -175,7 +199,7 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
     pub fn push(&mut self, element: T) {
         if self.len == self.capacity() {
             match self.len {
-                0 => self.segments.push(new_segment(1, std::iter::empty())),
+                0 => self.segments = List::Inline(T::default()),
                 len if len < SEGMENT => self.resize_single_segment(SEGMENT.min(2 * len + 1)),
                 _ => self.segments.push(new_segment(SEGMENT, std::iter::empty())),
             }
@@ -221,16 +245,15 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
 
     fn capacity(&self) -> usize {
         match &self.segments {
+            List::Inline(_) => 1,
             List::One(only) => only.len(),
             segments => segments.len() * SEGMENT,
         }
     }
 
     fn resize_single_segment(&mut self, count: usize) {
-        if let List::One(only) = &mut self.segments {
-            let old = Arc::make_mut(only);
-            *only = new_segment(count, old.iter_mut().take(self.len.min(count)).map(std::mem::take));
-        }
+        let old = self.segments.get_mut(0).iter_mut().take(self.len.min(count));
+        self.segments = List::One(new_segment(count, old.map(std::mem::take)));
     }
 }
 
@@ -251,13 +274,17 @@ impl<T, const SEGMENT: usize> std::ops::Index<usize> for Segments<T, SEGMENT> {
 impl<T: Clone, const SEGMENT: usize> std::ops::IndexMut<usize> for Segments<T, SEGMENT> {
     #[inline]
     fn index_mut(&mut self, index: usize) -> &mut T {
-        &mut Arc::make_mut(self.segments.get_mut(index / SEGMENT))[index % SEGMENT]
+        &mut self.segments.get_mut(index / SEGMENT)[index % SEGMENT]
     }
 }
 
 impl<T: Default + Defrag, const SEGMENT: usize> Defrag for Segments<T, SEGMENT> {
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
         let (list, index) = match &mut self.segments {
+            List::Inline(element) => {
+                element.defrag(0, relocator);
+                return false;
+            }
             List::One(only) => (std::slice::from_mut(only), part),
             List::Few(list) => {
                 relocator.vec(list);

@@ -17,6 +17,7 @@ use crate::codec::Style;
 use crate::codec::batch::Batch;
 use crate::codec::module::ModuleId;
 use crate::codec::version::Version;
+use crate::types::packed::{Packer, Unpacker};
 use coreslot_base::digest::{Digest, mix};
 use decode::Decoder;
 use definition::{Pieces, ValueType};
@@ -62,6 +63,12 @@ macro_rules! define_kind {
                 match self { $(Kind::$kind => <$type>::NAME,)* }
             }
 
+            /// Returns when a part of a packed collection of this type next expires.
+            #[inline]
+            pub(crate) fn packed_expiry(self, bytes: &[u8]) -> Option<u64> {
+                match self { $(Kind::$kind => <$type>::packed_expiry(bytes),)* }
+            }
+
             #[inline(always)]
             pub(crate) fn from_bits(bits: u64) -> Kind {
                 match bits & KIND {
@@ -92,7 +99,12 @@ macro_rules! define_value {
             $(#[doc = concat!("A value of type ", stringify!($kind), ".")] $view(&'s $type),)*
         }
 
-        impl Value<'_> {
+        impl<'s> Value<'s> {
+            #[inline(always)]
+            pub(crate) fn pack(self, packer: &mut Packer<'_>) -> Option<&'s [u8]> {
+                match self { $(Value::$view(value) => ValueType::pack(value, packer),)* }
+            }
+
             /// Returns the name that OBJECT ENCODING reports. Strings yield `raw`: only the store knows their actual encoding.
             pub fn encoding(self) -> &'static str {
                 match self { $(Value::$view(value) => ValueType::encoding(value),)* }
@@ -176,6 +188,21 @@ macro_rules! define_object {
     };
 }
 with_value_types!(define_object);
+
+macro_rules! define_unpack {
+    (String, Bytes, strings, $string:ty; $($kind:ident, $view:ident, $slab:ident, $type:ty;)*) => {
+        impl Object {
+            #[inline(always)]
+            pub(crate) fn unpack(kind: Kind, unpacker: Unpacker<'_>) -> Object {
+                match kind {
+                    $(Kind::$kind if <$type>::PACKS => Object::$kind(<$type as ValueType>::unpack(unpacker).into()),)*
+                    _ => unreachable!("the type has no packed form"),
+                }
+            }
+        }
+    };
+}
+with_value_types!(define_unpack);
 
 impl Object {
     /// Creates a long string.

@@ -19,6 +19,7 @@ mod evacuation;
 
 use super::free_log::FreeLog;
 use coreslot_base::pages::{self, Pages};
+use coreslot_base::simulation::Threshold;
 
 /// The unit of a handle, in bytes.
 pub const GRANULE: usize = 8;
@@ -89,6 +90,16 @@ fn cells_per_run(class: Class) -> u32 {
     (RUN / cell_size(class)) as u32
 }
 
+/// How much room an arena has for data that could also be on the heap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fullness {
+    /// Less than half is used.
+    Low,
+    High,
+    /// Three quarters are used, and the heap is not known to lack address space too.
+    Crowded,
+}
+
 /// A run's metadata.
 #[derive(Clone, Copy)]
 struct Run {
@@ -109,6 +120,8 @@ pub struct Arena {
     pages: Pages,
     /// The maximum size of the mapping. It is lowered to the current size if the OS refuses to grow the mapping.
     capacity: usize,
+    /// Whether the OS has refused to grow the mapping.
+    is_capped: bool,
     /// The number of runs in an OS page, or 1 if pages are not larger than runs.
     runs_per_page: usize,
     runs: Vec<Run>,
@@ -138,7 +151,7 @@ impl Arena {
         )
     }
 
-    fn with_capacity(initial: usize, capacity: usize) -> Arena {
+    pub fn with_capacity(initial: usize, capacity: usize) -> Arena {
         let pages = Pages::reserve(initial, MIN_ADDRESS_SPACE.min(initial))
             .expect("the system refuses to reserve memory for the data");
         // Reserve for the maximum number of runs: untouched pages cost nothing, and growing would copy megabytes.
@@ -147,6 +160,7 @@ impl Arena {
         let mut arena = Arena {
             pages,
             capacity,
+            is_capped: false,
             runs_per_page: pages::page_size().div_ceil(RUN),
             runs,
             partial_runs: [NONE; CLASSES],
@@ -188,6 +202,16 @@ impl Arena {
     #[inline]
     pub fn is_nearly_full(&self) -> bool {
         self.available_bytes() < RESERVE.min(self.capacity / 4)
+    }
+
+    #[inline]
+    pub fn fullness(&self) -> Fullness {
+        let quarter = Threshold::SnapshotBudget.scale(self.capacity / 4);
+        match self.capacity - self.available_bytes() {
+            used if used < 2 * quarter => Fullness::Low,
+            used if used < 3 * quarter || self.is_capped => Fullness::High,
+            _ => Fullness::Crowded,
+        }
     }
 
     /// Returns a lower bound of the bytes that can still be allocated.
@@ -251,6 +275,12 @@ impl Arena {
         } else if was_full {
             self.link(number, class);
         }
+    }
+
+    /// Returns the class of an allocated cell.
+    #[inline]
+    pub fn class_at(&self, handle: u32) -> Class {
+        self.runs[(handle / RUN_GRANULES) as usize].class.into()
     }
 
     /// Moves a cell to the run that its class currently allocates from, if more than a quarter of the cell's own run is unused.
@@ -377,9 +407,10 @@ impl Arena {
             && number * RUN >= mapped - mapped / 8
             && self.pages.grow((mapped + mapped / 8).next_multiple_of(TRIM_STEP).min(self.capacity)).is_err()
         {
-            self.capacity = mapped;
+            (self.capacity, self.is_capped) = (mapped, true);
         }
-        assert!((number + 1) * RUN <= self.pages.len(), "out of memory: the data has used up its address space");
+        // The last run stays unused, because a read of a table can pass the end of its cell.
+        assert!((number + 2) * RUN <= self.pages.len(), "out of memory: the data has used up its address space");
         self.runs.push(Run { previous: NONE, next: NONE, live: 0, free: NO_CELL, fresh: 0, class: 0 });
         number as u32
     }

@@ -111,9 +111,14 @@ impl Queue {
         let Original { expiry, undo } =
             original.unwrap_or_else(|| Original { expiry: contents.expiry(cell), undo: None });
         let (idle, frequency) = contents.usage(cell, self.now);
-        let (mut restored, mut balance) = (Vec::new(), None);
-        let mut record =
-            Record { key: contents.key(cell), value: contents.value(cell), deadline: expiry, idle, frequency };
+        let (mut restored, mut balance, mut copy) = (Vec::new(), None, None);
+        let mut record = Record {
+            key: contents.key(cell),
+            value: contents.value(cell, &mut copy),
+            deadline: expiry,
+            idle,
+            frequency,
+        };
         self.keys += 1;
         let frozen = match (contents.outside(cell), undo) {
             (None, _) => None,

@@ -222,12 +222,14 @@ impl LazyFree {
 impl Store {
     /// Frees deleted data in at most `steps` steps of well under 200 us each. Returns whether more may remain.
     pub fn reclaim(&mut self, steps: usize) -> bool {
+        self.packing.views.trim();
         let mut step = || {
             self.lazy_free.step()
                 || self.free_flushed_entries()
                 || self.arena.trim()
                 || self.objects.trim()
                 || self.observers.free_some()
+                || self.make_room()
         };
         let has_more = (0..steps).all(|_| step());
         if !has_more {

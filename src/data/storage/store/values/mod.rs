@@ -3,5 +3,6 @@
 pub(crate) mod lazy_free;
 pub(crate) mod object_table;
 pub(crate) mod objects;
+pub mod packed;
 mod prefetch;
 pub(crate) mod strings;

@@ -2,8 +2,10 @@
 
 use crate::key::Key;
 use crate::store::change::Extent;
+use crate::store::table::Place;
 use crate::store::values::object_table::{At, ObjectTable};
 use crate::store::{Handle, Store};
+use crate::types::packed::Unpacker;
 use crate::types::value::definition::{Owned, SlabEntry, ValueType};
 use crate::types::value::{Kind, Object, Value, with_value_types};
 use coreslot_base::ids::Db;
@@ -62,6 +64,9 @@ impl From<OtherType> for coreslot_resp::Error {
 impl Store {
     /// An entry's value as a collection of type `C`.
     pub fn collection<C: Collection>(&self, handle: Handle) -> Result<&C, OtherType> {
+        if self.kind(handle) != C::KIND {
+            return Err(OtherType);
+        }
         C::of(self.value(handle)).ok_or(OtherType)
     }
 
@@ -75,30 +80,44 @@ impl Store {
         now: u64,
         edit: impl FnOnce(&mut C) -> (R, bool),
     ) -> Result<Option<R>, OtherType> {
-        let Some((_, handle)) = self.locate_live(db, key, now) else { return Ok(None) };
-        let (result, is_changed) = self.edit_entry(db, key, handle, edit)?;
-        self.record_access(self.handle(handle), now, is_changed);
+        let Some(entry) = self.locate_live(db, key, now) else { return Ok(None) };
+        let (result, is_changed, cell) = self.edit_entry(db, key, entry, edit)?;
+        self.record_access(self.handle(cell), now, is_changed);
         Ok(Some(result))
     }
 
-    /// Edits a collection without updating its access clock.
+    /// Edits a collection without updating its access clock. Also returns the entry's cell, which may have changed.
     #[inline(always)]
     pub(in crate::store) fn edit_entry<C: Collection, R>(
         &mut self,
         db: Db,
         key: &Key<'_>,
-        cell: u32,
+        (place, mut cell): (Place, u32),
         edit: impl FnOnce(&mut C) -> (R, bool),
-    ) -> Result<(R, bool), OtherType> {
-        let object = self.contents().outside(cell).filter(|object| object.kind == C::KIND).ok_or(OtherType)?;
+    ) -> Result<(R, bool, u32), OtherType> {
+        if self.contents().kind(cell) != C::KIND {
+            return Err(OtherType);
+        }
         self.before_edit(db, key, cell, Extent::Part);
-        let collection = C::of_mut(&mut self.objects, object).expect("the type was checked");
+        // The closure can keep or replace what it is given, so it gets a copy of a packed collection.
+        let packed = self.contents().packed(cell).filter(|_| C::PACKS);
+        let mut copy = packed.map(|(_, bytes)| C::unpack(Unpacker::new(bytes, self.hasher)));
+        let collection = match &mut copy {
+            Some(copy) => copy,
+            None => {
+                let at = self.contents().outside(cell).expect("a collection is packed or outside");
+                C::of_mut(&mut self.objects, at).expect("the type was checked")
+            }
+        };
         let (size, expiry) = (collection.size(), collection.next_expiry());
         let (result, is_changed) = edit(collection);
-        self.used.heap = self.used.heap - size + collection.size();
-        let reschedules = collection.next_expiry() != expiry;
+        let (new_size, reschedules) = (collection.size(), collection.next_expiry() != expiry);
+        match copy {
+            Some(copy) => cell = self.repack(db, key, (place, cell), copy.into_object()),
+            None => self.used.heap = self.used.heap - size + new_size,
+        }
         self.after_edit(db, key, cell, is_changed, reschedules);
-        Ok((result, is_changed))
+        Ok((result, is_changed, cell))
     }
 }
 

@@ -15,6 +15,8 @@ use coreslot_base::prefetch::{prefetch, prefetch_lines};
 const BATCH_SIZE: usize = 32;
 /// Cache lines prefetched per listpack.
 const LISTPACK_LINES: usize = 4;
+/// Cache lines prefetched per packed collection. An edit reads all of it.
+const PACKED_LINES: usize = 10;
 
 impl Store {
     /// For each (key, member) pair in `wanted`, prefetches the key's hash, set or sorted set, and the member if one is given. The
@@ -22,9 +24,11 @@ impl Store {
     pub fn prefetch_collections<'a>(&self, db: Db, wanted: impl Iterator<Item = (&'a Key<'a>, Option<&'a [u8]>)>) {
         let (mut found, mut count) = ([(At { kind: Kind::String, number: 0 }, None); BATCH_SIZE], 0);
         for (key, member) in wanted.take(BATCH_SIZE) {
-            let Some(at) = self.locate(db, key).and_then(|(_, handle)| self.outside(self.handle(handle))) else {
-                continue;
-            };
+            let Some((_, cell)) = self.locate(db, key) else { continue };
+            if let Some((_, bytes)) = self.contents().packed(cell) {
+                prefetch_lines(bytes, PACKED_LINES);
+            }
+            let Some(at) = self.contents().outside(cell) else { continue };
             match at.kind {
                 Kind::Hash => prefetch(self.objects.hashes.get(at.number)),
                 Kind::Set => prefetch(self.objects.sets.get(at.number)),

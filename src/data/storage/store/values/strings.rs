@@ -6,7 +6,7 @@ use crate::store::entry::{self, Header, OUTSIDE, RAW};
 use crate::store::table::Place;
 use crate::store::write::{Content, fits};
 use crate::store::{Deadline, Handle, Store};
-use crate::types::value::{Kind, Object, Value};
+use crate::types::value::{Kind, Object};
 use coreslot_base::heap::touched;
 use coreslot_base::ids::Db;
 use std::ops::Range;
@@ -167,10 +167,7 @@ impl Store {
 
     /// Returns the name that OBJECT ENCODING reports.
     pub fn encoding(&self, handle: Handle) -> &'static str {
-        let value = match self.value(handle) {
-            Value::Bytes(bytes) => bytes,
-            collection => return collection.encoding(),
-        };
+        let Some(value) = self.string(handle) else { return self.with_value(handle, |value| value.encoding()) };
         if self.header(handle).has(RAW) || value.len() > MAX_EMBSTR_LEN {
             "raw"
         } else if is_integer(value) {

@@ -9,11 +9,13 @@
 //! ```
 
 use super::Value;
+use crate::types::block::Block;
+use coreslot_base::bytes::are_equal;
 use coreslot_base::heap::{Defrag, Relocator, rounded};
 use coreslot_base::prefetch::{prefetch, prefetch_lines};
 use std::marker::PhantomData;
 use std::ops::Range;
-use wide::u8x16;
+use wide::{CmpEq, CmpGt, i16x8, u8x16};
 
 /// Maximum length of a key or value stored inline. A few items of this size are still cheap to move.
 pub const LONGEST: usize = u8::MAX as usize - TIME;
@@ -25,7 +27,7 @@ const TIME: usize = size_of::<u64>();
 const PREFETCH_LINES: usize = 3;
 
 /// The items of one hash bucket, packed into a single allocation.
-pub struct Bucket<V>(Box<[u8]>, PhantomData<V>);
+pub struct Bucket<V>(Block, PhantomData<V>);
 
 /// An item in a bucket.
 #[derive(Clone, Copy)]
@@ -59,7 +61,7 @@ impl Tag {
 
 impl<V> Default for Bucket<V> {
     fn default() -> Self {
-        Bucket(Box::default(), PhantomData)
+        Bucket(Block::default(), PhantomData)
     }
 }
 
@@ -77,6 +79,11 @@ impl<V: Value> Bucket<V> {
     /// The bits of a mark that hold the tag.
     const TAG: u8 = if V::SIZE.is_some() { !LARGE } else { !(LARGE | TIMED) };
 
+    /// Wraps the heads and bodies of a bucket.
+    pub fn new(bytes: Block) -> Self {
+        Bucket(bytes, PhantomData)
+    }
+
     /// Builds a bucket by copying items from other buckets.
     pub fn of<'b>(items: impl Iterator<Item = (&'b Self, Place)> + Clone) -> Self
     where
@@ -92,7 +99,7 @@ impl<V: Value> Bucket<V> {
             body.copy_from_slice(&bucket.0[place.body]);
             room = rest;
         }
-        Bucket(bytes.into_boxed_slice(), PhantomData)
+        Bucket::new(Block::of(bytes))
     }
 
     /// Iterates over the item positions in insertion order.
@@ -114,6 +121,47 @@ impl<V: Value> Bucket<V> {
     #[inline(always)]
     pub fn candidates(&self, tag: Tag) -> impl Iterator<Item = Place> {
         self.places().filter(move |place| place.mark & Self::TAG == tag.0)
+    }
+
+    /// Finds a member among the `count` small items of a set, eight at a time. There must be more than 16.
+    pub fn find_among(&self, count: usize, tag: Tag, key: &[u8]) -> Option<Place> {
+        let key_len = u8::try_from(key.len()).ok()?;
+        let wanted = i16x8::splat(i16::from_le_bytes([tag.0, key_len]));
+        // The lengths of the earlier items, summed by lane.
+        let mut passed = i16x8::splat(0);
+        for (number, bytes) in self.0.as_chunks::<16>().0[..count.div_ceil(8)].iter().enumerate() {
+            let heads = i16x8::new(std::array::from_fn(|at| i16::from_le_bytes([bytes[2 * at], bytes[2 * at + 1]])));
+            let lengths: i16x8 = (heads >> 8_u32) & i16x8::splat(0xFF);
+            let mut matches = heads.cmp_eq(wanted).move_mask();
+            while matches != 0 {
+                let lane = matches.trailing_zeros() as usize;
+                matches &= matches - 1;
+                if 8 * number + lane >= count {
+                    break;
+                }
+                let is_earlier = i16x8::splat(lane as i16).cmp_gt(i16x8::new([0, 1, 2, 3, 4, 5, 6, 7]));
+                let end = self.0.len() - (passed + (lengths & is_earlier)).reduce_add() as usize;
+                let body = end - key.len()..end;
+                if are_equal(&self.0[body.clone()], key) {
+                    return Some(Place { head: 2 * (8 * number + lane), mark: tag.0, key_len, body });
+                }
+            }
+            passed += lengths;
+        }
+        None
+    }
+
+    /// Returns the heads and the bodies.
+    pub fn parts(&self) -> (&[u8], &[u8]) {
+        let gap = self.gap();
+        (&self.0[..gap.start], &self.0[gap.end..])
+    }
+
+    /// Like `parts`, but faster, given the number of items.
+    pub fn parts_of(&self, count: usize) -> (&[u8], &[u8]) {
+        let heads = &self.0[..count * Self::HEAD];
+        let length = |head: &[u8]| usize::from(head[1]) + V::SIZE.unwrap_or_else(|| head[Self::HEAD - 1].into());
+        (heads, &self.0[self.0.len() - heads.chunks_exact(Self::HEAD).map(length).sum::<usize>()..])
     }
 
     /// Returns whether an item may have this tag. A SIMD check of the first 32 bytes avoids the unpredictable exit branch of a
@@ -260,7 +308,7 @@ impl<V: Value> Bucket<V> {
         bytes.extend_from_slice(heads);
         bytes.resize(gap.end, 0);
         bytes.extend_from_slice(bodies);
-        self.0 = bytes.into_boxed_slice();
+        self.0 = Block::of(bytes);
         gap
     }
 }

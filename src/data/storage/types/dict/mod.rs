@@ -18,6 +18,7 @@
 
 mod bucket;
 mod large;
+mod packed;
 pub(crate) mod times;
 
 use super::segments::Segments;
@@ -211,6 +212,7 @@ impl<V: Value> Dict<V> {
             time = self.buckets[found.bucket].time(&found.place);
             self.remove_item(&found);
         }
+        let stays_wide = self.may_stay_wide() && is_small(key, raw.as_ref());
         self.add_item(key, hash, raw.as_ref());
         if time.is_some() {
             self.change(self.bucket_of(hash), |bucket| {
@@ -218,8 +220,8 @@ impl<V: Value> Dict<V> {
                 bucket.set_time(&added, time);
             });
         }
-        if self.len > self.buckets.len() * MAX_LOAD && !self.postpones_split() {
-            self.split();
+        if self.len > self.buckets.len() * MAX_LOAD && !stays_wide && !self.postpones_split() {
+            self.reserve(self.len);
         }
         is_new
     }
@@ -365,6 +367,10 @@ impl<V: Value> Dict<V> {
     fn find(&self, key: &[u8], hash: u64) -> Option<(Found, &[u8])> {
         let number = (self.len > 0).then(|| self.bucket_of(hash))?;
         let bucket = &self.buckets[number];
+        if self.is_wide(2 * MAX_LOAD) {
+            let place = bucket.find_among(self.len, Tag::of::<V>(hash), key)?;
+            return Some((Found { bucket: number, place }, &[]));
+        }
         for place in bucket.candidates(Tag::of::<V>(hash)) {
             let (own, value) = self.pair(bucket.item(&place));
             if are_equal(own, key) {

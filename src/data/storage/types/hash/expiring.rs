@@ -9,10 +9,10 @@
 pub use crate::types::dict::times::Moment;
 
 use super::expiry_order::ExpiryOrder;
-use super::{Form, FormMut, Hash, Pair};
+use super::{Form, FormMut, Hash, Large, Pair};
 use crate::types::EncodingConfig;
 use crate::types::dict::{Bytes, Dict};
-use crate::types::listpack::{Entry, Place};
+use crate::types::listpack::{Entry, Listpack, Place};
 use coreslot_base::heap::{Defrag, Relocator, rounded};
 
 /// Stands for no TTL. Real times have at most 63 bits.
@@ -84,6 +84,31 @@ impl Expiring {
             Hash::Large(_) => Times::InDict(ExpiryOrder::default()),
         };
         Expiring { plain, times, earliest: NEVER, finder: Finder::default() }
+    }
+
+    /// Builds a hash from its listpack, and the time of each field.
+    pub(super) fn of_listpack(listpack: Listpack, earliest: u64, times: impl Iterator<Item = Option<u64>>) -> Expiring {
+        let times = Times::ByPosition(times.map(|time| time.unwrap_or(NEVER)).collect());
+        Expiring { plain: Hash::Listpack(listpack), times, earliest, finder: Finder::default() }
+    }
+
+    /// Builds a hash from a dict whose items have their times.
+    pub(super) fn of_dict(dict: Dict<Bytes>) -> Expiring {
+        let mut order = ExpiryOrder::default();
+        for (field, _, time) in (0..dict.pieces()).flat_map(|number| dict.timed_items(number)) {
+            order.replace(dict.hash(field), None, time);
+        }
+        let earliest = order.first().map_or(NEVER, |due| due.time);
+        let plain = Hash::Large(Box::new(Large::Dict(dict)));
+        Expiring { plain, times: Times::InDict(order), earliest, finder: Finder::default() }
+    }
+
+    /// Iterates over the times of a listpack's fields.
+    pub(super) fn times_by_position(&self) -> impl Iterator<Item = Option<u64>> + Clone {
+        let Times::ByPosition(times) = &self.times else {
+            unreachable!("only the fields of a listpack have positions")
+        };
+        (0..self.plain.len()).map(|at| time_at(times, at))
     }
 
     /// Returns the underlying hash, including expired fields.

@@ -15,6 +15,7 @@
 //! are always valid; [`from_bytes`](Listpack::from_bytes) fully validates external input. All integers are little-endian.
 
 mod encoding;
+mod packed;
 mod skip;
 
 use super::block::Block;

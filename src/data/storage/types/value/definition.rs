@@ -5,6 +5,7 @@ use crate::codec::Style;
 use crate::codec::batch::Batch;
 use crate::codec::module::ModuleId;
 use crate::codec::version::Version;
+use crate::types::packed::{Packer, Unpacker};
 use coreslot_base::digest::Digest;
 use coreslot_base::heap::Defrag;
 
@@ -45,6 +46,29 @@ pub trait ValueType {
     /// Returns a lower bound on the time at which a part of the value, such as a hash field, expires.
     #[inline(always)]
     fn next_expiry(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether the type has a [packed form](crate::types::packed), and so defines the next two methods.
+    const PACKS: bool = false;
+
+    /// Writes the start of the packed form, and returns the rest. Returns `None` if this value has no such form.
+    #[inline(always)]
+    fn pack(&self, _: &mut Packer<'_>) -> Option<&[u8]> {
+        None
+    }
+
+    /// Reverses `pack`.
+    fn unpack(_: Unpacker<'_>) -> Self
+    where
+        Self: Sized,
+    {
+        unreachable!("the type has no packed form")
+    }
+
+    /// Like `next_expiry`, for a packed form.
+    #[inline(always)]
+    fn packed_expiry(_: &[u8]) -> Option<u64> {
         None
     }
 

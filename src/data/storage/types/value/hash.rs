@@ -14,6 +14,7 @@ use crate::types::dict::{Bytes, Dict};
 use crate::types::hash::expiring::Expiring;
 use crate::types::hash::{Form, Hash, template};
 use crate::types::listpack::{Entry, Listpack};
+use crate::types::packed::{Packer, Unpacker};
 use crate::types::zipmap;
 use coreslot_base::digest::{Digest, of_pair, xor};
 
@@ -23,6 +24,7 @@ impl ValueType for Hash {
 
     const NAME: &str = "hash";
     const REDIS_TYPE: u32 = 4;
+    const PACKS: bool = true;
 
     fn encoding(&self) -> &'static str {
         Hash::encoding(self)
@@ -40,6 +42,21 @@ impl ValueType for Hash {
     #[inline(always)]
     fn next_expiry(&self) -> Option<u64> {
         self.expiring().map(Expiring::earliest)
+    }
+
+    #[inline]
+    fn pack(&self, packer: &mut Packer<'_>) -> Option<&[u8]> {
+        Hash::pack(self, packer)
+    }
+
+    #[inline]
+    fn unpack(unpacker: Unpacker<'_>) -> Hash {
+        Hash::unpack(unpacker)
+    }
+
+    #[inline]
+    fn packed_expiry(bytes: &[u8]) -> Option<u64> {
+        Hash::packed_expiry(bytes)
     }
 
     fn add_to_digest(&self, digest: &mut Digest) {

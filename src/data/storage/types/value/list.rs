@@ -11,6 +11,7 @@ use crate::codec::{Error, Style, kind};
 use crate::types::EncodingConfig;
 use crate::types::list::{End, LARGE, Limits, List, NodeRef};
 use crate::types::listpack::Listpack;
+use crate::types::packed::{Packer, Unpacker};
 use coreslot_base::digest::{Digest, mix};
 use std::ops::ControlFlow;
 
@@ -20,6 +21,7 @@ impl ValueType for List {
 
     const NAME: &str = "list";
     const REDIS_TYPE: u32 = 1;
+    const PACKS: bool = true;
 
     fn encoding(&self) -> &'static str {
         List::encoding(self)
@@ -32,6 +34,16 @@ impl ValueType for List {
 
     fn free_some(list: &mut List, budget: usize) -> bool {
         list.release(budget)
+    }
+
+    #[inline]
+    fn pack(&self, packer: &mut Packer<'_>) -> Option<&[u8]> {
+        if let List::One(listpack) = self { Some(listpack.pack(packer)) } else { None }
+    }
+
+    #[inline]
+    fn unpack(unpacker: Unpacker<'_>) -> List {
+        List::One(Listpack::unpack(unpacker))
     }
 
     fn add_to_digest(&self, digest: &mut Digest) {

@@ -11,6 +11,7 @@ use crate::types::EncodingConfig;
 use crate::types::dict::Dict;
 use crate::types::intset::Intset;
 use crate::types::listpack::Listpack;
+use crate::types::packed::{DICT, Packer, Unpacker};
 use crate::types::set::Set;
 use coreslot_base::digest::{Digest, xor};
 
@@ -20,6 +21,7 @@ impl ValueType for Set {
 
     const NAME: &str = "set";
     const REDIS_TYPE: u32 = 2;
+    const PACKS: bool = true;
 
     fn encoding(&self) -> &'static str {
         Set::encoding(self)
@@ -32,6 +34,22 @@ impl ValueType for Set {
 
     fn free_some(set: &mut Set, budget: usize) -> bool {
         set.release(budget)
+    }
+
+    #[inline]
+    fn pack(&self, packer: &mut Packer<'_>) -> Option<&[u8]> {
+        match self {
+            Set::Intset(intset) => Some(intset.pack(packer)),
+            Set::Dict(dict) => dict.pack(packer),
+        }
+    }
+
+    #[inline]
+    fn unpack(unpacker: Unpacker<'_>) -> Set {
+        match unpacker.peek() {
+            DICT => Set::Dict(Box::new(Dict::unpack(unpacker))),
+            _ => Set::Intset(Intset::unpack(unpacker)),
+        }
     }
 
     fn add_to_digest(&self, digest: &mut Digest) {

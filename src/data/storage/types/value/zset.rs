@@ -9,6 +9,7 @@ use crate::codec::version::Version;
 use crate::codec::{Error, Style, kind};
 use crate::types::EncodingConfig;
 use crate::types::listpack::{Entry, Listpack};
+use crate::types::packed::{Packer, Unpacker};
 use crate::types::zset::{StoredElements, Zset};
 use coreslot_base::digest::{Digest, of_pair, xor};
 use coreslot_base::double;
@@ -20,6 +21,7 @@ impl ValueType for Zset {
 
     const NAME: &str = "zset";
     const REDIS_TYPE: u32 = 3;
+    const PACKS: bool = true;
 
     fn encoding(&self) -> &'static str {
         Zset::encoding(self)
@@ -32,6 +34,16 @@ impl ValueType for Zset {
 
     fn free_some(zset: &mut Zset, budget: usize) -> bool {
         zset.release(budget)
+    }
+
+    #[inline]
+    fn pack(&self, packer: &mut Packer<'_>) -> Option<&[u8]> {
+        Some(self.listpack()?.pack(packer))
+    }
+
+    #[inline]
+    fn unpack(unpacker: Unpacker<'_>) -> Zset {
+        Zset::unpack(unpacker)
     }
 
     fn add_to_digest(&self, digest: &mut Digest) {

@@ -2,6 +2,7 @@
 
 use super::search::Cut;
 use crate::types::listpack::{Entry, Iter, Listpack, Place};
+use crate::types::packed::Unpacker;
 use coreslot_base::double;
 use coreslot_base::heap::{Defrag, Relocator};
 use coreslot_contract::settings::EncodingLimits;
@@ -32,6 +33,11 @@ impl Compact {
             before = Some((score, member));
         }
         compact.0.has_unique_keys().then_some(compact)
+    }
+
+    #[inline]
+    pub fn unpack(unpacker: Unpacker<'_>) -> Compact {
+        Compact(Listpack::unpack(unpacker))
     }
 
     pub fn listpack(&self) -> &Listpack {

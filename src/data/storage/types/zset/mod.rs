@@ -23,6 +23,7 @@ pub use index::Probe;
 pub use search::Cut;
 
 use super::listpack::{Entry, Listpack};
+use super::packed::Unpacker;
 use compact::{Compact, CompactWalk};
 use coreslot_base::heap::{Defrag, Relocator};
 use coreslot_contract::settings::EncodingLimits;
@@ -59,6 +60,11 @@ impl Zset {
     /// Validates an untrusted listpack of members and scores as a sorted set.
     pub fn from_listpack(listpack: Listpack) -> Option<Zset> {
         Compact::from_listpack(listpack).map(|compact| Zset(Form::Compact(compact)))
+    }
+
+    #[inline]
+    pub(crate) fn unpack(unpacker: Unpacker<'_>) -> Zset {
+        Zset(Form::Compact(Compact::unpack(unpacker)))
     }
 
     /// Returns the listpack, if that is the encoding.

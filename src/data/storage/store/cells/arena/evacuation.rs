@@ -24,7 +24,12 @@ impl Arena {
             u32::from(run.live) < capacity && self.free_cells[usize::from(run.class)] >= capacity
         });
         let emptiest = movable.min_by_key(|(_, run)| usize::from(run.live) * cell_size(run.class.into()));
-        let Some((number, run)) = emptiest else { return Vec::new() };
+        emptiest.map(|(number, _)| self.cells_in(number)).unwrap_or_default()
+    }
+
+    /// Returns the live cells of run `number`.
+    pub fn cells_in(&self, number: usize) -> Vec<u32> {
+        let Some(run) = self.runs.get(number).filter(|run| run.live > 0) else { return Vec::new() };
         let first = number as u32 * RUN_GRANULES;
         let (mut is_free, mut next) = ([false; RUN_GRANULES as usize], run.free);
         while next != NO_CELL {

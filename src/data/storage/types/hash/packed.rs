@@ -1,0 +1,99 @@
+//! The [packed form](crate::types::packed) of a hash. Field TTLs come before the listpack or dict.
+//!
+//! ```text
+//! TIMED + width | earliest time: u48 | count | offset ... | listpack      without count and offsets if the width is 0
+//! TIMED_DICT    | earliest time: u48 | dict
+//! ```
+//!
+//! An offset is 0 for a field without a TTL, and otherwise 1 more than its distance from the earliest time. A width of 0 means
+//! that all fields expire together.
+
+use super::expiring::Expiring;
+use super::{Form, Hash, Large};
+use crate::types::dict::Dict;
+use crate::types::listpack::Listpack;
+use crate::types::packed::{DICT, Packer, TIMED, Unpacker};
+
+const TIMED_DICT: u8 = DICT - 1;
+const TIME_BYTES: usize = 6;
+
+impl Hash {
+    /// A record is not packed, because sharing its field names saves more.
+    #[inline]
+    pub(crate) fn pack(&self, packer: &mut Packer<'_>) -> Option<&[u8]> {
+        match self.form() {
+            Form::Listpack(listpack) => Some(listpack.pack(packer)),
+            Form::Dict(dict) => dict.pack(packer),
+            Form::Expiring(expiring) => pack_expiring(expiring, packer),
+            Form::Record(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn unpack(unpacker: Unpacker<'_>) -> Hash {
+        let large = match unpacker.peek() {
+            ..TIMED => return Hash::Listpack(Listpack::unpack(unpacker)),
+            DICT => Large::Dict(Dict::unpack(unpacker)),
+            _ => Large::Expiring(Box::new(unpack_expiring(unpacker))),
+        };
+        Hash::Large(Box::new(large))
+    }
+
+    /// Returns the earliest expiry time of a packed hash's fields.
+    #[inline]
+    pub(crate) fn packed_expiry(bytes: &[u8]) -> Option<u64> {
+        (TIMED..DICT).contains(&bytes[0]).then(|| read_number(&bytes[1..=TIME_BYTES]))
+    }
+}
+
+fn pack_expiring<'h>(expiring: &'h Expiring, packer: &mut Packer<'_>) -> Option<&'h [u8]> {
+    let (plain, earliest) = (expiring.plain(), expiring.earliest());
+    if earliest >> (8 * TIME_BYTES) != 0 {
+        return None;
+    }
+    let mut begin = |first: u8| {
+        packer.head.push(first);
+        packer.head.extend_from_slice(&earliest.to_le_bytes()[..TIME_BYTES]);
+    };
+    if !plain.is_small() {
+        begin(TIMED_DICT);
+        return plain.pack(packer);
+    }
+    let count = u8::try_from(plain.len()).ok()?;
+    let offsets = expiring.times_by_position().map(|time| time.map_or(0, |time| time - earliest + 1));
+    let (lowest, highest) = offsets.clone().fold((1, 1), |(low, high), offset| (offset.min(low), offset.max(high)));
+    let width = if lowest == highest { 0 } else { highest.ilog2() as usize / 8 + 1 };
+    begin(TIMED + width as u8);
+    if width > 0 {
+        packer.head.push(count);
+        for offset in offsets {
+            packer.head.extend(offset.to_le_bytes());
+            packer.head.truncate(packer.head.len() - (8 - width));
+        }
+    }
+    plain.pack(packer)
+}
+
+fn unpack_expiring(mut unpacker: Unpacker<'_>) -> Expiring {
+    let first = unpacker.byte();
+    let earliest = read_number(unpacker.bytes(TIME_BYTES));
+    if first == TIMED_DICT {
+        return Expiring::of_dict(Dict::unpack(unpacker));
+    }
+    let width = usize::from(first - TIMED);
+    if width == 0 {
+        let listpack = Listpack::unpack(unpacker);
+        let times = std::iter::repeat_n(Some(earliest), listpack.len() / 2);
+        return Expiring::of_listpack(listpack, earliest, times);
+    }
+    let count = usize::from(unpacker.byte());
+    let offsets = unpacker.bytes(count * width).chunks_exact(width).map(read_number);
+    let times = offsets.map(|offset| Some(earliest + offset.checked_sub(1)?));
+    Expiring::of_listpack(Listpack::unpack(unpacker), earliest, times)
+}
+
+/// Reads a little-endian number of up to 8 bytes.
+#[inline]
+fn read_number(bytes: &[u8]) -> u64 {
+    bytes.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte))
+}
