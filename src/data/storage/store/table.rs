@@ -14,6 +14,9 @@
 //! frequent resizes are cheap, because each copies only a few lines. A table that outgrows `TAGGED` lines is split
 //! ([`split_table`](crate::store::split_table)), unless hash collisions prevent it.
 //!
+//! A table's first two entries need only the first half of a line, so its first cell has that size. The other half belongs to
+//! another cell: it is read but masked by the occupancy bitmap, and never written.
+//!
 //! Entries keep their positions until a resize rebuilds the table and increments its *generation* counter. SCAN cursors rely on
 //! this. An insertion may relocate the whole table out of a sparsely used arena run, which changes no positions. Only the core
 //! that holds the store accesses its tables.
@@ -32,6 +35,9 @@ const LINE: usize = 64;
 type Line = [u8; LINE];
 const HANDLES: usize = 24;
 const META: usize = 20;
+/// The size of a table's first cell, and the entries that it holds.
+const HALF_LINE: usize = LINE / 2;
+const HALF_ENTRIES: usize = (HALF_LINE - HANDLES) / 4;
 const OCCUPANCY_MASK: u32 = (1 << ENTRIES_PER_LINE) - 1;
 const OVERFLOW_SHIFT: u32 = 16;
 /// The value at which an overflow count saturates.
@@ -71,7 +77,7 @@ pub struct SlotTable {
 /// The position of a handle in a table. Valid until the table changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The line's index, counted from the start of the arena rather than of the table.
+    /// The line's offset in the arena, in granules.
     line: u32,
     index: u32,
 }
@@ -122,7 +128,7 @@ impl SlotTable {
                 let index = candidates.trailing_zeros();
                 let handle = handle_at(content, index);
                 if is_match(handle) {
-                    return Some((Place { line: self.first() as u32 + line as u32, index }, handle));
+                    return Some((self.place(line, index), handle));
                 }
                 candidates &= candidates - 1;
             }
@@ -137,14 +143,22 @@ impl SlotTable {
     /// Prefetches the home line of `hash`, and returns it without reading it.
     #[inline(always)]
     pub fn probe<'m>(&self, memory: &'m [u8], hash: u64) -> Option<Probe<'m>> {
-        let line = memory.as_chunks().0.get(self.first() + home(hash, self.lines()))?;
+        let line = memory.get(offset(self.at) + home(hash, self.lines()) * LINE..)?.first_chunk()?;
         prefetch(line);
         Some(Probe { line, tag: tag(hash) })
     }
 
     /// Inserts an entry, which must not be present. `rehash` computes the hash of an existing entry.
     pub fn insert(&mut self, arena: &mut Arena, hash: u64, handle: u32, rehash: impl Fn(&[u8], u32) -> u64) {
-        if self.len() >= capacity(self.lines()) {
+        if self.lines == 0 {
+            self.at = arena.allocate(class_of(HALF_LINE));
+            (self.lines, self.generation) = (1, self.generation.wrapping_add(1));
+            self.all_mut(arena.memory_mut())[0][..HALF_LINE].fill(0);
+        } else if self.len() == HALF_ENTRIES && arena.class_at(self.at) == class_of(HALF_LINE) {
+            let half = std::mem::replace(&mut self.at, reserve(arena, 1).0);
+            arena.memory_mut().copy_within(offset(half)..offset(half) + HALF_LINE, offset(self.at));
+            release(arena, half, 1);
+        } else if self.len() >= capacity(self.lines()) {
             self.rebuild(arena, self.lines() + (self.lines() / 8).max(1), rehash);
         } else if (MIN_COMPACTED_LINES..TAGGED).contains(&self.lines()) {
             self.at = arena.compact(self.at);
@@ -155,7 +169,7 @@ impl SlotTable {
 
     /// Removes the entry with `hash` at `place`.
     pub fn remove(&mut self, arena: &mut Arena, hash: u64, place: Place, rehash: impl Fn(&[u8], u32) -> u64) {
-        let target = place.line as usize - self.first();
+        let target = offset(place.line - self.at) / LINE;
         let lines = self.all_mut(arena.memory_mut());
         let kept = meta(&lines[target]) & !(1 << place.index);
         set_meta(&mut lines[target], kept);
@@ -178,7 +192,7 @@ impl SlotTable {
     /// Replaces the handle at `place`. The new entry must have the same hash.
     #[inline]
     pub fn replace(memory: &mut [u8], place: Place, handle: u32) {
-        let at = place.line as usize * LINE + HANDLES + 4 * place.index as usize;
+        let at = offset(place.line) + HANDLES + 4 * place.index as usize;
         memory[at..at + 4].copy_from_slice(&handle.to_le_bytes());
     }
 
@@ -213,8 +227,7 @@ impl SlotTable {
     /// All entries, each with its place.
     pub fn places(&self, memory: &[u8]) -> impl Iterator<Item = (Place, u32)> {
         (0..self.lines()).flat_map(move |line| {
-            let place = move |index| Place { line: (self.first() + line) as u32, index: index as u32 };
-            self.in_line(memory, line).map(move |(index, handle)| (place(index), handle))
+            self.in_line(memory, line).map(move |(index, handle)| (self.place(line, index as u32), handle))
         })
     }
 
@@ -289,18 +302,19 @@ impl SlotTable {
         (0..self.lines()).flat_map(move |line| table.in_line(memory, line).map(|(_, handle)| handle))
     }
 
-    fn first(&self) -> usize {
-        offset(self.at) / LINE
+    #[inline(always)]
+    fn place(&self, line: usize, index: u32) -> Place {
+        Place { line: self.at + (line * LINE / GRANULE) as u32, index }
     }
 
     #[inline(always)]
     fn all<'m>(&self, memory: &'m [u8]) -> &'m [Line] {
-        &memory.as_chunks().0[self.first()..self.first() + self.lines()]
+        memory[offset(self.at)..offset(self.at) + self.lines() * LINE].as_chunks().0
     }
 
     #[inline(always)]
     fn all_mut<'m>(&self, memory: &'m mut [u8]) -> &'m mut [Line] {
-        &mut memory.as_chunks_mut().0[self.first()..self.first() + self.lines()]
+        memory[offset(self.at)..offset(self.at) + self.lines() * LINE].as_chunks_mut().0
     }
 
     /// Moves all entries to a new array of at least `lines` lines.
@@ -358,7 +372,7 @@ fn reserve(arena: &mut Arena, lines: usize) -> (u32, usize) {
 fn release(arena: &mut Arena, at: u32, lines: usize) {
     match lines {
         0 => {}
-        1..=TAGGED => arena.free(at, class_of(lines * LINE)),
+        1..=TAGGED => arena.free(at, arena.class_at(at)),
         _ => arena.free_runs(at, lines / TAGGED),
     }
 }
