@@ -36,7 +36,7 @@ pub(super) struct BufferPool {
 }
 
 /// The initial number of buffers in circulation.
-pub(super) const INITIAL_BUFFERS: u16 = 32;
+pub(super) const INITIAL_BUFFERS: u16 = 8;
 
 impl BufferPool {
     /// The only buffer group of a ring.
