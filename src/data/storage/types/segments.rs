@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Clones share all branches and segments. A write copies only the affected segment and its branch's list of segments, so a
-//! snapshot can keep a point-in-time view of a large collection. Invariants: if there are several segments, each has capacity
+//! snapshot can keep a point-in-time view of a large collection. Invariants: each segment but the last has capacity
 //! `SEGMENT`; unused positions hold `T::default()`.
 
 use coreslot_base::heap::{Defrag, Relocator, rounded_arc};
@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// Segments per branch. Modifying a shared branch updates this many reference counts.
 const BRANCH: usize = 64;
+/// While there are fewer segments than this, the last one grows in steps, because its unused part would be a large share.
+const FEW: usize = 16;
 /// The size of the two reference counts in a branch's `Arc`.
 const REFCOUNT_BYTES: usize = 2 * size_of::<usize>();
 
@@ -185,6 +187,10 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         match &self.segments {
             List::Inline(_) => 0,
             List::One(only) => rounded_arc(only.len() * size_of::<T>()),
+            List::Few(list) if (1..FEW).contains(&list.len()) => {
+                let last = rounded_arc(list[list.len() - 1].len() * size_of::<T>());
+                self.segments.heap_bytes() + (list.len() - 1) * rounded_arc(SEGMENT * size_of::<T>()) + last
+            }
             list => list.heap_bytes() + list.len() * rounded_arc(SEGMENT * size_of::<T>()),
         }
     }
@@ -198,10 +204,17 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
     /// Appends an element.
     pub fn push(&mut self, element: T) {
         if self.len == self.capacity() {
-            match self.len {
-                0 => self.segments = List::Inline(T::default()),
-                len if len < SEGMENT => self.resize_single_segment(SEGMENT.min(2 * len + 1)),
-                _ => self.segments.push(new_segment(SEGMENT, std::iter::empty())),
+            let (full, rest) = (self.len / SEGMENT, self.len % SEGMENT);
+            // With its reference counts, a segment of a power of two less one fills a size class.
+            let step = (SEGMENT / 4 + 1).max(8);
+            match (full, rest) {
+                (0, 0) => self.segments = List::Inline(T::default()),
+                (0, _) => self.resize_last_segment(SEGMENT.min(2 * rest + 1)),
+                (_, 0) => self.segments.push(new_segment(
+                    if full + 1 < FEW { SEGMENT.min(step - 1) } else { SEGMENT },
+                    std::iter::empty(),
+                )),
+                _ => self.resize_last_segment(SEGMENT.min(rest + step)),
             }
         }
         self.len += 1;
@@ -217,7 +230,7 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
         if last.is_multiple_of(SEGMENT) {
             self.segments.pop();
         } else if self.segments.len() == 1 && last * 4 <= self.capacity() {
-            self.resize_single_segment(last * 2);
+            self.resize_last_segment(last * 2);
         }
         Some(element)
     }
@@ -244,16 +257,17 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
     }
 
     fn capacity(&self) -> usize {
-        match &self.segments {
-            List::Inline(_) => 1,
-            List::One(only) => only.len(),
-            segments => segments.len() * SEGMENT,
-        }
+        self.segments.len().checked_sub(1).map_or(0, |last| last * SEGMENT + self.segments.get(last).len())
     }
 
-    fn resize_single_segment(&mut self, count: usize) {
-        let old = self.segments.get_mut(0).iter_mut().take(self.len.min(count));
-        self.segments = List::One(new_segment(count, old.map(std::mem::take)));
+    fn resize_last_segment(&mut self, count: usize) {
+        let last = self.segments.len() - 1;
+        let segment = new_segment(count, self.segments.get_mut(last).iter_mut().map(std::mem::take));
+        match &mut self.segments {
+            List::Few(list) => list[last] = segment,
+            List::Inline(_) | List::One(_) => self.segments = List::One(segment),
+            List::Many(_) => unreachable!("the last of many segments has its full capacity"),
+        }
     }
 }
 

@@ -174,6 +174,9 @@ impl Index {
             }
             stays
         });
+        self.bytes -= rounded(old.allocation_size());
+        old.shrink_to_fit(|id| self.hash_of(elements.get(*id)));
+        self.bytes += rounded(old.allocation_size());
         self.shards[parent_of(new)] = old;
         moved.into_iter().for_each(|(hash, id)| self.insert_into(new, hash, id, elements));
     }

@@ -23,6 +23,8 @@ use std::ops::Range;
 const LEAF: usize = 63;
 /// The maximum number of children of an inner node.
 const INNER: usize = 32;
+/// An inner node grows by room for this many children.
+const INNER_STEP: usize = 4;
 
 /// A B+ tree that supports lookup by key and by rank.
 #[derive(Clone, Debug, Default)]
@@ -46,7 +48,8 @@ pub(super) struct Leaf {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inner {
-    pub children: ArrayVec<Child, INNER>,
+    /// At most `INNER`. The root of a set of a few hundred members needs little of that.
+    pub children: Vec<Child>,
 }
 
 #[derive(Clone, Debug)]
@@ -178,9 +181,10 @@ impl Tree {
         self.root.is_some()
     }
 
-    /// Returns the heap usage in bytes. O(1).
+    /// Returns the approximate heap usage in bytes. O(1).
     pub fn heap_bytes(&self) -> usize {
-        self.leaves * rounded(size_of::<Leaf>()) + self.inners * rounded(size_of::<Inner>())
+        let children = (self.leaves + self.inners).saturating_sub(1) * 3 / 2 * size_of::<Child>();
+        self.leaves * rounded(size_of::<Leaf>()) + self.inners * rounded(size_of::<Inner>()) + children
     }
 }
 
@@ -416,7 +420,10 @@ impl Inner {
 
     /// Inserts a child. Returns the new right sibling if the node was split.
     fn insert(&mut self, at: usize, child: Child, is_last: bool) -> Option<Box<Inner>> {
-        if !self.children.is_full() {
+        if self.children.len() < INNER {
+            if self.children.len() == self.children.capacity() {
+                self.children.reserve_exact(INNER_STEP.min(INNER - self.children.len()));
+            }
             self.children.insert(at, child);
             return None;
         }
@@ -425,7 +432,7 @@ impl Inner {
         if at < from {
             self.children.insert(at, child);
         } else {
-            right.children.insert(at - from, child);
+            right.insert(at - from, child, is_last);
         }
         Some(right)
     }
@@ -511,6 +518,7 @@ impl Defrag for Tree {
         while let Some(Node::Inner(inner)) = node {
             if rank < RANKS {
                 relocator.boxed(inner);
+                relocator.vec(&mut inner.children);
             }
             let child = inner
                 .children
