@@ -1,6 +1,6 @@
 //! Finds the table of a slot in one database.
 //!
-//! An array of all slots takes 256 KiB per database and core, so a small database uses a hash map instead.
+//! An array of all slots takes 256 KiB per database, so a small database uses a hash map instead.
 //!
 //! **Invariant:** a table keeps its content and generation when the form changes, so SCAN cursors and snapshots are unaffected.
 
@@ -57,7 +57,9 @@ impl Directory {
 
     #[cold]
     pub fn make_dense(&mut self) {
-        self.dense.resize_with(SLOTS, SlotTable::default);
+        if !self.is_dense() {
+            self.dense = SlotTable::empty_array(SLOTS);
+        }
         std::mem::take(&mut self.sparse).into_iter().for_each(|(slot, table)| self.dense[usize::from(slot)] = table);
     }
 

@@ -39,7 +39,7 @@ const CLASSES: usize = FINE_CLASSES + COARSE_CLASSES;
 const KEEP_WARM: usize = 8;
 /// The number of bytes beyond the frontier (the end of the last run) that may stay resident.
 const KEEP_ABOVE: usize = 256 << 10;
-/// The number of bytes that are prefaulted at a time as the frontier advances.
+/// The most bytes that are prefaulted at a time as the frontier advances.
 const POPULATED_AHEAD: usize = 4 * RUN;
 /// The maximum bytes that one step of [`Arena::trim`] releases.
 const TRIM_STEP: usize = 256 << 10;
@@ -392,7 +392,7 @@ impl Arena {
         if reused.is_some() {
             self.pages.populate(start..start + RUN);
         } else if start + RUN > self.touched {
-            self.touched = self.pages.len().min(start + POPULATED_AHEAD);
+            self.touched = self.pages.len().min(start + (number as usize / 64 * RUN).clamp(RUN, POPULATED_AHEAD));
             self.pages.populate(start..self.touched);
         }
         number
