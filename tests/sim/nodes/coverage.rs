@@ -3,7 +3,7 @@
 
 use super::plan::DATABASES;
 use super::round::{SLOTS_PER_TAG, TAGS, slots_of};
-use coreslot::base::simulation::RarePath;
+use coreslot::base::simulation::{Conversion, RarePath};
 use coreslot::data::command::spec::{self, Spec, flag};
 use coreslot::data::types::value::Kind;
 use coreslot::slot::Slot;
@@ -23,6 +23,8 @@ pub enum Phase {
 pub enum Goal {
     /// The rare path with this index was taken.
     Path(usize),
+    /// The conversion with this index was made, and whether that was during a snapshot.
+    Conversion(usize, bool),
     /// This command has changed data.
     Write(&'static str),
     Type(Phase, &'static str),
@@ -31,11 +33,21 @@ pub enum Goal {
     Slot(Phase, usize),
 }
 
+/// In the order of their discriminants. Slots do not move between cores during a snapshot.
+const CONVERSIONS: [Conversion; 6] = {
+    use Conversion::*;
+    [Packed, Resized, Outgrown, Displaced, Defragmented, Transferred]
+};
+
 static COUNTS: Mutex<BTreeMap<Goal, u64>> = Mutex::new(BTreeMap::new());
 
 pub static GOALS: LazyLock<Vec<Goal>> = LazyLock::new(|| {
     let writes = spec::all().iter().filter(|spec| spec.is(flag::WRITE)).map(Spec::full_name);
     let mut goals = Vec::from_iter((0..RarePath::ALL.len()).map(Goal::Path).chain(writes.map(Goal::Write)));
+    for conversion in CONVERSIONS {
+        goals.push(Goal::Conversion(conversion as usize, false));
+        goals.extend((conversion != Conversion::Transferred).then_some(Goal::Conversion(conversion as usize, true)));
+    }
     for phase in [Phase::Snapshot, Phase::SpooledSync, Phase::Migration, Phase::Failover] {
         goals.extend(Kind::ALL.iter().map(|kind| Goal::Type(phase, kind.name())));
         goals.extend((0..DATABASES as u32).map(|db| Goal::Database(phase, db)));
@@ -48,6 +60,8 @@ impl std::fmt::Debug for Goal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(&match self {
             Goal::Path(index) => format!("{:?}", RarePath::ALL[*index]),
+            Goal::Conversion(index, false) => format!("{:?}", CONVERSIONS[*index]),
+            Goal::Conversion(index, true) => format!("Snapshot: {:?}", CONVERSIONS[*index]),
             Goal::Write(name) => format!("{} writes", name.to_uppercase()),
             Goal::Type(phase, kind) => format!("{phase:?}: {kind}"),
             Goal::Database(phase, db) => format!("{phase:?}: database {db}"),

@@ -212,7 +212,7 @@ impl<V: Value> Dict<V> {
             time = self.buckets[found.bucket].time(&found.place);
             self.remove_item(&found);
         }
-        let stays_wide = self.may_stay_wide() && is_small(key, raw.as_ref());
+        let was_wide = self.is_wide(MAX_LOAD);
         self.add_item(key, hash, raw.as_ref());
         if time.is_some() {
             self.change(self.bucket_of(hash), |bucket| {
@@ -220,8 +220,10 @@ impl<V: Value> Dict<V> {
                 bucket.set_time(&added, time);
             });
         }
-        if self.len > self.buckets.len() * MAX_LOAD && !stays_wide && !self.postpones_split() {
-            self.reserve(self.len);
+        if was_wide {
+            self.split_unless_packable();
+        } else if self.len > self.buckets.len() * MAX_LOAD && !self.postpones_split() {
+            self.split();
         }
         is_new
     }

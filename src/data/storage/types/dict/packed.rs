@@ -44,9 +44,11 @@ impl<V: Value> Dict<V> {
         Dict { hasher, buckets: Segments::of(Bucket::new(unpacker.into_exact_block())), large: None, len, bytes }
     }
 
-    /// Returns whether the dict is a set with one wide bucket, which has room for another item.
-    pub(super) fn may_stay_wide(&self) -> bool {
-        self.is_wide(MAX_LOAD) && self.len < WIDE_ITEMS && self.bytes <= WIDE_BYTES
+    /// Splits a wide bucket into ordinary ones if it has outgrown its limits.
+    pub(super) fn split_unless_packable(&mut self) {
+        if self.len > WIDE_ITEMS || self.bytes > WIDE_BYTES || self.has_large_items() {
+            self.reserve(self.len);
+        }
     }
 
     /// Returns whether the dict is a set with more than `items` small items in one bucket.
