@@ -43,20 +43,25 @@ fn locate<T>(children: &[SharedVec<T>], len: usize, mut index: usize) -> (usize,
 }
 
 /// Inserts an entry. If `entries` is full, splits it and returns the upper part. An append splits at the end instead of the
-/// middle, so that repeated appends produce full nodes.
+/// middle, so that repeated appends produce full nodes. Other nodes keep little spare capacity, because they may never fill.
 fn insert_or_split<E>(entries: &mut Vec<E>, index: usize, entry: E) -> Option<Vec<E>> {
     let fanout = Threshold::SharedVecFanout.get();
+    let step = fanout.div_ceil(4);
     if entries.len() < fanout {
+        if entries.len() == entries.capacity() && entries.len() >= step {
+            entries.reserve_exact(step.min(fanout - entries.len()));
+        }
         entries.insert(index, entry);
         return None;
     }
     let middle = if index == fanout { fanout } else { fanout / 2 };
-    let mut upper = Vec::with_capacity(fanout);
+    let mut upper = Vec::with_capacity(if index == fanout { fanout } else { fanout - middle + 1 });
     upper.extend(entries.drain(middle..));
     match index.checked_sub(middle) {
         Some(index) => upper.insert(index, entry),
         None => entries.insert(index, entry),
     }
+    entries.shrink_to_fit();
     Some(upper)
 }
 

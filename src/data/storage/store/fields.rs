@@ -4,6 +4,7 @@
 //! in that index. A sweep removes them, and continues as long as more than a tenth of the keys that it checks are stale.
 
 use super::change::Removal;
+use super::names::Name;
 use super::permission::RETRY_MS;
 use super::table::Place;
 use super::{Removed, Store};
@@ -34,20 +35,21 @@ impl Store {
                 if budget == 0 {
                     return true;
                 }
-                let key = self.hasher.key(&name);
-                let may_expire = self.may_remove(key.slot, Removal::Expired);
-                let work = match self.earliest_field(db, &key) {
-                    Some((entry, time)) if time <= now && may_expire => {
-                        self.delete_fields(db, &key, entry, |hash| hash.expire_some(now, budget))
+                let (mut work, mut may_expire) = (1, true);
+                if let Some((entry, time)) = self.earliest_field(db, name) {
+                    let bytes = self.contents().key(entry.1).to_vec();
+                    let key = self.hasher.key(&bytes);
+                    may_expire = self.may_remove(key.slot, Removal::Expired);
+                    if time <= now && may_expire {
+                        work = self.delete_fields(db, &key, entry, |hash| hash.expire_some(now, budget));
                     }
-                    _ => 1,
-                };
+                }
                 budget = budget.saturating_sub(work);
                 // The earliest scheduled hash is checked first. Schedule no earlier than `now`, so that a hash that still has
                 // expired fields does not starve other overdue hashes.
                 let earliest = if may_expire { now } else { now.saturating_add(RETRY_MS) };
-                let next_check = self.earliest_field(db, &key).map(|(_, time)| time.max(earliest));
-                self.observers.fields.schedule(db, &name, next_check);
+                let next_check = self.earliest_field(db, name).map(|(_, time)| time.max(earliest));
+                self.observers.fields.schedule(db, name, next_check);
             }
             has_stale_keys |= self.sweep_stale_hashes(db);
         }
@@ -59,14 +61,15 @@ impl Store {
     fn sweep_stale_hashes(&mut self, db: Db) -> bool {
         let mut names = self.observers.fields.sweep(db);
         let seen = names.len();
-        names.retain(|name| self.earliest_field(db, &self.hasher.key(name)).is_none());
-        names.iter().for_each(|name| self.observers.fields.schedule(db, name, None));
+        names.retain(|name| self.earliest_field(db, *name).is_none());
+        names.iter().for_each(|name| self.observers.fields.schedule(db, *name, None));
         names.len() * SWEEP_STOP_RATIO > seen
     }
 
-    /// If `key` is a hash with field TTLs, returns its entry and a lower bound of the fields' expiry times.
-    fn earliest_field(&self, db: Db, key: &Key<'_>) -> Option<((Place, u32), u64)> {
-        let entry @ (_, cell) = self.locate(db, key).filter(|(_, cell)| self.contents().kind(*cell) == Kind::Hash)?;
+    /// If the key is a hash with field TTLs, returns its entry and a lower bound of the fields' expiry times.
+    fn earliest_field(&self, db: Db, name: Name) -> Option<((Place, u32), u64)> {
+        let entry @ (_, cell) =
+            self.locate_named(db, name).filter(|(_, cell)| self.contents().kind(*cell) == Kind::Hash)?;
         Some((entry, self.contents().next_expiry(cell)?))
     }
 

@@ -4,6 +4,7 @@
 //! Lookups already ignore expired IIDs, so freeing them is not a write: it is not replicated, and replicas do it themselves.
 
 use super::Store;
+use super::names::Name;
 use super::table::Place;
 use crate::types::stream::Stream;
 use crate::types::value::Kind;
@@ -22,12 +23,12 @@ impl Store {
                     return true;
                 }
                 budget = budget.saturating_sub(BATCH);
-                let next = self.free_iids(db, &name, now);
-                self.observers.iids.schedule(db, &name, next);
+                let next = self.free_iids(db, name, now);
+                self.observers.iids.schedule(db, name, next);
             }
             for name in self.observers.iids.sweep(db) {
-                if self.find_stream(db, &name).is_none() {
-                    self.observers.iids.schedule(db, &name, None);
+                if self.find_stream(db, name).is_none() {
+                    self.observers.iids.schedule(db, name, None);
                     has_stale_keys = true;
                 }
             }
@@ -35,19 +36,20 @@ impl Store {
         has_stale_keys
     }
 
-    fn find_stream(&self, db: Db, name: &[u8]) -> Option<(Place, u32)> {
-        self.locate(db, &self.hasher.key(name)).filter(|(_, cell)| self.contents().kind(*cell) == Kind::Stream)
+    fn find_stream(&self, db: Db, name: Name) -> Option<(Place, u32)> {
+        self.locate_named(db, name).filter(|(_, cell)| self.contents().kind(*cell) == Kind::Stream)
     }
 
     /// Frees a batch of a stream's expired IIDs, without counting as an access for LRU or LFU. Returns the time at which the next
     /// IID expires.
-    fn free_iids(&mut self, db: Db, name: &[u8], now: u64) -> Option<u64> {
+    fn free_iids(&mut self, db: Db, name: Name, now: u64) -> Option<u64> {
         let entry = self.find_stream(db, name)?;
         let expire = |stream: &mut Stream| {
             stream.idempotency.iter_mut().for_each(|state| _ = state.expire(now, BATCH));
             (stream.next_iid_expiry(), false)
         };
-        self.edit_entry(db, &self.hasher.key(name), entry, expire).ok()?.0
+        let key = self.contents().key(entry.1).to_vec();
+        self.edit_entry(db, &self.hasher.key(&key), entry, expire).ok()?.0
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::cells::free_log::Epoch;
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
+use super::names::Name;
 use super::{Handle, Store};
 use coreslot_base::ids::Db;
 use coreslot_slot::Slot;
@@ -95,7 +96,8 @@ impl Store {
         let indexes = [&self.observers.fields, &self.observers.iids];
         let next_expiry = self.with_value(handle, |value| value.next_expiry());
         assert_eq!(self.contents().next_expiry(handle.0), next_expiry, "{name} is packed with another time");
-        let is_indexed = next_expiry.is_none() || indexes.iter().any(|index| index.time_of(db, key).is_some());
+        let is_indexed = next_expiry.is_none()
+            || indexes.iter().any(|index| index.time_of(db, Name::of(&self.hasher.key(key))).is_some());
         assert!(is_indexed, "the fields or idempotent IDs of {name} would never expire");
         let key_bytes = if header.has(LONG_KEY) { key.len() } else { 0 };
         key_bytes + self.outside(handle).map_or(0, |at| self.objects.heap_bytes(at))

@@ -1,12 +1,35 @@
-//! A set of key names, ordered by the time of each key's next expiry check. The set can also be scanned incrementally.
+//! A set of keys, ordered by the time of each key's next expiry check. The set can also be scanned incrementally.
 
-use crate::key::KeyHasher;
+use crate::key::{Key, KeyHasher};
 use crate::types::dict::Dict;
 use crate::types::dict::times::Moment;
 use crate::types::hash::expiry_order::ExpiryOrder;
 
 /// The approximate number of names that one call to `sweep` returns.
 const SWEEP_STEP: usize = 64;
+
+/// Stands for a key: its hash and its slot. If two keys had the same name, the parts of one would expire only on access.
+#[derive(Clone, Copy)]
+pub struct Name([u8; 10]);
+
+impl Name {
+    pub fn of(key: &Key<'_>) -> Name {
+        let mut bytes = [0; 10];
+        bytes[..8].copy_from_slice(&key.hash.to_le_bytes());
+        bytes[8..].copy_from_slice(&key.slot.number().to_le_bytes());
+        Name(bytes)
+    }
+
+    fn stored(bytes: &[u8]) -> Name {
+        Name(bytes.try_into().expect("all names have one length"))
+    }
+
+    /// Returns the slot's index and the hash.
+    pub fn parts(self) -> (usize, u64) {
+        let [hash @ .., low, high] = self.0;
+        (u16::from_le_bytes([low, high]).into(), u64::from_le_bytes(hash))
+    }
+}
 
 /// Key names, each with the time of its next check.
 pub struct Names {
@@ -22,8 +45,8 @@ impl Names {
     }
 
     /// Returns the time of a name's next check.
-    pub fn time_of(&self, name: &[u8]) -> Option<u64> {
-        self.times.get(name)
+    pub fn time_of(&self, Name(name): Name) -> Option<u64> {
+        self.times.get(&name)
     }
 
     /// Returns the number of names.
@@ -42,28 +65,28 @@ impl Names {
     }
 
     /// Sets the time of a name's next check, or removes the name if `time` is `None`.
-    pub fn set(&mut self, name: &[u8], time: Option<u64>) {
-        let old = self.times.get(name);
+    pub fn set(&mut self, Name(name): Name, time: Option<u64>) {
+        let old = self.times.get(&name);
         if old != time {
-            self.order.replace(self.times.hash(name), old, time);
+            self.order.replace(self.times.hash(&name), old, time);
             match time {
-                Some(time) => self.times.insert(name, time),
-                None => self.times.remove(name),
+                Some(time) => self.times.insert(&name, time),
+                None => self.times.remove(&name),
             };
         }
     }
 
     /// Returns a name that is due for a check.
-    pub fn due(&self, now: u64) -> Option<Box<[u8]>> {
+    pub fn due(&self, now: u64) -> Option<Name> {
         let due = self.order.first().filter(|due| due.time <= now)?;
-        Some(self.times.key_due_at(due.time, due.hash).expect("each listed name has its time").into())
+        Some(Name::stored(self.times.key_due_at(due.time, due.hash).expect("each listed name has its time")))
     }
 
     /// Returns the next names of the sweep.
-    pub fn sweep(&mut self) -> Vec<Box<[u8]>> {
-        let mut found: Vec<Box<[u8]>> = Vec::new();
+    pub fn sweep(&mut self) -> Vec<Name> {
+        let mut found: Vec<Name> = Vec::new();
         loop {
-            self.cursor = self.times.scan(self.cursor, |name, _| found.push(name.into()));
+            self.cursor = self.times.scan(self.cursor, |name, _| found.push(Name::stored(name)));
             if self.cursor == 0 || found.len() >= SWEEP_STEP {
                 return found;
             }

@@ -6,7 +6,7 @@
 
 use super::change::{Extent, Flush, Outcome, Removal};
 use super::contents::Contents;
-use super::names::Names;
+use super::names::{Name, Names};
 use super::observer::{Observer, Target};
 use crate::key::KeyHasher;
 use crate::types::value::Kind;
@@ -47,23 +47,23 @@ impl PartExpiry {
         self.databases.get(&db).map_or(0, Names::count)
     }
 
-    pub fn time_of(&self, db: Db, key: &[u8]) -> Option<u64> {
+    pub fn time_of(&self, db: Db, key: Name) -> Option<u64> {
         self.databases.get(&db)?.time_of(key)
     }
 
     /// Returns a key whose check is due.
-    pub fn due(&self, db: Db, now: u64) -> Option<Box<[u8]>> {
+    pub fn due(&self, db: Db, now: u64) -> Option<Name> {
         self.databases.get(&db)?.due(now)
     }
 
     /// Returns the next batch of a repeating scan over the indexed keys, so that the caller can remove those that no longer
     /// exist.
-    pub fn sweep(&mut self, db: Db) -> Vec<Box<[u8]>> {
+    pub fn sweep(&mut self, db: Db) -> Vec<Name> {
         self.databases.get_mut(&db).map(Names::sweep).unwrap_or_default()
     }
 
     /// Sets the time of a key's next check, or removes the key from the index if `time` is `None`.
-    pub fn schedule(&mut self, db: Db, key: &[u8], time: Option<u64>) {
+    pub fn schedule(&mut self, db: Db, key: Name, time: Option<u64>) {
         if time.is_none() && !self.databases.contains_key(&db) {
             return;
         }
@@ -84,8 +84,8 @@ impl PartExpiry {
 
     /// Indexes the entry in `cell`. If its check is already scheduled for an earlier time, that time is kept: rescheduling on
     /// every write would cost more than one premature check.
-    fn update(&mut self, contents: Contents<'_>, db: Db, cell: u32) {
-        let (key, time) = (contents.key(cell), contents.next_expiry(cell));
+    fn update(&mut self, contents: Contents<'_>, db: Db, key: Name, cell: u32) {
+        let time = contents.next_expiry(cell);
         if time.is_none_or(|time| self.time_of(db, key).is_none_or(|scheduled| time < scheduled)) {
             self.schedule(db, key, time);
         }
@@ -94,7 +94,7 @@ impl PartExpiry {
     #[inline]
     fn remove(&mut self, target: &Target<'_>) {
         if !self.databases.is_empty() && target.contents.kind(target.at.cell) == self.kind {
-            self.schedule(target.at.db, target.key().bytes, None);
+            self.schedule(target.at.db, Name::of(&target.key()), None);
         }
     }
 }
@@ -108,7 +108,7 @@ impl Observer for PartExpiry {
 
     fn after_write(&mut self, target: &Target<'_>, _: Outcome) {
         if target.contents.kind(target.at.cell) == self.kind {
-            self.update(target.contents, target.at.db, target.at.cell);
+            self.update(target.contents, target.at.db, Name::of(&target.key()), target.at.cell);
         }
     }
 
@@ -137,8 +137,9 @@ impl Observer for PartExpiry {
         let kind = self.kind;
         for db in self.databases() {
             for cell in contents.cells(db, slot).filter(|cell| contents.kind(*cell) == kind) {
-                self.schedule(db, contents.key(cell), None);
-                to.update(contents, db, cell);
+                let key = Name::of(&self.hasher.key(contents.key(cell)));
+                self.schedule(db, key, None);
+                to.update(contents, db, key, cell);
             }
         }
     }

@@ -177,7 +177,8 @@ fn check_field_index(store: &Store, now: u64) {
     for db in Db::all(2) {
         store.keys(db, 0, |key, handle| {
             if let Some(expiry) = store.value(handle).next_expiry() {
-                assert!(store.observers.fields.time_of(db, key).is_some_and(|time| time <= expiry.max(now)));
+                let name = names::Name::of(&store.hasher.key(key));
+                assert!(store.observers.fields.time_of(db, name).is_some_and(|time| time <= expiry.max(now)));
             }
         });
     }

@@ -4,7 +4,7 @@ use coreslot_base::heap::{Defrag, Relocator};
 use coreslot_base::shared_vec::SharedVec;
 
 /// The approximate bytes of the root, and of each entry.
-const BYTES: (usize, usize) = (88, 18);
+const BYTES: (usize, usize) = (88, 17);
 /// The entries that one step of defragmentation visits.
 const DEFRAG_ENTRIES: usize = 64;
 
