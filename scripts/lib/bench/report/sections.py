@@ -241,6 +241,17 @@ def show_memory(report: Result) -> Blocks:
     yield pivot("bytes per key", [(*place, number(round(figure))) for place, figure in read_figures(report, "memory").items()])
 
 
+def show_shapes(report: Result) -> Blocks:
+    step = report["steps"]["shapes"]
+    yield Text(
+        f"Method: the growth of RSS for {len(step['results'])} data shapes, each of about 600,000 elements, on one data core. "
+        f"One run. Relative to the smaller of Valkey and Redis, the geometric mean is {step['mean']:.2f}, and the worst case "
+        f"is {step['worst_ratio']:.2f}: a {step['worst']}."
+    )
+    cells = [(shape, server, number(round(size))) for shape, row in step["results"].items() for server, size in row.items()]
+    yield pivot("bytes per key", cells)
+
+
 def show_churn(report: Result) -> Blocks:
     step = report["steps"]["churn"]
     yield Text(
@@ -362,6 +373,7 @@ SECTIONS = {
         "Instructions on many cores", "Counting needs only two CPUs, but varies by 10% or more.", show_instructions
     ),
     "memory": Section("Memory", "How much data fits in a machine.", show_memory),
+    "shapes": Section("Memory by data shape", "Most real collections are small.", show_shapes, is_in_manual=False),
     "churn": Section("Memory under churn", "How much headroom `maxmemory` needs.", show_churn),
     "loading": Section("Loading", "How long a restart takes.", show_loading),
     "snapshots": Section("Snapshots", "What clients notice of a save or a full sync.", show_snapshots),

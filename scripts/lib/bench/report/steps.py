@@ -90,6 +90,7 @@ def plan(args: argparse.Namespace) -> list[Step]:
         step("proxy", "proxy", 0.1, f"{measure}/proxy ROUNDS"),
         step("instructions", "instructions", 3, f"{measure}/curve --cores 1 4 16 64", "valgrind"),
         step("memory", "memory", 1.2, f"{suite} memory"),
+        step("shapes", "shapes", 5, f"{measure}/shapes"),
         step("churn", "churn", 0.8, f"{measure}/rss churn --servers 1,Valkey,Redis"),
         step("loading", "loading", 1.5, f"{suite} loading"),
         step("snapshots", "snapshots", 0.7, f"{measure}/snapshots --seconds 4 --only '^(hashes|sorted sets|queues)$'"),
