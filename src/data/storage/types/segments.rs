@@ -91,6 +91,7 @@ impl<T> List<T> {
     fn push(&mut self, segment: Arc<[T]>) {
         match self {
             List::Inline(_) => unreachable!("a full segment precedes another"),
+            List::Few(list) if list.is_empty() => *self = List::One(segment),
             List::One(only) => *self = List::Few(vec![only.clone(), segment]),
             List::Few(list) if list.len() < BRANCH => list.push(segment),
             List::Few(list) => *self = List::Many(vec![Arc::new(std::mem::take(list)), Arc::new(vec![segment])]),
@@ -257,7 +258,12 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
     }
 
     fn capacity(&self) -> usize {
-        self.segments.len().checked_sub(1).map_or(0, |last| last * SEGMENT + self.segments.get(last).len())
+        match &self.segments {
+            List::Inline(_) => 1,
+            List::One(only) => only.len(),
+            List::Few(list) => list.last().map_or(0, |last| (list.len() - 1) * SEGMENT + last.len()),
+            many @ List::Many(_) => many.len() * SEGMENT,
+        }
     }
 
     fn resize_last_segment(&mut self, count: usize) {
@@ -267,6 +273,28 @@ impl<T: Clone + Default, const SEGMENT: usize> Segments<T, SEGMENT> {
             List::Few(list) => list[last] = segment,
             List::Inline(_) | List::One(_) => self.segments = List::One(segment),
             List::Many(_) => unreachable!("the last of many segments has its full capacity"),
+        }
+    }
+}
+
+impl<T: Default, const SEGMENT: usize> FromIterator<T> for Segments<T, SEGMENT> {
+    /// Allocates each segment once.
+    fn from_iter<I: IntoIterator<Item = T>>(elements: I) -> Self {
+        let (mut elements, mut all) = (elements.into_iter(), Self::default());
+        let mut segment = Vec::with_capacity(SEGMENT);
+        loop {
+            segment.extend(elements.by_ref().take(SEGMENT));
+            let count = segment.len();
+            if count > 0 {
+                if all.segments.len() + 1 >= FEW {
+                    segment.resize_with(SEGMENT, T::default);
+                }
+                all.segments.push(segment.drain(..).collect());
+                all.len += count;
+            }
+            if count < SEGMENT {
+                return all;
+            }
         }
     }
 }
@@ -323,6 +351,18 @@ impl<T: Default + Defrag, const SEGMENT: usize> Defrag for Segments<T, SEGMENT> 
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn a_collected_vector_can_grow_and_shrink() {
+        for length in [0, 1, 6, 7, 8, 7 * FEW - 8, 7 * FEW - 3, 7 * BRANCH + 1] {
+            let mut segments = Segments::<usize, 7>::from_iter(0..length);
+            for number in length..1000 {
+                segments.push(number);
+            }
+            assert!(segments.iter().copied().eq(0..1000));
+            assert!(std::iter::from_fn(|| segments.pop()).eq((0..1000).rev()));
+        }
+    }
 
     #[test]
     fn behaves_like_vec() {

@@ -157,6 +157,14 @@ impl Elements {
     }
 }
 
+impl FromIterator<Element> for Elements {
+    fn from_iter<I: IntoIterator<Item = Element>>(elements: I) -> Elements {
+        let mut long_member_bytes = 0;
+        let elements = elements.into_iter().inspect(|element| long_member_bytes += element.heap_bytes()).collect();
+        Elements { elements, long_member_bytes }
+    }
+}
+
 impl Defrag for Element {
     fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
         match &mut self.member {

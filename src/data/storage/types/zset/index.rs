@@ -15,6 +15,7 @@ use std::hash::{BuildHasher, Hasher};
 /// A table is split when the average number of members per table reaches this value. Tables are merged when the average falls
 /// below a quarter of it.
 const TARGET: usize = 128;
+const FEW_TABLES: usize = 4;
 
 /// Maps members to element IDs.
 #[derive(Clone, Debug, Default)]
@@ -174,9 +175,12 @@ impl Index {
             }
             stays
         });
-        self.bytes -= rounded(old.allocation_size());
-        old.shrink_to_fit(|id| self.hash_of(elements.get(*id)));
-        self.bytes += rounded(old.allocation_size());
+        // The table will grow again, so this is worth a rehash only while it is a large share of the set.
+        if new < FEW_TABLES {
+            self.bytes -= rounded(old.allocation_size());
+            old.shrink_to_fit(|id| self.hash_of(elements.get(*id)));
+            self.bytes += rounded(old.allocation_size());
+        }
         self.shards[parent_of(new)] = old;
         moved.into_iter().for_each(|(hash, id)| self.insert_into(new, hash, id, elements));
     }

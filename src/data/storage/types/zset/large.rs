@@ -29,13 +29,12 @@ pub struct Large {
 impl Large {
     /// Builds a set from distinct members in ascending order.
     pub fn from_sorted<'z>(pairs: impl Iterator<Item = Pair<'z>>) -> Large {
-        let mut elements = Elements::default();
         let index = Index::default();
-        for (member, score) in pairs {
+        let elements = Elements::from_iter(pairs.map(|(member, score)| {
             let mut buffer = itoa::Buffer::new();
             let member = member.text(&mut buffer);
-            elements.push(Element::new(member, score, || index.hash(member)));
-        }
+            Element::new(member, score, || index.hash(member))
+        }));
         Large { index: index.filled(&elements), tree: Tree::of_sorted(&elements), elements }
     }
 
