@@ -206,7 +206,8 @@ impl Directory {
 
     /// Unlists the files after an incremental file that a power loss has cut short. Their writes would follow a gap.
     pub(super) fn drop_files_after_gap(&mut self, may_truncate: bool) -> Outcome<()> {
-        let markers = with_context(unsynced::list(&self.names), "Cannot list the AOF directory")?;
+        let markers =
+            with_context(unsynced::list(&self.names.path(""), &self.names.file), "Cannot list the AOF directory")?;
         let is_short = |name: &str| {
             markers.iter().any(|marker| marker.file == name && self.size(name).is_ok_and(|size| size < marker.size))
         };
@@ -227,7 +228,10 @@ impl Directory {
 
     /// Records that the incremental files before the current one are fsynced, or no longer in the manifest.
     pub(super) fn clear_markers(&self) -> Outcome<()> {
-        with_context(unsynced::clear(&self.names), "Cannot remove an .unsynced file from the AOF directory")
+        with_context(
+            unsynced::clear(&self.names.path(""), &self.names.file),
+            "Cannot remove an .unsynced file from the AOF directory",
+        )
     }
 
     /// Returns the size of a file.
@@ -296,7 +300,7 @@ impl Directory {
         if !temporary {
             let mut sizes = self.manifest.incr.iter().filter_map(|it| Some((&it.name, self.size(&it.name).ok()?)));
             if let Some((earlier, size)) = sizes.rfind(|(_, size)| *size > 0) {
-                with_context(unsynced::mark(&self.names, earlier, size), "Cannot write to the AOF directory")?;
+                with_context(unsynced::mark(&self.names.path(""), earlier, size), "Cannot write to the AOF directory")?;
             }
             self.save_manifest(manifest)?;
         }
