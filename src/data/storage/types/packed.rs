@@ -13,12 +13,9 @@
 #![allow(unsafe_code, reason = "a view borrows the bytes of its entry")]
 
 use super::block::Block;
-use super::value::{Kind, Object, Value};
 use crate::key::KeyHasher;
 use bumpalo::Bump;
 use coreslot_base::heap::rounded;
-use std::cell::RefCell;
-use std::ptr::NonNull;
 
 /// The first byte of a listpack or intset that has kept its header, so that a view needs no copy.
 pub const WHOLE: u8 = 0;
@@ -27,10 +24,6 @@ pub const TIMED: u8 = 0xF0;
 pub const DICT: u8 = 0xFF;
 /// The spare bytes of an unpacked listpack or intset, which save most edits a reallocation.
 const SPARE: usize = 32;
-/// The number of views that are freed together.
-const VIEWS_PER_BATCH: usize = 16;
-/// The most bytes that are kept for the next batch.
-const KEPT_BYTES: usize = 32 << 10;
 
 /// Receives the start of a packed form. A collection returns the rest as a slice of its own bytes, which saves a copy.
 pub struct Packer<'p> {
@@ -63,6 +56,15 @@ impl<'u> Unpacker<'u> {
         Unpacker { rest: bytes, hasher, lender: None }
     }
 
+    /// Unpacks a view, whose blocks borrow `bytes` or `bump`.
+    ///
+    /// # Safety
+    /// The view must never be changed. After `'u`, it may only be dropped.
+    #[inline]
+    pub unsafe fn lending(bytes: &'u [u8], hasher: KeyHasher, bump: &'u Bump) -> Unpacker<'u> {
+        Unpacker { rest: bytes, hasher, lender: Some(bump) }
+    }
+
     /// Returns the next byte without consuming it.
     #[inline]
     pub fn peek(&self) -> u8 {
@@ -89,7 +91,7 @@ impl<'u> Unpacker<'u> {
     #[inline]
     pub fn into_exact_block(self) -> Block {
         match self.lender {
-            // SAFETY: only `Views::unpack` sets a lender. It neither changes the collection, nor lets it be read after `'u`.
+            // SAFETY: the caller of `lending` has made the same promise for the collection that gets this block.
             Some(_) => unsafe { Block::lent(self.rest) },
             None => Block::of(self.rest.to_vec()),
         }
@@ -115,54 +117,5 @@ impl<'u> Unpacker<'u> {
                 Block::of(bytes)
             }
         }
-    }
-}
-
-/// Holds *views*: read-only collections that borrow packed forms. A command thus reads a packed collection like any other.
-#[derive(Default)]
-pub struct Views {
-    bump: Bump,
-    objects: RefCell<Vec<NonNull<Object>>>,
-}
-
-// SAFETY: the pointers refer to `bump`, which moves with them, and an `Object` is `Send`.
-unsafe impl Send for Views {}
-
-impl Views {
-    /// Returns a view of a packed collection. It takes memory until a later call of `trim`.
-    #[inline]
-    pub fn unpack<'v>(&'v self, kind: Kind, bytes: &'v [u8], hasher: KeyHasher) -> Value<'v> {
-        let object = self.bump.alloc(Object::unpack(kind, Unpacker { rest: bytes, hasher, lender: Some(&self.bump) }));
-        let object = NonNull::from(object);
-        self.objects.borrow_mut().push(object);
-        // SAFETY: only `clear` drops or changes the object, and that cannot run while `self` is borrowed.
-        unsafe { object.as_ref() }.value()
-    }
-
-    /// Frees the views if there are enough of them.
-    #[inline(always)]
-    pub fn trim(&mut self) {
-        if self.objects.get_mut().len() >= VIEWS_PER_BATCH {
-            self.clear();
-        }
-    }
-
-    #[inline(never)]
-    fn clear(&mut self) {
-        for object in self.objects.get_mut().drain(..) {
-            // SAFETY: each object is listed once and no longer borrowed. Dropping a lent block does not read its bytes.
-            unsafe { object.drop_in_place() };
-        }
-        if self.bump.allocated_bytes() > KEPT_BYTES {
-            (self.bump, self.objects) = Default::default();
-        } else {
-            self.bump.reset();
-        }
-    }
-}
-
-impl Drop for Views {
-    fn drop(&mut self) {
-        self.clear();
     }
 }

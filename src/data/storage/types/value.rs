@@ -11,6 +11,7 @@ mod list;
 mod set;
 mod stream;
 mod string;
+pub(crate) mod views;
 mod zset;
 
 use crate::codec::Style;
