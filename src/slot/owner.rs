@@ -1,7 +1,7 @@
 //! Assigns slots to this node's data cores.
 //!
 //! A node gains and loses slots in ranges, so slots are assigned to cores round-robin, in *stripes* of a few consecutive slots.
-//! Whichever ranges the node serves, every core then has work, and no slot has to move between cores. In a store's per-slot array
+//! Whichever ranges the node serves, every core then has work, and no slot has to move between cores. In a store's directory
 //! of hash tables, one stripe's elements fit in one cache line.
 
 use super::Slot;

@@ -67,6 +67,12 @@ impl Database {
         self.tables.get(slot)
     }
 
+    /// Returns whether the elements of the table array are worth prefetching.
+    #[inline(always)]
+    pub fn has_many_slots(&self) -> bool {
+        self.tables.is_large()
+    }
+
     /// Returns the number of keys in a slot.
     pub fn slot_len(&self, slot: usize) -> usize {
         self.tables.get(slot).map_or(0, SlotTable::len)
@@ -127,7 +133,7 @@ impl Database {
         }
     }
 
-    /// Switches to an array of all slots, which has the fastest lookups.
+    /// Switches to the directory's dense form, which has the fastest lookups.
     #[inline(always)]
     pub fn make_dense(&mut self) {
         if !self.tables.is_dense() {
@@ -200,9 +206,10 @@ impl Database {
         }
     }
 
-    /// Consumes the database, and returns its tables and the handles in its expiry index.
-    pub fn into_parts(self) -> (Vec<SlotTable>, Chunks<u32>) {
-        let mut tables = self.tables.into_tables();
+    /// Consumes the database, and returns its tables and the handles in its expiry index. If `by_slot` is set, the tables start with one
+    /// for each slot.
+    pub fn into_parts(self, by_slot: bool) -> (Vec<SlotTable>, Chunks<u32>) {
+        let mut tables = self.tables.into_tables(by_slot);
         let mut divided = self.divided;
         while let Some(parts) = divided.pop() {
             tables.extend(parts.into_tables());

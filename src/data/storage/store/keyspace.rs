@@ -117,16 +117,14 @@ impl Store {
     }
 
     fn flush_one(&mut self, db: Db) {
-        let mut old = std::mem::take(&mut self.databases[db.index()]);
-        if self.has_snapshot() && old.len() > 0 {
-            // The snapshot finds the flushed tables by slot.
-            old.make_dense();
-        }
+        let old = std::mem::take(&mut self.databases[db.index()]);
+        // A snapshot finds the flushed tables by slot.
+        let by_slot = self.has_snapshot() && old.len() > 0;
         self.used.bookkeeping -= old.bookkeeping();
         // Entries of previously flushed slots may still be waiting to be freed. The expiry index that lists them is dropped here,
         // so freeing them must no longer update the database's index.
         self.lazy_free.unlist(db);
-        let (tables, volatile) = old.into_parts();
+        let (tables, volatile) = old.into_parts(by_slot);
         self.lazy_free.free_list_later(volatile);
         self.discard_tables(db, None, FlushedTables::new(tables, None));
     }
@@ -135,7 +133,7 @@ impl Store {
         self.arena.clear();
         self.lazy_free.forget_flushed();
         for database in &mut self.databases {
-            let (tables, volatile) = std::mem::take(database).into_parts();
+            let (tables, volatile) = std::mem::take(database).into_parts(false);
             self.lazy_free.free_list_later(volatile);
             self.lazy_free.free_tables_later(tables);
         }

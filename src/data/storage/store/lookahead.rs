@@ -19,7 +19,9 @@ impl Store {
     /// Prefetches the entries of `keys`.
     #[inline]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = (Db, Key<'k>)> + Clone) {
-        keys.clone().filter_map(|(db, key)| self.databases[db.index()].slot(key.slot.index())).for_each(prefetch);
+        if keys.clone().next().is_some_and(|(db, _)| self.databases[db.index()].has_many_slots()) {
+            keys.clone().filter_map(|(db, key)| self.databases[db.index()].slot(key.slot.index())).for_each(prefetch);
+        }
         let mut probes = ArrayVec::<Probe<'_>, BATCH_SIZE>::new();
         for (db, key) in keys {
             let table = self.databases[db.index()].table(key.slot.index(), key.hash);

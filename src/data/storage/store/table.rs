@@ -99,13 +99,6 @@ impl Probe<'_> {
 }
 
 impl SlotTable {
-    /// Returns `count` empty tables, whose pages take no memory until they are written. A core uses only those of its own slots.
-    #[allow(unsafe_code, reason = "only a zeroed allocation leaves its pages untouched")]
-    pub fn empty_array(count: usize) -> Vec<SlotTable> {
-        // SAFETY: a table holds only integers.
-        unsafe { Box::new_zeroed_slice(count).assume_init() }.into_vec()
-    }
-
     /// Returns the number of entries.
     #[inline(always)]
     pub fn len(&self) -> usize {
