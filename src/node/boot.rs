@@ -130,7 +130,8 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     greeting::log(&config, &users, cores, cpus.len().max(1));
     let pinning = Pinning::choose(&config, &cpus, cores);
     pinning.place_early_threads();
-    let hasher = KeyHasher::new(config.hash_seed().unwrap_or_else(|| random.next_u64()));
+    let hasher =
+        config.hash_seed().map_or_else(|| KeyHasher::keyed(random.next_u64(), random.next_u64()), KeyHasher::new);
     let registry = registry(&config);
     let settings = Arc::new(config.settings());
     let directory = Directory::open(controller::log_names(&config))?;

@@ -1,26 +1,39 @@
 //! A key with its slot and table hash, which are computed once per command.
 
 use coreslot_slot::Slot;
-use foldhash::fast::FixedState;
-use std::hash::{BuildHasher, Hasher};
+use foldhash::SharedSeed;
+use foldhash::fast::FoldHasher;
+use std::hash::Hasher;
+
+/// What foldhash's `FixedState` adds to a seed. It keeps the order of keys under a `hash-seed` the same in every release.
+const FIXED_STATE: u64 = 0x082e_fa98_ec4e_6c89;
 
 /// The process-wide key hasher. All cores use the same seed, so a hash stays valid across a hop.
 #[derive(Clone, Copy)]
-pub struct KeyHasher(u64);
+pub struct KeyHasher {
+    seed: u64,
+    secret: &'static SharedSeed,
+}
 
 impl KeyHasher {
-    /// Creates a hasher. `seed` is random in production and fixed in tests.
+    /// Creates a hasher for tests and for `hash-seed`. Some keys collide with every seed.
     pub fn new(seed: u64) -> Self {
-        KeyHasher(seed)
+        KeyHasher { seed: seed ^ FIXED_STATE, secret: SharedSeed::global_fixed() }
+    }
+
+    /// Creates a hasher whose collisions depend on two random numbers. It leaks a few bytes, so call it once.
+    #[doc(hidden)]
+    pub fn keyed(seed: u64, secret: u64) -> Self {
+        KeyHasher { seed, secret: Box::leak(Box::new(SharedSeed::from_u64(secret))) }
     }
 
     pub(crate) fn is(self, other: KeyHasher) -> bool {
-        self.0 == other.0
+        self.seed == other.seed
     }
 
     /// Returns the hash of `bytes` for use in hash tables.
     pub fn hash(&self, bytes: &[u8]) -> u64 {
-        let mut hasher = FixedState::with_seed(self.0).build_hasher();
+        let mut hasher = FoldHasher::with_seed(self.seed, self.secret);
         hasher.write(bytes);
         hasher.finish()
     }
@@ -42,4 +55,27 @@ pub struct Key<'a> {
     pub slot: Slot,
     /// Its hash in the slot's table.
     pub hash: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::HashSet;
+    use std::hash::BuildHasher;
+
+    #[test]
+    fn a_fixed_seed_keeps_its_hashes() {
+        let mut hasher = foldhash::fast::FixedState::with_seed(7).build_hasher();
+        hasher.write(b"key");
+        assert_eq!(KeyHasher::new(7).hash(b"key"), hasher.finish());
+    }
+
+    #[test]
+    fn no_known_suffix_makes_keys_collide() {
+        // The last eight bytes of a short key cancel this public constant, and the product is then zero.
+        const SUFFIX: u64 = 0x3f84_d5b5_b547_0917;
+        let keys = || (0..100_u64).map(|number| [number, SUFFIX].map(u64::to_ne_bytes).concat());
+        let distinct = |hasher: KeyHasher| HashSet::<u64>::from_iter(keys().map(|key| hasher.hash(&key))).len();
+        assert_eq!([distinct(KeyHasher::new(7)), distinct(KeyHasher::keyed(7, 8))], [1, 100]);
+    }
 }

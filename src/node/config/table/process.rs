@@ -11,7 +11,7 @@ pub(super) const ROWS: &[Directive] = &[
     special("dir", Kind::Directory, ".", "Working directory, for data files and relative paths.")
         .protected()
         .not_while_loading(),
-    text("hash-seed", "", "Fixed seed of the key hash, which determines the SCAN order; random if empty.")
+    text("hash-seed", "", "Fixed seed of the key hash, which determines the SCAN order. Only a random one (empty) resists crafted collisions.")
         .immutable()
         .hidden(),
     flag("daemonize", "no", "Run in the background.").immutable(),
