@@ -216,7 +216,7 @@ impl Directory {
         if !may_truncate {
             return Err(format!(
                 "A power loss has cut the append only file {short} short. To load the writes before the gap, set \
-                 'aof-load-truncated' to yes and restart the server."
+                 'aof-load-truncated' to yes and restart the server"
             ));
         }
         log::warn!("A power loss has cut the AOF {short} short. Loading only the writes before the gap.");

@@ -72,6 +72,22 @@ fn only_an_fsync_of_the_current_file_postpones_a_write() {
 }
 
 #[test]
+fn a_rewrite_leaves_no_marker_of_an_earlier_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = writer(dir.path());
+    first.give(Task::Start(true, Vec::new()));
+    first.give(append("one"));
+    first.give(Task::Cut(1, Incr::Listed, names(dir.path())));
+    drop(first);
+    let second = writer(dir.path());
+    second.give(Task::Start(true, Vec::new()));
+    second.give(Task::Cut(1, Incr::Listed, names(dir.path())));
+    drop(second);
+    assert!(dir.path().join("logs/a.3.incr.aof").exists());
+    assert!(!dir.path().join("logs/a.1.incr.aof.3.unsynced").exists());
+}
+
+#[test]
 fn appends_to_closed_aof_are_discarded() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());

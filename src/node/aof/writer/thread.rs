@@ -53,6 +53,8 @@ pub(super) struct Thread {
     file: Option<Arc<File>>,
     /// The earlier incremental files. Each stays open until it is fsynced, or a rewrite has replaced it.
     previous: Vec<Arc<File>>,
+    /// Whether a cut may have left a [marker](crate::aof::unsynced).
+    has_marker: bool,
     /// Whether an fsync has failed since the last cut. The base of that cut may not repair the damage.
     is_damaged_after_cut: bool,
     /// Whether the file is not yet listed in the manifest.
@@ -102,6 +104,7 @@ impl Thread {
             auto_gc: true,
             file: None,
             previous: Vec::new(),
+            has_marker: false,
             is_damaged_after_cut: false,
             temporary: false,
             rewrite: Rewrite::default(),
@@ -320,6 +323,7 @@ impl Thread {
             return Err("Cannot flush pending writes to the AOF before the rewrite".to_owned());
         }
         let temporary = incr == Incr::Temporary;
+        self.has_marker = true;
         if let Some(before) = self.file.replace(self.directory.new_incr(temporary)?.into()) {
             self.previous.extend((self.size > 0).then_some(before));
             // Fsync the previous file one last time, in the background.
@@ -333,7 +337,8 @@ impl Thread {
 
     /// Closes the earlier files, which are fsynced or replaced.
     fn forget_previous(&mut self) {
-        if !std::mem::take(&mut self.previous).is_empty()
+        self.previous.clear();
+        if std::mem::take(&mut self.has_marker)
             && let Err(error) = self.directory.clear_markers()
         {
             log::warn!("{error}");
