@@ -29,6 +29,8 @@ pub struct HeapCursor {
     line: usize,
     index: usize,
     part: usize,
+    /// After all keys: the database whose indexes of expiring parts are visited.
+    indexes: Db,
 }
 
 impl Store {
@@ -37,10 +39,10 @@ impl Store {
         self.arena.fragmented()
     }
 
-    /// Returns two sizes in bytes: that of the values on the heap, and that of the vacant positions in the table that holds those
-    /// values. A heap pass would release the vacant positions.
+    /// Returns two sizes in bytes: that of the values and their indexes on the heap, and that of the vacant positions in the table
+    /// that holds those values. A heap pass would release the vacant positions.
     pub fn heap_usage(&self) -> (usize, usize) {
-        (self.used.heap, self.objects.vacant_bytes())
+        (self.used.heap + self.observers.fields.bytes() + self.observers.iids.bytes(), self.objects.vacant_bytes())
     }
 
     /// Takes one step of an arena pass: empties at most one run, and advances `cursor`, a run index that starts at 0. Returns
@@ -114,9 +116,15 @@ impl Store {
     pub fn defrag_heap(&mut self, cursor: &mut HeapCursor, relocator: &mut Relocator) -> bool {
         let (end, mut keys) = (relocator.visited() + STEP, 0);
         while relocator.visited() + keys < end {
-            let Some(line) = self.line_at(cursor) else { return self.objects.trim() };
-            line.iter().for_each(|handle| self.prefetch_handle(*handle));
             keys += 1;
+            let Some(line) = self.line_at(cursor) else {
+                if cursor.indexes.index() >= self.databases() {
+                    return self.objects.trim();
+                }
+                self.defrag_indexes(cursor, relocator);
+                continue;
+            };
+            line.iter().for_each(|handle| self.prefetch_handle(*handle));
             while let Some(handle) = line.get(cursor.index) {
                 let has_more = self.defrag_value(*handle, cursor.part, relocator);
                 (cursor.index, cursor.part) =
@@ -129,6 +137,15 @@ impl Store {
             (cursor.line, cursor.index, cursor.part) = (cursor.line + 1, 0, 0);
         }
         true
+    }
+
+    fn defrag_indexes(&mut self, cursor: &mut HeapCursor, relocator: &mut Relocator) {
+        let (db, part) = (cursor.indexes, cursor.part);
+        if self.observers.fields.defrag(db, part, relocator) | self.observers.iids.defrag(db, part, relocator) {
+            cursor.part += 1;
+        } else {
+            (cursor.indexes, cursor.part) = (db.next(), 0);
+        }
     }
 
     /// Advances the cursor, if needed, to a *line* (hash table bucket) that exists, and returns the entries of that line.
@@ -174,6 +191,23 @@ pub(super) mod tests {
     pub fn defragment(store: &mut Store) {
         let (mut run, mut cursor, mut relocator) = Default::default();
         while store.defrag_arena(&mut run) | store.defrag_heap(&mut cursor, &mut relocator) {}
+    }
+
+    #[test]
+    fn a_heap_pass_visits_the_index_of_field_ttls() {
+        let (mut store, hasher) = store(2);
+        let limits = Default::default();
+        for number in 0..5000_u32 {
+            let mut hash = crate::types::hash::Hash::new();
+            hash.set(b"f", b"v", crate::types::EncodingConfig { limits: &limits, hasher });
+            hash.set_deadline(b"f", 9, hasher);
+            let object = crate::types::value::Object::Hash(hash);
+            store.set_object(Db(1), &hasher.key(&number.to_le_bytes()), object, Deadline::Clear, 1);
+        }
+        assert!(store.used.heap == 0 && store.heap_usage().0 > 0);
+        let (mut cursor, mut relocator) = Default::default();
+        while store.defrag_heap(&mut cursor, &mut relocator) {}
+        assert!(relocator.visited() > 5000 / 8, "{}", relocator.visited());
     }
 
     #[test]

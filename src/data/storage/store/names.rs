@@ -4,6 +4,7 @@ use crate::key::{Key, KeyHasher};
 use crate::types::dict::Dict;
 use crate::types::dict::times::Moment;
 use crate::types::hash::expiry_order::ExpiryOrder;
+use coreslot_base::heap::{Defrag, Relocator};
 
 /// The approximate number of names that one call to `sweep` returns.
 const SWEEP_STEP: usize = 64;
@@ -91,5 +92,11 @@ impl Names {
                 return found;
             }
         }
+    }
+}
+
+impl Defrag for Names {
+    fn defrag(&mut self, part: usize, relocator: &mut Relocator) -> bool {
+        self.times.defrag(part, relocator) | self.order.defrag(part, relocator)
     }
 }

@@ -10,6 +10,7 @@ use super::names::{Name, Names};
 use super::observer::{Observer, Target};
 use crate::key::KeyHasher;
 use crate::types::value::Kind;
+use coreslot_base::heap::{Defrag, Relocator};
 use coreslot_base::ids::Db;
 use coreslot_slot::Slot;
 use std::collections::BTreeMap;
@@ -75,6 +76,11 @@ impl PartExpiry {
             self.databases.remove(&db);
         }
         debug_assert!(self.bytes == 0 || !self.databases.is_empty());
+    }
+
+    /// Defragments part number `part` of a database's index. Returns whether more parts follow.
+    pub fn defrag(&mut self, db: Db, part: usize, relocator: &mut Relocator) -> bool {
+        self.databases.get_mut(&db).is_some_and(|names| names.defrag(part, relocator))
     }
 
     /// Frees part of the discarded indexes. Returns false if there was nothing to free.
