@@ -1,12 +1,17 @@
 //! Helpers for the collection commands: lookup, modification and keyspace events.
 
 use crate::exec::Exec;
+use coreslot_base::hash::HashMap;
 use coreslot_base::ids::Db;
 use coreslot_base::notify::Class;
 use coreslot_resp::{Error, Reply};
+use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
-use coreslot_storage::store::{Collection, Deadline, Stores};
+use coreslot_storage::store::{Collection, Deadline, Handle, Store, Stores};
 use coreslot_storage::types::listpack::Entry;
+
+/// The most inputs of a set operation for which repetitions are not worth a search.
+const FEW_INPUTS: usize = 16;
 
 /// Looks up a collection for reading: counts a hit or a miss and updates the key's access clock. On a miss, the caller
 /// must call [`missed`].
@@ -21,6 +26,24 @@ pub fn read<'s, C: Collection>(
         Some(handle) => Ok(Some(store.collection(handle)?)),
         None => Ok(None),
     }
+}
+
+/// Reads the values of entries with `read`. In a long list, a repeated entry yields the same value, because each view of a small
+/// collection takes memory, and the set operations skip an input that they have seen at the same address.
+pub(crate) fn read_each<'s, T: Copy>(
+    stores: &'s Stores,
+    entries: &[Option<(Slot, Handle)>],
+    read: impl Fn(&'s Store, Handle) -> Option<T>,
+) -> impl Iterator<Item = Option<T>> {
+    let mut seen = (entries.len() > FEW_INPUTS).then(HashMap::default);
+    entries.iter().map(move |entry| {
+        let (slot, handle) = (*entry)?;
+        let store = stores.see(slot);
+        match &mut seen {
+            Some(seen) => *seen.entry(store.key_of(handle)).or_insert_with(|| read(store, handle)),
+            None => read(store, handle),
+        }
+    })
 }
 
 /// Returns whether a blocked command is being retried for a key that holds no `C`. Redis would not wake the command, so it must

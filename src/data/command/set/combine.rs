@@ -1,6 +1,6 @@
 //! Set operations: SINTER, SUNION, SDIFF, their STORE variants, and SINTERCARD.
 
-use crate::collection::{missed, write_entry};
+use crate::collection::{missed, read_each, write_entry};
 use crate::exec::Exec;
 use coreslot_base::notify::Class;
 use coreslot_base::number::parse_i64;
@@ -122,8 +122,7 @@ impl Sets {
 
     /// Returns the set of each input key, in order, with `None` for a missing key.
     fn read<'s>(&self, stores: &'s Stores) -> Vec<Option<&'s Set>> {
-        let set = |&(slot, handle)| stores.see(slot).collection(handle).ok();
-        self.0.iter().map(|found| found.as_ref().and_then(set)).collect()
+        read_each(stores, &self.0, |store, handle| store.collection(handle).ok()).collect()
     }
 }
 

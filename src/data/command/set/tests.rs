@@ -184,3 +184,12 @@ fn sscan_returns_members() {
         ],
     );
 }
+
+#[test]
+fn a_long_list_of_inputs_can_repeat_a_key() {
+    let mut bench = bench();
+    check(&mut bench, &[("SADD a 1 2 3", ":3"), ("SADD b 2 3 4", ":3")]);
+    let (both, only_b) = ("a b ".repeat(10), "b missing ".repeat(10));
+    check(&mut bench, &[(&format!("SINTERCARD 20 {both}"), ":2"), (&format!("SUNIONSTORE d {both}"), ":4")]);
+    check(&mut bench, &[(&format!("SDIFF a {only_b}"), "*1 $1 1"), (&format!("SDIFF {both}"), "*0")]);
+}

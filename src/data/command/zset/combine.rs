@@ -2,7 +2,7 @@
 
 use super::add::TOO_MANY;
 use super::{Shape, store_result, write_pair};
-use crate::collection::missed;
+use crate::collection::{missed, read_each};
 use crate::exec::Exec;
 use bumpalo::Bump;
 use coreslot_base::bytes::to_lower;
@@ -228,12 +228,11 @@ impl Sources {
 
     /// Returns the inputs in the order of their keys, with their weights.
     fn read<'s>(&self, stores: &'s Stores, weights: &[f64]) -> Vec<Input<'s>> {
-        let source = |found: &Option<(Slot, Handle)>| {
-            let (slot, handle) = (*found)?;
-            Source::of(stores.see(slot).value(handle)).ok()
-        };
-        let inputs = self.0.iter().zip(weights);
-        inputs.map(|(found, &weight)| Input { source: source(found).unwrap_or(Source::Missing), weight }).collect()
+        let sources = read_each(stores, &self.0, |store, handle| Source::of(store.value(handle)).ok());
+        sources
+            .zip(weights)
+            .map(|(source, &weight)| Input { source: source.unwrap_or(Source::Missing), weight })
+            .collect()
     }
 }
 
