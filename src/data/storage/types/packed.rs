@@ -81,6 +81,12 @@ impl<'u> Unpacker<'u> {
         self.rest.split_off(..count).expect("a packed form is complete")
     }
 
+    /// Consumes `count` bytes, and returns them as a block.
+    #[inline]
+    pub fn block(&mut self, count: usize) -> Block {
+        Unpacker { rest: self.bytes(count), ..*self }.into_exact_block()
+    }
+
     /// Returns the number of unread bytes.
     #[inline]
     pub fn remaining(&self) -> usize {

@@ -9,6 +9,7 @@
 pub use crate::types::dict::times::Moment;
 
 use super::expiry_order::ExpiryOrder;
+use super::offsets::Offsets;
 use super::{Form, FormMut, Hash, Large, Pair};
 use crate::types::EncodingConfig;
 use crate::types::dict::{Bytes, Dict};
@@ -64,6 +65,9 @@ enum Times {
     /// The time of each field, in the listpack's order. It can be shorter or longer than the hash.
     ByPosition(Box<[u64]>),
     InDict(ExpiryOrder),
+    /// The two forms of a hash that was just unpacked, which cost a reader nothing. `prepare` replaces them before a change.
+    Packed(Offsets),
+    Unordered,
 }
 
 fn dict(plain: &Hash) -> &Dict<Bytes> {
@@ -87,28 +91,48 @@ impl Expiring {
     }
 
     /// Builds a hash from its listpack, and the time of each field.
-    pub(super) fn of_listpack(listpack: Listpack, earliest: u64, times: impl Iterator<Item = Option<u64>>) -> Expiring {
-        let times = Times::ByPosition(times.map(|time| time.unwrap_or(NEVER)).collect());
-        Expiring { plain: Hash::Listpack(listpack), times, earliest, finder: Finder::default() }
+    #[inline]
+    pub(super) fn of_listpack(listpack: Listpack, earliest: u64, offsets: Offsets) -> Expiring {
+        Expiring { plain: Hash::Listpack(listpack), times: Times::Packed(offsets), earliest, finder: Finder::default() }
     }
 
-    /// Builds a hash from a dict whose items have their times.
-    pub(super) fn of_dict(dict: Dict<Bytes>) -> Expiring {
-        let mut order = ExpiryOrder::default();
-        for (field, _, time) in (0..dict.pieces()).flat_map(|number| dict.timed_items(number)) {
-            order.replace(dict.hash(field), None, time);
-        }
-        let earliest = order.first().map_or(NEVER, |due| due.time);
+    /// Builds a hash from a small dict whose items have their times.
+    #[inline]
+    pub(super) fn of_dict(dict: Dict<Bytes>, earliest: u64) -> Expiring {
         let plain = Hash::Large(Box::new(Large::Dict(dict)));
-        Expiring { plain, times: Times::InDict(order), earliest, finder: Finder::default() }
+        Expiring { plain, times: Times::Unordered, earliest, finder: Finder::default() }
+    }
+
+    /// Must precede every change.
+    #[inline]
+    fn prepare(&mut self) {
+        match self.times {
+            Times::ByPosition(_) | Times::InDict(_) => {}
+            Times::Packed(_) => {
+                self.times = Times::ByPosition(self.times_by_position().map(|time| time.unwrap_or(NEVER)).collect());
+            }
+            Times::Unordered => {
+                let (dict, mut order) = (dict(&self.plain), ExpiryOrder::default());
+                for (field, _, time) in (0..dict.pieces()).flat_map(|number| dict.timed_items(number)) {
+                    order.replace(dict.hash(field), None, time);
+                }
+                self.times = Times::InDict(order);
+            }
+        }
     }
 
     /// Iterates over the times of a listpack's fields.
     pub(super) fn times_by_position(&self) -> impl Iterator<Item = Option<u64>> + Clone {
-        let Times::ByPosition(times) = &self.times else {
-            unreachable!("only the fields of a listpack have positions")
-        };
-        (0..self.plain.len()).map(|at| time_at(times, at))
+        (0..self.plain.len()).map(|position| self.time_at(position))
+    }
+
+    #[inline]
+    fn time_at(&self, position: usize) -> Option<u64> {
+        match &self.times {
+            Times::ByPosition(times) => times.get(position).copied().filter(|time| *time != NEVER),
+            Times::Packed(offsets) => offsets.time_at(position, self.earliest),
+            Times::InDict(_) | Times::Unordered => unreachable!("only the fields of a listpack have positions"),
+        }
     }
 
     /// Returns the underlying hash, including expired fields.
@@ -132,9 +156,9 @@ impl Expiring {
 
     /// Like `deadline`, but returns `None` if the field is missing.
     pub(super) fn find(&self, field: &[u8]) -> Option<Option<u64>> {
-        match &self.times {
-            Times::ByPosition(times) => Some(time_at(times, self.finder.position(&self.plain, field)?)),
-            Times::InDict(_) => dict(&self.plain).time_of(field),
+        match &self.plain {
+            Hash::Listpack(_) => Some(self.time_at(self.finder.position(&self.plain, field)?)),
+            Hash::Large(_) => dict(&self.plain).time_of(field),
         }
     }
 
@@ -145,15 +169,17 @@ impl Expiring {
 
     /// Returns the expiry time of the field that is number `index` of an iteration.
     pub(crate) fn deadline_at(&self, index: usize, field: Entry<'_>) -> Option<u64> {
-        match &self.times {
-            Times::ByPosition(times) => time_at(times, index),
-            Times::InDict(_) => self.deadline_of(field),
+        match &self.plain {
+            Hash::Listpack(_) => self.time_at(index),
+            Hash::Large(_) => self.deadline_of(field),
         }
     }
 
     /// Sets or removes the expiry time of `field`, and returns the previous one.
     pub(super) fn replace_deadline(&mut self, field: &[u8], deadline: Option<u64>) -> Option<u64> {
+        self.prepare();
         let times = match &mut self.times {
+            Times::Packed(_) | Times::Unordered => unreachable!("the times are prepared"),
             Times::ByPosition(times) => times,
             Times::InDict(order) => {
                 let dict = dict_mut(&mut self.plain);
@@ -183,6 +209,7 @@ impl Expiring {
         if !self.plain.takes(field, value, encoding) {
             return None;
         }
+        self.prepare();
         let found = self.finder.seek(&self.plain, field);
         let position = self.plain.len();
         let Hash::Listpack(listpack) = &mut self.plain else { return None };
@@ -199,6 +226,7 @@ impl Expiring {
 
     /// Converts the hash to a dict if it is not one, and returns that for a change that removes nothing.
     pub(super) fn make_dict(&mut self, encoding: EncodingConfig<'_>) -> &mut Dict<Bytes> {
+        self.prepare();
         if let Times::ByPosition(_) = self.times {
             let mut plain = self.plain.clone();
             plain.make_dict(encoding);
@@ -227,6 +255,7 @@ impl Expiring {
         match &self.times {
             Times::ByPosition(times) => times.iter().filter(|time| **time <= now && **time != NEVER).count(),
             Times::InDict(order) => order.expired(now),
+            Times::Packed(_) | Times::Unordered => self.plain.len() - self.unexpired(now).count(),
         }
     }
 
@@ -247,7 +276,9 @@ impl Expiring {
     pub(super) fn expire_some(&mut self, now: u64, budget: usize) -> (Vec<Box<[u8]>>, usize) {
         let mut expired: Vec<Box<[u8]>> = Vec::new();
         while !self.is_plain() && self.earliest <= now && expired.len() < budget {
+            self.prepare();
             let field = match &self.times {
+                Times::Packed(_) | Times::Unordered => unreachable!("the times are prepared"),
                 Times::ByPosition(times) => {
                     let first = self.plain.iter().zip(times).find(|(_, time)| **time == self.earliest);
                     first.map(|((field, _), _)| field.to_vec().into())
@@ -269,6 +300,8 @@ impl Expiring {
         let times = match &self.times {
             Times::ByPosition(times) => size_of_val(&**times),
             Times::InDict(order) => order.heap_bytes(),
+            Times::Packed(offsets) => offsets.bytes.heap_bytes(),
+            Times::Unordered => 0,
         };
         rounded(size_of::<Expiring>()) + self.plain.heap_bytes() + times
     }
@@ -276,15 +309,11 @@ impl Expiring {
     /// Frees up to about `budget` elements. Returns whether any remain.
     pub fn release(&mut self, budget: usize) -> bool {
         let has_times = match &mut self.times {
-            Times::ByPosition(_) => false,
+            Times::ByPosition(_) | Times::Packed(_) | Times::Unordered => false,
             Times::InDict(order) => order.release(budget),
         };
         has_times || self.plain.release(budget)
     }
-}
-
-fn time_at(times: &[u64], position: usize) -> Option<u64> {
-    times.get(position).copied().filter(|time| *time != NEVER)
 }
 
 impl Defrag for Expiring {
@@ -295,6 +324,8 @@ impl Defrag for Expiring {
                 false
             }
             Times::InDict(order) => order.defrag(part, relocator),
+            Times::Packed(offsets) => offsets.bytes.defrag(part, relocator),
+            Times::Unordered => false,
         };
         has_more | self.plain.defrag(part, relocator)
     }

@@ -3,6 +3,7 @@
 
 pub mod expiring;
 pub(crate) mod expiry_order;
+mod offsets;
 mod packed;
 pub mod record;
 pub(crate) mod template;

@@ -4,11 +4,9 @@
 //! TIMED + width | earliest time: u48 | count | offset ... | listpack      without count and offsets if the width is 0
 //! TIMED_DICT    | earliest time: u48 | dict
 //! ```
-//!
-//! An offset is 0 for a field without a TTL, and otherwise 1 more than its distance from the earliest time. A width of 0 means
-//! that all fields expire together.
 
 use super::expiring::Expiring;
+use super::offsets::{Offsets, read_number};
 use super::{Form, Hash, Large};
 use crate::types::dict::Dict;
 use crate::types::listpack::Listpack;
@@ -74,26 +72,15 @@ fn pack_expiring<'h>(expiring: &'h Expiring, packer: &mut Packer<'_>) -> Option<
     plain.pack(packer)
 }
 
+#[inline]
 fn unpack_expiring(mut unpacker: Unpacker<'_>) -> Expiring {
     let first = unpacker.byte();
     let earliest = read_number(unpacker.bytes(TIME_BYTES));
     if first == TIMED_DICT {
-        return Expiring::of_dict(Dict::unpack(unpacker));
+        return Expiring::of_dict(Dict::unpack(unpacker), earliest);
     }
-    let width = usize::from(first - TIMED);
-    if width == 0 {
-        let listpack = Listpack::unpack(unpacker);
-        let times = std::iter::repeat_n(Some(earliest), listpack.len() / 2);
-        return Expiring::of_listpack(listpack, earliest, times);
-    }
-    let count = usize::from(unpacker.byte());
-    let offsets = unpacker.bytes(count * width).chunks_exact(width).map(read_number);
-    let times = offsets.map(|offset| Some(earliest + offset.checked_sub(1)?));
-    Expiring::of_listpack(Listpack::unpack(unpacker), earliest, times)
-}
-
-/// Reads a little-endian number of up to 8 bytes.
-#[inline]
-fn read_number(bytes: &[u8]) -> u64 {
-    bytes.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte))
+    let width = first - TIMED;
+    let count = if width > 0 { usize::from(unpacker.byte()) } else { 0 };
+    let offsets = Offsets { bytes: unpacker.block(count * usize::from(width)), width };
+    Expiring::of_listpack(Listpack::unpack(unpacker), earliest, offsets)
 }

@@ -61,6 +61,9 @@ fn compare<C: Collection + Default + Clone + PartialEq + std::fmt::Debug>(
         assert_eq!(free, stored);
         assert_eq!(stored.encoding(), free.encoding());
         assert_eq!(store.contents().next_expiry(handle.0), free.next_expiry());
+        if let (Value::Hash(stored), Value::Hash(free)) = (stored, free) {
+            assert_eq!(stored.at(step.2).len(), free.at(step.2).len());
+        }
         assert_eq!(store.deadline(handle), Some(9));
         let [stored, free] = [stored, free].map(|value| dump(value, Style { compressed: false, ..Style::default() }));
         assert_eq!((stored[0], stored.len()), (free[0], free.len()));
@@ -107,6 +110,7 @@ proptest! {
             Some(u64::from(match action {
                 0 => hash.remove(&field),
                 1 => hash.clear_deadline(&field),
+                3 if number % 7 == 0 => hash.expire_some(*number, usize::MAX).1 > 0,
                 2 => hash.set(&field, element.as_bytes(), encoding),
                 _ => {
                     let is_new = hash.set_keeping(&field, element.as_bytes(), encoding);
