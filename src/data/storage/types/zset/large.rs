@@ -366,6 +366,18 @@ mod tests {
     }
 
     #[test]
+    fn descending_inserts_fill_the_leaves() {
+        let sizes = [1.0, -1.0].map(|direction| {
+            let mut large = Large::default();
+            for number in 0..5000u32 {
+                large.set(&number.to_le_bytes(), direction * f64::from(number));
+            }
+            large.tree.heap_bytes()
+        });
+        assert!(sizes[1] < sizes[0] * 11 / 10, "{sizes:?}");
+    }
+
+    #[test]
     fn release_is_incremental() {
         let mut large = Large::default();
         for number in 0..20_000u32 {

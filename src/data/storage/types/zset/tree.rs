@@ -385,7 +385,8 @@ impl Leaf {
             self.ids.insert(at, id);
             return None;
         }
-        let from = split_at(LEAF, at, is_last);
+        // Only the lowest key of the set comes first in a leaf. A snapshot lists keys in descending order.
+        let from = if at == 0 { 1 } else { split_at(LEAF, at, is_last) };
         let mut right =
             Box::new(Leaf { scores: self.scores.drain(from..).collect(), ids: self.ids.drain(from..).collect() });
         let (half, at) = if at < from { (self, at) } else { (&mut *right, at - from) };
