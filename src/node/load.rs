@@ -4,6 +4,7 @@ mod blocks;
 mod pool;
 
 use blocks::Blocks;
+use coreslot_base::heap;
 use coreslot_base::simulation::Threshold;
 use coreslot_contract::settings::Settings;
 use coreslot_replication::lineage::Origin;
@@ -36,7 +37,11 @@ pub(super) fn load_file(
             progress(end)?;
         }
         if is_complete || block.is_empty() {
-            return pool.finish().map(|snapshot| (snapshot, end));
+            drop((blocks, block));
+            let snapshot = pool.finish()?;
+            // No thread would reuse the pages of the read buffers, which take megabytes for each core.
+            heap::purge();
+            return Ok((snapshot, end));
         }
     }
 }
