@@ -67,7 +67,10 @@ impl<T> List<T> {
 
     #[inline]
     fn get(&self, number: usize) -> &[T] {
-        self.segment(number).map_or_else(std::slice::from_ref, |segment| segment)
+        match self.segment(number) {
+            Ok(segment) => segment,
+            Err(element) => std::slice::from_ref(element),
+        }
     }
 
     /// Returns a segment after copying it if a clone shares it.

@@ -333,7 +333,7 @@ impl Node {
                 true
             }
             (Node::Inner(left), Node::Inner(right)) if left.children.len() + right.children.len() <= INNER * 3 / 4 => {
-                left.children.extend(right.children.drain(..));
+                left.children.append(&mut right.children);
                 true
             }
             _ => false,
