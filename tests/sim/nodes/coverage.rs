@@ -33,7 +33,7 @@ pub enum Goal {
     Slot(Phase, usize),
 }
 
-/// In the order of their discriminants. Slots do not move between cores during a snapshot.
+/// In the order of their discriminants.
 const CONVERSIONS: [Conversion; 6] = {
     use Conversion::*;
     [Packed, Resized, Outgrown, Displaced, Defragmented, Transferred]
@@ -46,7 +46,9 @@ pub static GOALS: LazyLock<Vec<Goal>> = LazyLock::new(|| {
     let mut goals = Vec::from_iter((0..RarePath::ALL.len()).map(Goal::Path).chain(writes.map(Goal::Write)));
     for conversion in CONVERSIONS {
         goals.push(Goal::Conversion(conversion as usize, false));
-        goals.extend((conversion != Conversion::Transferred).then_some(Goal::Conversion(conversion as usize, true)));
+        // Slots do not move between cores during a snapshot. An arena becomes crowded too rarely, so a unit test covers that.
+        let is_reachable = !matches!(conversion, Conversion::Transferred | Conversion::Displaced);
+        goals.extend(is_reachable.then_some(Goal::Conversion(conversion as usize, true)));
     }
     for phase in [Phase::Snapshot, Phase::SpooledSync, Phase::Migration, Phase::Failover] {
         goals.extend(Kind::ALL.iter().map(|kind| Goal::Type(phase, kind.name())));

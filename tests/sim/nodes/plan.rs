@@ -257,6 +257,8 @@ fn choose_thresholds(has_slow_links: bool, chance: &mut Chance) -> Vec<u64> {
             {
                 return threshold.minimum();
             }
+            // An arena then counts as crowded at about the size that a store reaches.
+            Threshold::SnapshotBudget if chance.once_in(10) => return chance.within(32..=80),
             Threshold::WrittenAtOnce if chance.once_in(2) => return chance.within(64..=1000),
             Threshold::SnapshotChunk | Threshold::LinkOutput | Threshold::SpoolFrom if has_slow_links => {
                 return chance.within(128..=1024);

@@ -124,7 +124,10 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
                 kernel::sleep(session.chance.below(100 * US));
             }
         }
-        let commands = burst(session, if pauses.len() > 0 { 20 } else { 6 });
+        let mut commands = burst(session, if pauses.len() > 0 { 20 } else { 6 });
+        if round.has_crowd && reactions <= 2 && pauses.len() == PAUSES.len() {
+            commands.extend(fragment(session));
+        }
         session.pipeline(&commands)?;
     }
     Ok(())
@@ -195,4 +198,13 @@ fn resize_crowd(session: &mut Session<'_>) -> Vec<Args> {
         _ => format!("DEL{}", String::from_iter((30..300).map(|it| format!(" {{{tag}}}{it}")))),
     };
     vec![args("SELECT 1"), args(&line)]
+}
+
+/// Leaves packed lists in two sparse runs of the arena, and requests a defragmentation. Long keys fill a run with few entries.
+fn fragment(session: &Session<'_>) -> Vec<Args> {
+    let key = |number: u64| format!("{{{}}}sparse{number:0>1000}", TAGS[session.round.hot_tag]);
+    let created = (0..18).map(|number| format!("RPUSH {} {number}", key(number)));
+    let deleted = (1..17).map(|number| format!("DEL {}", key(number)));
+    let lines = ["SELECT 1".to_owned()].into_iter().chain(created).chain(deleted).chain(["MEMORY PURGE".to_owned()]);
+    lines.map(|line| args(&line)).collect()
 }
