@@ -58,7 +58,8 @@ impl Executor<'_> {
         removed: &[Removed],
     ) {
         if self.log.on && (self.effects.changed != 0 || !removed.is_empty()) {
-            if self.log.is_ordered() && !*self.applying {
+            // A slot import shares the log with clients. Without a footprint, it would keep their commands from being reordered.
+            if self.log.is_ordered() && !(*self.applying && self.role.state().replica) {
                 self.log.author = author_of(self.stores, caller(), args);
             }
             log_effects(self.log, (self.settings, self.stores.owners()), self.effects, db, args, removed);
