@@ -2,6 +2,8 @@
 //! primary's log must keep each client's order within a transaction too.
 
 use super::tests::{digest, execute, logging_replica, put_in_state, sequenced, settings};
+use coreslot_contract::footprint::Footprint;
+use coreslot_contract::log::LogPart;
 use coreslot_contract::node_state::NodeState;
 use coreslot_contract::settings::Settings;
 use coreslot_plane::testing::{Node, encode};
@@ -110,4 +112,14 @@ fn plain_pipelines_stay_ordered_without_multi() {
         assert_in_order(&stream, sent, seed);
         assert!(!String::from_utf8_lossy(&stream).contains("MULTI"), "seed {seed}");
     }
+}
+
+/// Otherwise an import between two commands of a pipeline would keep the sequencer from restoring their order.
+#[test]
+fn a_command_that_a_primary_applies_uses_only_its_store() {
+    let mut primary = put_in_state(Node::new(2, 1, settings()), NodeState { log: true, ..NodeState::default() });
+    execute(&mut primary, &encode("SET a 1"));
+    let parts = &primary.logs.iter().find_map(|entry| entry.batch()).expect("the command is logged").parts;
+    let start = parts.iter().position(|part| matches!(part, LogPart::At(place) if Footprint::starts_at(*place)));
+    assert_eq!(start.map(|start| Footprint::read(&parts[start..]).stores.count_ones()), Some(1));
 }
