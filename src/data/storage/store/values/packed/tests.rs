@@ -211,3 +211,34 @@ fn collections_give_their_room_in_the_arena_to_keys() {
         assert_eq!(store.collection::<List>(handle).unwrap().to_vec(), [element(number)]);
     }
 }
+
+#[test]
+#[cfg_attr(miri, ignore = "too slow")]
+fn a_snapshot_has_each_old_value_once_if_collections_are_moved_out_meanwhile() {
+    let (mut store, hasher) = store(1);
+    store.arena = Arena::with_capacity(256 * RUN, 256 * RUN);
+    let name = |number: u32| format!("{{tag}}{number:07}").into_bytes();
+    let element = |number: u32| format!("old{number:07}{:x>110}", "").into_bytes();
+    for number in 0..5000 {
+        store.set_object(DB, &hasher.key(&name(number)), list_of(&element(number)), Deadline::Clear, 1);
+    }
+    for number in 5000..7400 {
+        store.set_string(DB, &hasher.key(&name(number)), &[b'x'; 1000], Deadline::Clear, 1);
+    }
+    let (mut snapshot, mut steps) = (Vec::new(), 0);
+    store.snapshot_begin(1, Style { compressed: false, ..Style::default() }, 1);
+    while store.snapshot_step(16_000, &mut snapshot).progress == crate::store::Progress::More {
+        // The snapshot must remember that it has preserved this key, wherever its entry moves.
+        let key = name(steps * 31 % 5000);
+        store
+            .edit(DB, &hasher.key(&key), 1, |list: &mut List| (list.push(End::Head, b"changed", &LIST), true))
+            .unwrap();
+        steps += 1;
+        store.make_room();
+    }
+    assert!(store.used.heap > 0);
+    let mut found = Vec::from_iter(memchr::memmem::find_iter(&snapshot, b"old0").map(|at| &snapshot[at..at + 120]));
+    found.sort_unstable();
+    assert!(found == Vec::from_iter((0..5000).map(element)), "{} values", found.len());
+    assert_eq!(memchr::memmem::find(&snapshot, b"changed"), None);
+}
