@@ -4,7 +4,7 @@
 //! file whose name holds the size of the earlier file. It becomes durable with the manifest that lists the next file.
 //!
 //! Invariant: a startup loads a prefix of the writes, and every write that was fsynced. An fsync covers earlier files first, so
-//! nothing was fsynced after a file that is shorter than its marker. The simulator's power losses check both.
+//! nothing was fsynced after a file that is shorter than its marker. The server's persistence tests check the recovery.
 
 use std::fs::{self, File};
 use std::io;

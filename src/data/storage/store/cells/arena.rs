@@ -206,6 +206,7 @@ impl Arena {
 
     #[inline]
     pub fn fullness(&self) -> Fullness {
+        // The simulator lowers this limit together with the snapshot budget, so that few keys reach it.
         let quarter = Threshold::SnapshotBudget.scale(self.capacity / 4);
         match self.capacity - self.available_bytes() {
             used if used < 2 * quarter => Fullness::Low,

@@ -70,6 +70,7 @@ impl Store {
     #[inline(always)]
     fn pack<'v>(&self, key: &Key<'_>, value: Value<'v>, head: &mut Vec<u8>) -> Option<&'v [u8]> {
         head.clear();
+        // The simulator lowers this limit together with the table split threshold, so that small values reach it.
         let limit = Threshold::TableSplit.scale(arena::LARGEST_ENTRY);
         let rest = value.pack(&mut Packer { head, hasher: self.hasher, limit })?;
         let size = head.len() + rest.len();

@@ -15,6 +15,7 @@ use std::hash::{BuildHasher, Hasher};
 /// A table is split when the average number of members per table reaches this value. Tables are merged when the average falls
 /// below a quarter of it.
 const TARGET: usize = 128;
+/// While an index has fewer tables than this, a split also shrinks the table that it splits.
 const FEW_TABLES: usize = 4;
 
 /// Maps members to element IDs.
