@@ -8,6 +8,10 @@ use std::hash::Hasher;
 /// What foldhash's `FixedState` adds to a seed. It keeps the order of keys under a `hash-seed` the same in every release.
 const FIXED_STATE: u64 = 0x082e_fa98_ec4e_6c89;
 
+/// As the last eight bytes of a short key, this cancels a public constant of foldhash. The product is then zero.
+#[cfg(test)]
+pub(crate) const COLLIDING_SUFFIX: u64 = 0x3f84_d5b5_b547_0917;
+
 /// The process-wide key hasher. All cores use the same seed, so a hash stays valid across a hop.
 #[derive(Clone, Copy)]
 pub struct KeyHasher {
@@ -72,9 +76,7 @@ mod tests {
 
     #[test]
     fn no_known_suffix_makes_keys_collide() {
-        // The last eight bytes of a short key cancel this public constant, and the product is then zero.
-        const SUFFIX: u64 = 0x3f84_d5b5_b547_0917;
-        let keys = || (0..100_u64).map(|number| [number, SUFFIX].map(u64::to_ne_bytes).concat());
+        let keys = || (0..100_u64).map(|number| [number, COLLIDING_SUFFIX].map(u64::to_ne_bytes).concat());
         let distinct = |hasher: KeyHasher| HashSet::<u64>::from_iter(keys().map(|key| hasher.hash(&key))).len();
         assert_eq!([distinct(KeyHasher::new(7)), distinct(KeyHasher::keyed(7, 8))], [1, 100]);
     }

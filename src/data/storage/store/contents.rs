@@ -7,7 +7,8 @@ use super::cells::slab::Slab;
 use super::database::Database;
 use super::entry::{self, Header};
 use super::lookup::key_at;
-use super::table;
+use super::names::Name;
+use super::table::{self, Place};
 use super::values::object_table::{At, ObjectTable};
 use crate::key::KeyHasher;
 use crate::types::packed::Unpacker;
@@ -148,6 +149,25 @@ impl<'s> Contents<'s> {
     pub fn find(self, db: Db, hash: u64, key: &[u8]) -> Option<u32> {
         let table = self.databases[db.index()].table(Slot::of_key(key).index(), hash)?;
         table.find(self.arena.memory(), hash, |cell| self.key(cell) == key).map(|(_, cell)| cell)
+    }
+
+    /// Among the entries with this name that `is_wanted` selects, returns the one whose part expires first, and its `next_expiry`.
+    pub fn first_to_expire(self, db: Db, name: Name, is_wanted: impl Fn(u32) -> bool) -> Option<((Place, u32), u64)> {
+        let (slot, hash) = name.parts();
+        let table = self.databases[db.index()].table(slot, hash)?;
+        let mut first: Option<(u64, u32)> = None;
+        table.find(self.arena.memory(), hash, |cell| {
+            if is_wanted(cell)
+                && self.hasher.hash(self.key(cell)) == hash
+                && let Some(time) = self.next_expiry(cell)
+                && first.is_none_or(|(earliest, _)| time < earliest)
+            {
+                first = Some((time, cell));
+            }
+            false
+        });
+        let (time, cell) = first?;
+        Some((table.find(self.arena.memory(), hash, |other| other == cell)?, time))
     }
 
     /// Iterates over the cells of a slot.

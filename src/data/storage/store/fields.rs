@@ -66,11 +66,10 @@ impl Store {
         names.len() * SWEEP_STOP_RATIO > seen
     }
 
-    /// If the key is a hash with field TTLs, returns its entry and a lower bound of the fields' expiry times.
+    /// If a hash with field TTLs has this name, returns its entry and a lower bound of the fields' expiry times.
     fn earliest_field(&self, db: Db, name: Name) -> Option<((Place, u32), u64)> {
-        let entry @ (_, cell) =
-            self.locate_named(db, name).filter(|(_, cell)| self.contents().kind(*cell) == Kind::Hash)?;
-        Some((entry, self.contents().next_expiry(cell)?))
+        let contents = self.contents();
+        contents.first_to_expire(db, name, |cell| contents.kind(cell) == Kind::Hash)
     }
 
     /// Deletes the expired fields among `fields` on access. If `fields` is empty, checks a batch of arbitrary fields.
@@ -117,7 +116,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::super::Deadline;
-    use super::super::model_tests::store;
+    use super::super::model_tests::{colliding_key, store};
     use crate::types::EncodingConfig;
     use crate::types::hash::Hash;
     use crate::types::value::Object;
@@ -154,5 +153,39 @@ mod tests {
         assert_eq!(store.collection::<Hash>(handle).unwrap().expiring().map(|_| ()), None);
         store.expire_fields(50, 1000);
         assert!(store.observers.fields.bytes() == 0 && store.used_bytes() < used);
+    }
+
+    #[test]
+    fn colliding_keys_and_fields_all_expire() {
+        let limits = EncodingLimits::default();
+        for first_change in 0..4 {
+            let (mut store, hasher) = store(1);
+            let names = Vec::from_iter((0..4).map(|number| colliding_key(b"{a}", number)));
+            let keys = Vec::from_iter(names.iter().map(|name| hasher.key(name)));
+            assert!(keys.iter().all(|key| (key.hash, key.slot) == (keys[0].hash, keys[0].slot)));
+            let hash = |time: Option<u64>, fields: u8| {
+                let mut hash = Hash::new();
+                for field in (0..fields).map(|number| colliding_key(b"abc", number)) {
+                    hash.set(&field, &[0; 100][..usize::from(fields)], EncodingConfig { limits: &limits, hasher });
+                    if let Some(time) = time {
+                        hash.set_deadline(&field, time, hasher);
+                    }
+                }
+                Object::Hash(hash)
+            };
+            for (key, (time, fields)) in keys.iter().zip([(30, 1), (10, 1), (20, 100), (40, 1)]) {
+                store.set_object(Db(0), key, hash(Some(time), fields), Deadline::Clear, 1);
+            }
+            match first_change {
+                0 => _ = store.remove(Db(0), &keys[3], 1),
+                1 => _ = store.set_object(Db(0), &keys[3], hash(None, 1), Deadline::Clear, 1),
+                2 => _ = store.set_object(Db(0), &keys[3], hash(Some(99), 1), Deadline::Clear, 1),
+                _ => {}
+            }
+            for (now, expired) in [(9, 0), (10, 1), (20, 101), (30, 102)] {
+                assert!(!store.expire_fields(now, 1000));
+                assert_eq!(store.stats.expired_fields, expired, "at {now}, after change {first_change}");
+            }
+        }
     }
 }

@@ -23,7 +23,8 @@ impl Store {
                     return true;
                 }
                 budget = budget.saturating_sub(BATCH);
-                let next = self.free_iids(db, name, now);
+                self.free_iids(db, name, now);
+                let next = self.find_stream(db, name).map(|(_, time)| time);
                 self.observers.iids.schedule(db, name, next);
             }
             for name in self.observers.iids.sweep(db) {
@@ -36,27 +37,31 @@ impl Store {
         has_stale_keys
     }
 
-    fn find_stream(&self, db: Db, name: Name) -> Option<(Place, u32)> {
-        self.locate_named(db, name).filter(|(_, cell)| self.contents().kind(*cell) == Kind::Stream)
+    /// If a stream with IIDs has this name, returns its entry and the time at which its next IID expires.
+    fn find_stream(&self, db: Db, name: Name) -> Option<((Place, u32), u64)> {
+        let contents = self.contents();
+        contents.first_to_expire(db, name, |cell| contents.kind(cell) == Kind::Stream)
     }
 
-    /// Frees a batch of a stream's expired IIDs, without counting as an access for LRU or LFU. Returns the time at which the next
-    /// IID expires.
-    fn free_iids(&mut self, db: Db, name: Name, now: u64) -> Option<u64> {
-        let entry = self.find_stream(db, name)?;
+    /// Frees a batch of a stream's expired IIDs, without counting as an access for LRU or LFU.
+    fn free_iids(&mut self, db: Db, name: Name, now: u64) {
+        let Some((entry, _)) = self.find_stream(db, name) else { return };
         let expire = |stream: &mut Stream| {
-            stream.idempotency.iter_mut().for_each(|state| _ = state.expire(now, BATCH));
-            (stream.next_iid_expiry(), false)
+            if let Some(state) = &mut stream.idempotency {
+                state.expire(now, BATCH);
+            }
+            ((), false)
         };
         let key = self.contents().key(entry.1).to_vec();
-        self.edit_entry(db, &self.hasher.key(&key), entry, expire).ok()?.0
+        let edited = self.edit_entry(db, &self.hasher.key(&key), entry, expire);
+        debug_assert!(edited.is_ok(), "the entry is a stream");
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::Deadline;
-    use super::super::model_tests::store;
+    use super::super::model_tests::{colliding_key, store};
     use super::*;
     use crate::store::Collection;
     use crate::types::stream::{Id, Idempotency};
@@ -73,5 +78,25 @@ mod tests {
         assert!(!to.expire_iids(1004, 50) && to.used.heap == used);
         assert!(to.expire_iids(1005, 50) && !to.expire_iids(1005, 50) && to.used.heap < used / 10);
         assert_eq!((from.used.bookkeeping, to.used.bookkeeping), (0, 0));
+    }
+
+    #[test]
+    fn iids_of_colliding_keys_all_expire() {
+        let (mut store, hasher) = store(1);
+        let names = [0, 1, 2].map(|number| colliding_key(b"{a}", number));
+        for (name, ms) in names.iter().zip([7, 5, 6]) {
+            let mut state = Idempotency::new(IdempotencyLimits { seconds: 1, max_size: 100 });
+            state.record(b"p", b"i", Id { ms, seq: 0 });
+            store.set_object(Db(0), &hasher.key(name), Stream::holding(state).into_object(), Deadline::Clear, 7);
+        }
+        store.remove(Db(0), &hasher.key(&names[2]), 7);
+        for (now, expected) in [(1005, [Some(1007), None]), (1007, [None, None])] {
+            store.expire_iids(now, 50);
+            let times = [0, 1].map(|index| {
+                let handle = store.peek(Db(0), &hasher.key(&names[index]), now).unwrap();
+                store.value(handle).next_expiry()
+            });
+            assert_eq!(times, expected);
+        }
     }
 }

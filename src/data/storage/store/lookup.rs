@@ -3,7 +3,6 @@
 
 use super::change::{Location, Removal};
 use super::entry::{self, Header, LONG_KEY, VOLATILE};
-use super::names::Name;
 use super::table::Place;
 use super::{Handle, Removed, Store, Uses};
 use crate::key::Key;
@@ -69,13 +68,6 @@ impl Store {
             #[inline(always)]
             |handle| has_key(memory, &self.long_keys, handle, key),
         )
-    }
-
-    /// Locates the key with this name, even if it has expired.
-    pub(super) fn locate_named(&self, db: Db, name: Name) -> Option<(Place, u32)> {
-        let (slot, hash) = name.parts();
-        let has_hash = |cell| self.hasher.hash(self.contents().key(cell)) == hash;
-        self.databases[db.index()].table(slot, hash)?.find(self.arena.memory(), hash, has_hash)
     }
 
     /// Locates `key` if it is live. Deletes an expired key unless `keep_expired` is set.

@@ -13,6 +13,11 @@ pub fn store(databases: usize) -> (Store, KeyHasher) {
     (Store::new(StoreOptions { databases, hasher, seed: 1 }), hasher)
 }
 
+/// Returns a key whose hash in such a store does not depend on the arguments.
+pub fn colliding_key(prefix: &[u8; 3], number: u8) -> Vec<u8> {
+    [&prefix[..], &[number; 5], &crate::key::COLLIDING_SUFFIX.to_ne_bytes()].concat()
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Set { db: Db, key: u8, length: usize, deadline: Deadline },

@@ -9,7 +9,7 @@ use coreslot_base::heap::{Defrag, Relocator};
 /// The approximate number of names that one call to `sweep` returns.
 const SWEEP_STEP: usize = 64;
 
-/// Stands for a key: its hash and its slot. If two keys had the same name, the parts of one would expire only on access.
+/// Stands for all keys with one hash and slot. That is almost always one key, but a configured `hash-seed` allows crafted collisions.
 #[derive(Clone, Copy)]
 pub struct Name([u8; 10]);
 

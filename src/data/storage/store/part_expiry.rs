@@ -1,8 +1,8 @@
 //! An index for active expiry. It lists the keys whose values have expiring parts, such as hash fields with a TTL. Each index
 //! covers one value type.
 //!
-//! Each listed key has a check scheduled for no later than the earliest expiry time of its parts. The keys of a flushed slot stay
-//! in the index until `sweep` finds them.
+//! **Invariant:** the [`Name`] of each such key has a check scheduled for no later than the earliest expiry time of its parts. Keys
+//! that share a name share that check. The keys of a flushed slot stay in the index until `sweep` finds them.
 
 use super::change::{Extent, Flush, Outcome, Removal};
 use super::contents::Contents;
@@ -91,16 +91,26 @@ impl PartExpiry {
     /// Indexes the entry in `cell`. If its check is already scheduled for an earlier time, that time is kept: rescheduling on
     /// every write would cost more than one premature check.
     fn update(&mut self, contents: Contents<'_>, db: Db, key: Name, cell: u32) {
-        let time = contents.next_expiry(cell);
-        if time.is_none_or(|time| self.time_of(db, key).is_none_or(|scheduled| time < scheduled)) {
-            self.schedule(db, key, time);
+        match contents.next_expiry(cell) {
+            None => self.forget(contents, db, key, cell),
+            Some(time) if self.time_of(db, key).is_some_and(|scheduled| scheduled <= time) => {}
+            time => self.schedule(db, key, time),
+        }
+    }
+
+    /// Cancels the check of the entry in `cell`, unless another key with the same name needs it.
+    fn forget(&mut self, contents: Contents<'_>, db: Db, key: Name, cell: u32) {
+        if self.time_of(db, key).is_some()
+            && contents.first_to_expire(db, key, |other| other != cell && contents.kind(other) == self.kind).is_none()
+        {
+            self.schedule(db, key, None);
         }
     }
 
     #[inline]
     fn remove(&mut self, target: &Target<'_>) {
         if !self.databases.is_empty() && target.contents.kind(target.at.cell) == self.kind {
-            self.schedule(target.at.db, Name::of(&target.key()), None);
+            self.forget(target.contents, target.at.db, Name::of(&target.key()), target.at.cell);
         }
     }
 }
