@@ -29,7 +29,6 @@ use super::router::Router;
 use super::{Action, LinkId, Replication, SnapshotFacts};
 use bytes::Bytes;
 use coreslot_base::ids::Db;
-use coreslot_contract::audit;
 use coreslot_contract::topology::NodeId;
 use disk_ack::AfterFsync;
 use handshake::PsyncReply;
@@ -157,7 +156,6 @@ impl Replication {
         if replica && !expired.is_empty() {
             // The load started in the primary role, so it skipped expired keys. Do not resume: the new primary's stream may
             // extend their TTLs, but would not recreate them.
-            audit::report(|| audit::Event::Untracked);
             return log::info!(
                 "{} expired keys were not loaded, so a full resynchronization is required.",
                 expired.len()

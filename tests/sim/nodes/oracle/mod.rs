@@ -242,7 +242,7 @@ impl Machine {
                 process.claim(slots);
                 past.writers.claim(slots);
             }
-            Event::Promoted => process.journal.count_promotion(),
+            Event::Promoted => process.promote(),
         }
     }
 
@@ -254,13 +254,13 @@ impl Machine {
             Occasion::Cut(number) => self.process.cut(number, stores, libraries, data.is_tracked),
             Occasion::Visibility => self.process.compare_imports(stores, libraries, past),
             Occasion::Loaded => {
-                let mut state = State::read(stores, libraries);
-                if std::mem::take(&mut self.is_starting) && data.is_loading {
-                    state = with_expired_keys(host, &state).unwrap_or(state);
-                }
-                past.check_snapshot("the loaded snapshot", &state, None);
+                let state = State::read(stores, libraries);
+                let is_startup = std::mem::take(&mut self.is_starting) && data.is_loading;
+                let file = is_startup.then(|| with_expired_keys(host, &state)).flatten();
+                past.check_snapshot("the loaded snapshot", file.as_ref().unwrap_or(&state), None);
                 self.process
                     .reset((data.is_tracked || data.is_loading).then(|| Reference::copy(stores, libraries, state)));
+                self.process.record_skipped_keys(file);
                 self.record_promises(Place::Memory);
             }
         }

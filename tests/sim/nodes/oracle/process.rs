@@ -18,6 +18,9 @@ const COMPARISON_INTERVAL: u64 = 300 * MS;
 pub struct Process {
     /// The result of replaying the log. `None` from when changes are not logged until the next snapshot or load.
     reference: Option<Reference>,
+    /// The state in the loaded file, if the load skipped its expired keys. A primary's log continues from that state, and deletes
+    /// them. A node that was demoted during the load has only the other keys.
+    before_skipping: Option<State>,
     is_in_transaction: bool,
     /// The number of first writes of marked units in the log, minus that of their last writes.
     open_units: isize,
@@ -53,13 +56,26 @@ impl Process {
     /// Continues from other data, or from unknown data.
     pub fn reset(&mut self, reference: Option<Reference>) {
         self.reference = reference;
+        self.before_skipping = None;
         self.expected.clear();
         self.compared.clear();
         self.cuts.values_mut().for_each(|(_, copy)| *copy = None);
     }
 
+    pub fn record_skipped_keys(&mut self, file: Option<State>) {
+        self.before_skipping = file;
+    }
+
+    pub fn promote(&mut self) {
+        self.before_skipping = None;
+        self.journal.count_promotion();
+    }
+
     /// Replays a part of a primary's log.
     pub fn log(&mut self, host: HostId, db: Db, commands: &[u8], end: Option<u64>, past: &mut Past) {
+        if let (Some(file), Some(reference)) = (self.before_skipping.take(), &mut self.reference) {
+            reference.add_expired(file);
+        }
         for command in reference::parse(commands) {
             let Some(before) = self.state() else { return };
             let offset = end.map(|end| end - command.rest as u64);

@@ -75,7 +75,7 @@ impl Reference {
         Reference { state: State::read(&mut stores, &libraries), stores, libraries }
     }
 
-    /// Copies a node's data. `state` is its summary, which may also have expired keys whose deletion is yet to be logged.
+    /// Copies a node's data. `state` is its summary.
     pub fn copy(stores: &mut Stores, libraries: &[&[u8]], state: State) -> Reference {
         let libraries = libraries.iter().map(|code| code.to_vec()).collect();
         let mut copy = Reference { libraries, state, ..Reference::default() };
@@ -99,6 +99,11 @@ impl Reference {
 
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Replaces the summary by one that also has expired keys, whose deletion is yet to be logged.
+    pub fn add_expired(&mut self, state: State) {
+        self.state = state;
     }
 
     /// Executes a command. Returns what it has changed, with the new entry, or the old one after a deletion.
