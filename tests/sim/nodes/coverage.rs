@@ -46,8 +46,8 @@ pub static GOALS: LazyLock<Vec<Goal>> = LazyLock::new(|| {
     let mut goals = Vec::from_iter((0..RarePath::ALL.len()).map(Goal::Path).chain(writes.map(Goal::Write)));
     for conversion in CONVERSIONS {
         goals.push(Goal::Conversion(conversion as usize, false));
-        // Slots do not move between cores during a snapshot. An arena becomes crowded too rarely, so a unit test covers that.
-        let is_reachable = !matches!(conversion, Conversion::Transferred | Conversion::Displaced);
+        // Slots do not move between cores during a snapshot.
+        let is_reachable = conversion != Conversion::Transferred;
         goals.extend(is_reachable.then_some(Goal::Conversion(conversion as usize, true)));
     }
     for phase in [Phase::Snapshot, Phase::SpooledSync, Phase::Migration, Phase::Failover] {

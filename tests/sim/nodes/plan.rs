@@ -8,6 +8,7 @@ use crate::chance::Chance;
 use crate::kernel::US;
 use coreslot::base::simulation::Threshold;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 /// The number of databases that the clients use.
 pub const DATABASES: u64 = 3;
@@ -235,6 +236,9 @@ fn choose_tunables(chance: &mut Chance) -> String {
     TUNABLES.iter().map(line).filter(|line| line != "batch-wait-us 0\n").collect()
 }
 
+/// With these snapshot budgets, an arena counts as crowded a little above the size that a store reaches.
+pub const SMALL_ARENA: RangeInclusive<u64> = 64..=160;
+
 /// Shrinks some thresholds, mostly to near their minimum.
 fn choose_thresholds(has_slow_links: bool, chance: &mut Chance) -> Vec<u64> {
     let once_in = chance.pick(&[1, 2, 4, 8]);
@@ -257,8 +261,7 @@ fn choose_thresholds(has_slow_links: bool, chance: &mut Chance) -> Vec<u64> {
             {
                 return threshold.minimum();
             }
-            // An arena then counts as crowded at about the size that a store reaches.
-            Threshold::SnapshotBudget if chance.once_in(10) => return chance.within(32..=80),
+            Threshold::SnapshotBudget if chance.once_in(10) => return chance.within(SMALL_ARENA),
             Threshold::WrittenAtOnce if chance.once_in(2) => return chance.within(64..=1000),
             Threshold::SnapshotChunk | Threshold::LinkOutput | Threshold::SpoolFrom if has_slow_links => {
                 return chance.within(128..=1024);

@@ -8,8 +8,9 @@ use crate::nodes::checkpoint::Layout;
 use crate::nodes::client::{Lost, args};
 use crate::nodes::fleet::Fleet;
 use crate::nodes::grammar::Args;
-use crate::nodes::plan::DATABASES;
+use crate::nodes::plan::{DATABASES, SMALL_ARENA};
 use crate::nodes::round::{SLOTS_PER_TAG, TAGS, hash_tag, slots_of};
+use coreslot::base::simulation::Threshold;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::thread::{self, Thread};
@@ -128,6 +129,9 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         if round.has_crowd && reactions <= 2 && pauses.len() == PAUSES.len() {
             commands.extend(fragment(session));
         }
+        if SMALL_ARENA.contains(&(Threshold::SnapshotBudget.get() as u64)) && reactions <= 2 {
+            commands.splice(..0, crowd_arena(session, PAUSES.len() - pauses.len()));
+        }
         session.pipeline(&commands)?;
     }
     Ok(())
@@ -207,4 +211,17 @@ fn fragment(session: &Session<'_>) -> Vec<Args> {
     let deleted = (1..17).map(|number| format!("DEL {}", key(number)));
     let lines = ["SELECT 1".to_owned()].into_iter().chain(created).chain(deleted).chain(["MEMORY PURGE".to_owned()]);
     lines.map(|line| args(&line)).collect()
+}
+
+/// Crowds a small arena in the first burst after the start of a snapshot, and frees it in the fifth. Each size takes a run of its own.
+fn crowd_arena(session: &Session<'_>, burst: usize) -> Vec<Args> {
+    let key = |number: usize| format!("{{{}}}sized{number}", TAGS[session.round.hot_tag]);
+    let line = match burst {
+        0 => {
+            format!("MSET{}", String::from_iter((0..64).map(|it| format!(" {} {}", key(it), "v".repeat(200 + 8 * it)))))
+        }
+        4 => format!("DEL{}", String::from_iter((0..64).map(|it| format!(" {}", key(it))))),
+        _ => return Vec::new(),
+    };
+    vec![args("SELECT 1"), args(&line)]
 }
