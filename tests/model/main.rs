@@ -1,14 +1,15 @@
 //! A model of how one shard chooses its leader, checked exhaustively with stateright. It has no clocks, and makes its decisions
 //! with the production functions in `coreslot_cluster::succession`. `docs/architecture.md` describes the protocol.
 //!
-//! `protocol.rs` and `voters.rs` have the steps, `safety.rs` and `search.rs` the properties, `runs.rs` the bounds, and `rules.rs`
+//! `protocol.rs`, `voters.rs` and `membership.rs` have the steps, `safety.rs` and `search.rs` the properties, `runs.rs` the bounds, and `rules.rs`
 //! the rules. To see the size of each run and the counterexample for each rule, add `-- --nocapture`.
 //!
 //! # Properties
 //! A member is *ahead* if it has a later write, by epoch and then by time. A node that is down has what its files hold.
 //! 1. **A node that is elected or resumes is behind no member** that it has not given up. The exceptions are listed below.
 //! 2. **It has every confirmed write that such a member has.** Early failover and complete files are no exception to this. A write
-//!    ceases to count once a leader has lacked it because all members that had it at the poll were given up.
+//!    ceases to count once a leader has lacked it because all members that had it at the poll were given up. One fault never
+//!    loses a confirmed write, however the membership changes.
 //! 3. **No late claim displaces a leader.** When a primary resumes or confirms a write, no other node has a claim of its epoch or
 //!    a higher one, announced or not, nor a majority of votes for one.
 //! 4. **A takeover is not undone** by an election that is held before any voter hears of it, or after a majority has seen its
@@ -37,12 +38,15 @@
 //! - A voter sees a primary as down only while it is.
 //! - A change of voter is known to the old voter once the new one answers. A replaced voter that a majority has not heard of is a
 //!   documented limit, which Valkey shares.
+//! - A group has up to three copies and a witness. A node that has lost its disk stays down, and joins under another name. A copy
+//!   counts as a member from the first lease on a list that has it, until the primary makes a list without it.
 //! - In a cold start, two voters are unconfirmed throughout. Their own shards are not modelled.
 //! - A manual failover compares no positions. With three faults, it can discard the writes of a rival that only voters gave up.
 //! - Not modelled: `FORCE`, `cluster recover`, `cluster-startup-wait`, epochs that are taken without an election, folders that
 //!   are restored or copied, and nodes of Redis, Valkey or earlier releases.
 
 mod data;
+mod membership;
 mod protocol;
 mod rules;
 mod runs;
@@ -68,7 +72,11 @@ fn search(run: Run) -> (usize, Vec<String>) {
     (checker.unique_state_count(), counterexamples)
 }
 
-fn check(run: Run) {
+/// Checks a run, with the faults that `MODEL_FAULTS` allows if it is set.
+fn check(mut run: Run) {
+    if let Ok(faults) = std::env::var("MODEL_FAULTS") {
+        run.budget.faults = faults.parse().expect("MODEL_FAULTS is a small number");
+    }
     let (states, counterexamples) = search(run);
     assert!(counterexamples.is_empty(), "{run:?}\n{}", counterexamples.join("\n"));
     println!("{states} states");

@@ -4,6 +4,7 @@
 //! the result. `run.follows` marks each rule that `rules.rs` removes.
 
 use crate::data::History;
+use crate::membership::Membership;
 use crate::rules::Rule;
 use crate::state::{Claim, Files, Health, Node, Phase, QUORUM, Run, State, Voter, bit, elements, has};
 use crate::step::{Absent, Step};
@@ -38,7 +39,7 @@ impl State {
             Step::RestartVoter { voter } => self.restart_voter(run, voter),
             Step::Header { node, voters } => elements(voters).try_for_each(|voter| self.header(run, node, voter)),
             Step::OldHeader { node, voter } => self.old_header(run, node, voter),
-            Step::Learn { node, claim } => self.learn(run, node, claim),
+            Step::Learn { node, claim, membership } => self.learn(run, node, claim, membership),
             Step::Write { node } => self.write(run, node),
             Step::Sync { replica } => self.sync(run, replica),
             Step::Lease { node, voters } => self.lease(run, node, voters),
@@ -56,8 +57,9 @@ impl State {
                 if is_lost { self.time_out(run, node) } else { self.win(run, node, absent) }
             }
             Step::TimeOut { node } => self.time_out(run, node),
-            Step::ManualFailover { replica } => self.manual_failover(replica),
+            Step::ManualFailover { replica } => self.manual_failover(run, replica),
             Step::Takeover { node } => self.take_over(run, node),
+            Step::ChangeMembership { node, toggled } => self.change_membership(run, node, toggled),
         }?;
         Some(self)
     }
@@ -103,7 +105,7 @@ impl State {
 
     fn fail(&mut self, run: &Run, node: usize, health: Health) {
         if self.nodes[node].health == Health::Up && self.is_primary(node) {
-            let silent = run.members(node).filter(|member| self.nodes[*member].health != Health::Up);
+            let silent = run.others(node).filter(|member| self.nodes[*member].health != Health::Up);
             self.nodes[node].silent_before = silent.map(bit).sum();
         }
         self.nodes[node].health = health;
@@ -154,9 +156,10 @@ impl State {
         let is_seen_down = |member: &usize| {
             let sees =
                 |voter: usize| voter >= run.inside_voters() || (voter != *member && self.nodes[voter].is_running());
-            down_for_majority((0..run.voter_count()).map(|voter| u64::from(sees(voter))).collect(), QUORUM) > 0
+            let voters = (0..run.voter_count()).filter(|voter| has(self.listed(run, node), *voter));
+            down_for_majority(voters.map(|voter| u64::from(sees(voter))).collect(), self.quorum(run, node)) > 0
         };
-        let failed = run.members(node).filter(|member| self.nodes[*member].health != Health::Up);
+        let failed = elements(self.members(run, node)).filter(|member| self.nodes[*member].health != Health::Up);
         failed.filter(is_seen_down).map(bit).sum()
     }
 
@@ -194,10 +197,13 @@ impl State {
         let vote = self.voters[voter].open_votes[node];
         self.observe_header(sender.claim.epoch);
         if self.is_primary(node) && (vote == 0 || run.follows(Rule::ClaimBeforeClosing)) {
+            let membership = self.voters[node].membership;
             if voter < run.inside_voters() {
-                self.learn(run, voter, sender.claim);
+                self.learn(run, voter, sender.claim, membership);
             } else if sender.claim.epoch > self.voters[voter].claim.epoch {
-                self.voters[voter].claim = sender.claim;
+                self.voters[voter] = Voter { claim: sender.claim, membership, ..self.voters[voter] };
+            } else {
+                self.save_membership(run, voter, sender.claim, membership);
             }
         }
         for vote in self.voters[voter].open_votes.iter_mut().filter(|vote| **vote < sender.cleared) {
@@ -222,10 +228,14 @@ impl State {
         Some(())
     }
 
-    fn learn(&mut self, run: &Run, node: usize, claim: Claim) -> Option<()> {
-        require(self.nodes[node].is_running() && claim.epoch > self.nodes[node].claim.epoch)?;
+    fn learn(&mut self, run: &Run, node: usize, claim: Claim, membership: Membership) -> Option<()> {
+        require(self.nodes[node].is_running())?;
+        if claim.epoch <= self.nodes[node].claim.epoch {
+            return self.save_membership(run, node, claim, membership);
+        }
         self.step_down(node);
         self.adopt(run, node, claim);
+        self.voters[node].membership = membership;
         Some(())
     }
 
@@ -244,6 +254,7 @@ impl State {
         };
         if node < run.inside_voters() {
             self.voters[node].claim = claim;
+            self.voters[node].membership.version = 0;
         }
     }
 
@@ -272,7 +283,7 @@ impl State {
     }
 
     /// Returns whether a replica and its primary run and agree about their roles.
-    fn is_linked(&self, replica: usize) -> bool {
+    pub fn is_linked(&self, replica: usize) -> bool {
         let node = &self.nodes[replica];
         let primary = &self.nodes[node.primary()];
         node.primary() != replica && node.is_running() && primary.is_running() && primary.claim == node.claim
@@ -294,7 +305,7 @@ impl State {
                 Health::CutOff => *sibling != primary && !run.follows(Rule::OnlyCrashedSiblingIsOutlasted),
                 Health::Down => true,
             };
-            self.nodes[replica].outlasted = run.members(replica).filter(is_gone).map(bit).sum();
+            self.nodes[replica].outlasted = run.others(replica).filter(is_gone).map(bit).sum();
         }
         Some(())
     }
@@ -306,7 +317,8 @@ impl State {
             return 0;
         }
         let mut writes = if run.follows(Rule::ConfirmNeedsReplica) { 0 } else { primary.data };
-        for replica in run.members(node) {
+        let counted = if run.follows(Rule::OnlyMembersAcknowledge) { self.members(run, node) } else { u8::MAX };
+        for replica in run.others(node).filter(|replica| has(counted, *replica)) {
             if self.nodes[replica].claim == primary.claim && self.is_linked(replica) {
                 writes |= self.nodes[replica].data;
             }
@@ -314,21 +326,26 @@ impl State {
         writes & primary.unconfirmed
     }
 
-    fn has_lease(&self, node: usize) -> bool {
+    pub fn has_lease(&self, node: usize) -> bool {
         self.voters.iter().any(|voter| has(voter.promises, node))
     }
 
     fn lease(&mut self, run: &Run, node: usize, voters: u8) -> Option<()> {
         require(!self.has_lease(node) && voters & !self.electorate(run, node) == 0)?;
         for voter in elements(voters) {
+            let before = self.voters[voter];
             self.header(run, node, voter)?;
+            if !run.follows(Rule::LeaseSavesList) && self.voters[voter].claim == before.claim {
+                self.voters[voter].membership = before.membership;
+            }
             self.voters[voter].promises |= bit(node);
         }
+        self.observe_lease(run, node);
         let verdict = self.tally(run, node, voters);
         require(verdict == Verdict::Clear || (verdict == Verdict::Elect && !run.follows(Rule::LeaseNeedsClear)))
     }
 
-    fn end_lease(&mut self, node: usize) -> Option<()> {
+    pub fn end_lease(&mut self, node: usize) -> Option<()> {
         require(self.has_lease(node))?;
         for voter in &mut self.voters {
             voter.promises &= !bit(node);
@@ -366,7 +383,7 @@ impl State {
                 is_given_up: (has(absent.given_up, index) || has_failed) && run.follows(Rule::MemberIsGivenUp),
             }
         };
-        decide(candidate, run.members(node).map(|index| (index, member(index))))
+        decide(candidate, elements(self.members(run, node)).map(|index| (index, member(index))))
     }
 
     /// Lets a restarted primary feed syncs and ask the voters, or invites the member that is ahead.
@@ -435,8 +452,11 @@ impl State {
     fn stand(&mut self, run: &Run, node: usize, absent: Absent) -> Option<()> {
         let own = self.nodes[node];
         require(own.is_running() && own.phase == Phase::Idle && own.invited == 0 && !own.must_poll)?;
+        require(has(self.listed(run, node), node))?;
         let primary = own.primary();
         if self.is_invited(node) {
+            let is_outdated = self.lacks(node, own.claim, self.voters[primary].membership);
+            require(!is_outdated || !run.follows(Rule::InvitationCarriesList))?;
             self.nodes[node].phase = Phase::Polled;
             self.nodes[node].is_forced = true;
             self.observe_acceptance(run, node);
@@ -466,7 +486,7 @@ impl State {
             true => !has(own.outlasted, sibling) && run.follows(Rule::SilentSiblingMayHaveLost),
             false => !self.nodes[sibling].is_current && run.follows(Rule::RestartedSiblingMayHaveLost),
         };
-        let mut siblings = run.members(node).filter(|member| *member != own.primary());
+        let mut siblings = elements(self.members(run, node)).filter(|member| *member != own.primary());
         let is_in_sync = own.is_current || !run.follows(Rule::CurrentNeedsSync);
         let is_current = is_in_sync && !(run.is_strict && siblings.any(may_have_lost));
         leads(self.poll(run, node, absent, is_current), run.follows(Rule::ReplicaYields))
@@ -516,10 +536,10 @@ impl State {
 
     // Operators.
 
-    fn manual_failover(&mut self, replica: usize) -> Option<()> {
+    fn manual_failover(&mut self, run: &Run, replica: usize) -> Option<()> {
         let primary = self.nodes[replica].primary();
         require(self.is_linked(replica) && self.nodes[primary].phase == Phase::Serving)?;
-        require(self.nodes[replica].data == self.nodes[primary].data)?;
+        require(has(self.members(run, primary), replica) && self.nodes[replica].data == self.nodes[primary].data)?;
         self.nodes[primary].phase = Phase::Idle;
         self.nodes[primary].invited = bit(replica);
         spend(&mut self.budget.faults)

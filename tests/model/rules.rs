@@ -1,4 +1,4 @@
-//! The rules of the protocol, each with a run that fails without it. `protocol.rs` and `voters.rs` say what removing one means.
+//! The rules of the protocol, each with a run that fails without it. The steps say what removing one means.
 
 use crate::runs;
 use crate::state::Run;
@@ -117,6 +117,24 @@ rules! {
     WinnerPollsAgain => STRICT_SIBLING_RACES,
     /// A primary that is elected again confirms no write from before.
     ElectionDropsUnconfirmed => THREE_COPIES_STRICT,
+
+    // Changes of a group's membership.
+    /// A change adds or removes one node.
+    OneChangeAtATime => GROUP_WITH_WITNESS,
+    /// It needs a lease.
+    ChangeNeedsLease => GROUP_WITH_WITNESS,
+    /// It ends that lease.
+    ChangeEndsLease => GROUP_WITH_WITNESS,
+    /// A voter saves the list before it grants a lease.
+    LeaseSavesList => GROUP_WITH_WITNESS,
+    /// It gives no vote to a node with an earlier list.
+    VoteNeedsLatestList => GROUP_WITH_WITNESS,
+    /// An invited replica stands with the list by which its primary has polled.
+    InvitationCarriesList => GROUP_WITHOUT_FILES,
+    /// A copy outside the list confirms no write.
+    OnlyMembersAcknowledge => GROUP_WITH_WITNESS,
+    /// A copy is removed only if another has the confirmed writes.
+    RemovalNeedsSecondCopy => GROUP_OF_COPIES,
 
     // Progress. Without one of these, the shard does not recover.
     /// A member that stays down is given up.

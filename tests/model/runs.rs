@@ -1,7 +1,7 @@
 //! The runs. Each is a test, and has two faults, two writes and three elections unless it sets another `limit`.
 
 use crate::state::Detail::{Broadcasts, Headers, Races};
-use crate::state::Voters::{Inside, Outside, ThreeShards};
+use crate::state::Voters::{Group, Inside, Outside, ThreeShards};
 use crate::state::{Files, Run, Start};
 
 macro_rules! runs {
@@ -52,4 +52,14 @@ runs! {
     cold_start_inside: COLD_START_INSIDE =
         Run::new(2, Inside, Files::OldSnapshot, Broadcasts).starting(Start::Cold);
     three_faults: THREE_FAULTS = Run::new(2, Outside, Files::OldSnapshot, Broadcasts).limit(3, 2, 2);
+
+    // Groups whose membership changes. Node 3 is the witness.
+    group_with_witness: GROUP_WITH_WITNESS =
+        Run::new(3, Group(0b1011), Files::Aof, Broadcasts).strict().with_membership_changes(2).limit(1, 1, 2);
+    group_of_copies: GROUP_OF_COPIES =
+        Run::new(3, Group(0b0111), Files::OldSnapshot, Broadcasts).strict().with_membership_changes(2).limit(1, 1, 2);
+    group_without_files: GROUP_WITHOUT_FILES =
+        Run::new(3, Group(0b1011), Files::None, Broadcasts).with_membership_changes(2).limit(1, 1, 2);
+    races_in_a_group: RACES_IN_A_GROUP =
+        Run::new(3, Group(0b1011), Files::Aof, Races).strict().with_membership_changes(2).limit(1, 1, 1);
 }

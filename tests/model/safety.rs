@@ -23,6 +23,8 @@ pub struct Oracle {
     pub takeover: u8,
     /// Whether a voter has heard of the takeover.
     is_reconnected: bool,
+    /// The copies that the list of the last lease lacks, or a later list.
+    outsiders: u8,
 }
 
 impl Oracle {
@@ -49,6 +51,20 @@ impl State {
         self.oracle.violation.get_or_insert(violation);
     }
 
+    /// Returns the copies by which `node` is judged. A stale list is no excuse.
+    fn judges(&self, run: &Run, node: usize) -> impl Iterator<Item = usize> + use<> {
+        let counted = self.members(run, node) | !self.oracle.outsiders;
+        run.others(node).filter(move |member| has(counted, *member))
+    }
+
+    pub fn observe_lease(&mut self, run: &Run, node: usize) {
+        self.oracle.outsiders = !self.listed(run, node) & (bit(run.copies) - 1);
+    }
+
+    pub fn observe_removal(&mut self, copies: u8) {
+        self.oracle.outsiders |= copies;
+    }
+
     /// Returns whether a higher claim than that of `node` exists.
     fn is_replaced(&self, node: usize) -> bool {
         self.nodes.iter().any(|other| other.claim.epoch > self.nodes[node].claim.epoch)
@@ -63,7 +79,7 @@ impl State {
     fn excuses(&self, run: &Run, poller: usize, node: usize, absent: Absent) -> Excuses {
         let (own, forfeited) = (self.nodes[poller], self.oracle.confirmed & !self.nodes[node].data);
         let mut excuses = Excuses { ahead: 0, given_up: absent.given_up, forfeited };
-        for member in run.members(node).filter(|member| !has(absent.given_up, *member)) {
+        for member in self.judges(run, node).filter(|member| !has(absent.given_up, *member)) {
             excuses.forfeited &= !self.nodes[member].data;
             let mut lead = self.lead_of(member, node);
             if own.is_current && has(absent.silent, member) && (member == own.primary() || !run.is_strict) {
@@ -110,13 +126,13 @@ impl State {
     /// Like `observe_poll`, for a node that goes on without one.
     pub fn observe_no_poll(&mut self, run: &Run, node: usize) {
         let is_ahead = |member: &usize| self.lead_of(*member, node) & !self.oracle.abandoned != 0;
-        let ahead = run.members(node).filter(is_ahead).map(bit).sum();
+        let ahead = self.judges(run, node).filter(is_ahead).map(bit).sum();
         self.nodes[node].excuses = Excuses { ahead, ..Excuses::default() };
     }
 
     /// Checks a node for which a majority has just voted. Writes since its poll count if a reachable primary has them.
     pub fn observe_majority(&mut self, run: &Run, node: usize) {
-        for member in run.members(node) {
+        for member in run.others(node) {
             let is_reachable_primary = self.is_primary(member) && self.nodes[member].health == Health::Up;
             if is_reachable_primary && self.lead_of(member, node) & !self.oracle.abandoned != 0 {
                 self.nodes[node].excuses.ahead |= bit(member);
@@ -145,13 +161,16 @@ impl State {
             return;
         }
         let leader = self.nodes[node];
-        for member in run.members(node).filter(|member| !has(leader.excuses.given_up, *member)) {
+        for member in self.judges(run, node).filter(|member| !has(leader.excuses.given_up, *member)) {
             if self.nodes[member].data & self.oracle.confirmed & !(leader.data | leader.excuses.forfeited) != 0 {
                 self.report(Violation::LostConfirmedWrite);
             }
             if has(leader.excuses.ahead, member) {
                 self.report(Violation::Behind);
             }
+        }
+        if run.budget.faults - self.budget.faults <= 1 && self.oracle.confirmed & !leader.data != 0 {
+            self.report(Violation::LostConfirmedWrite);
         }
         self.oracle.confirmed &= leader.data;
         self.oracle.abandoned = self.writes.all() & !leader.data;
@@ -163,7 +182,7 @@ impl State {
         if epoch < self.oracle.takeover {
             return;
         }
-        for member in run.members(node) {
+        for member in run.others(node) {
             let other = self.nodes[member];
             let has_claim = self.is_primary(member) && other.claim.epoch >= epoch;
             if has_claim || other.claim.epoch > epoch || (other.phase == Phase::Chosen && other.epoch >= epoch) {

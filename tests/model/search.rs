@@ -1,7 +1,8 @@
 //! Connects the protocol to stateright: the steps to try, the properties, and the schedule that checks liveness.
 
+use crate::membership::Membership;
 use crate::safety::Violation;
-use crate::state::{Budget, Claim, Detail, Files, Health, Phase, QUORUM, Run, State, Voter, bit, elements, has};
+use crate::state::{Budget, Claim, Detail, Files, Health, Phase, Run, State, Voter, bit, elements, has};
 use crate::step::{Absent, Step};
 use stateright::{Model, Property};
 
@@ -83,8 +84,10 @@ impl Run {
         } else if voters != 0 {
             steps.push(Step::Header { node, voters });
         }
-        for claim in self.audible_claims(state).filter(|claim| claim.epoch > own.claim.epoch) {
-            steps.push(Step::Learn { node, claim });
+        for (claim, membership) in self.audible_claims(state) {
+            if claim.epoch > own.claim.epoch || state.lacks(node, claim, membership) {
+                steps.push(Step::Learn { node, claim, membership });
+            }
         }
         if state.voters.iter().any(|voter| has(voter.promises, node)) {
             steps.push(Step::LeaseEnds { node });
@@ -97,13 +100,17 @@ impl Run {
             Phase::Serving => {
                 steps.push(Step::Write { node });
                 if self.budget.voter_changes > 0 && self.detail == Detail::Races {
-                    let majorities = subsets(state.electorate(self, node)).filter(|set| is_quorum(*set));
+                    let majorities = self.majorities(state, node, state.electorate(self, node));
                     steps.extend(majorities.map(|voters| Step::Clear { node, voters }));
                 }
-                // A lease matters only when there is a write to confirm.
-                if state.acknowledged(self, node) != 0 {
+                let may_change = state.budget.membership_changes > 0;
+                if may_change {
+                    steps.extend(state.changes(self, node).map(|toggled| Step::ChangeMembership { node, toggled }));
+                }
+                // A lease matters only when there is a write to confirm, or a list to change.
+                if may_change || state.acknowledged(self, node) != 0 {
                     steps.push(Step::Confirm { node });
-                    let majorities = subsets(state.electorate(self, node)).filter(|set| is_quorum(*set));
+                    let majorities = self.majorities(state, node, state.electorate(self, node));
                     steps.extend(majorities.map(|voters| Step::Lease { node, voters }));
                 }
             }
@@ -136,20 +143,27 @@ impl Run {
                 steps.push(Step::Poll { node, absent });
                 continue;
             }
-            for voters in subsets(polled.supporters(self, node)).filter(|set| is_quorum(*set)) {
+            for voters in self.majorities(state, node, polled.supporters(self, node)) {
                 steps.extend([false, true].map(|is_lost| Step::Election { node, absent, voters, is_lost }));
             }
         }
+    }
+
+    /// Returns the bare majorities among `voters`.
+    fn majorities(&self, state: &State, node: usize, voters: u8) -> impl Iterator<Item = u8> + use<> {
+        let quorum = state.quorum(self, node);
+        subsets(voters).filter(move |set| set.count_ones() as usize == quorum)
     }
 
     /// Returns the possible outcomes of a poll. The answer of a member that follows another primary does not count.
     fn absences(&self, state: &State, node: usize) -> impl Iterator<Item = Absent> {
         let primary = state.nodes[node].primary();
         let strangers =
-            self.members(node).filter(|member| *member != primary && state.nodes[*member].primary() != primary);
-        let mute = self.down(state) | strangers.map(bit).sum::<u8>();
+            self.others(node).filter(|member| *member != primary && state.nodes[*member].primary() != primary);
+        let members = state.members(self, node);
+        let mute = (self.down(state) | strangers.map(bit).sum::<u8>()) & members;
         let may_give_up = state.may_give_up(self, node);
-        let silent = subsets(bit(self.copies) - 1 - bit(node)).filter(move |silent| silent & mute == mute);
+        let silent = subsets(members).filter(move |silent| silent & mute == mute);
         silent.flat_map(move |silent| subsets(silent & may_give_up).map(move |given_up| Absent { silent, given_up }))
     }
 
@@ -161,26 +175,31 @@ impl Run {
     fn uninformed(&self, state: &State, node: usize) -> u8 {
         let is_running = |voter: &usize| *voter >= self.inside_voters() || state.nodes[*voter].is_running();
         let has_news = |voter: &usize| {
+            let lacks_list = state.lacks(*voter, state.nodes[node].claim, state.voters[node].membership);
             let voter = &state.voters[*voter];
             voter.open_votes[node] != 0
                 || voter.open_votes.iter().any(|vote| (1..state.nodes[node].cleared).contains(vote))
-                || (state.is_primary(node) && state.nodes[node].claim.epoch > voter.claim.epoch)
+                || (state.is_primary(node) && (lacks_list || state.nodes[node].claim.epoch > voter.claim.epoch))
         };
         (0..self.voter_count()).filter(is_running).filter(has_news).map(bit).sum()
     }
 
-    /// Returns the claims that running nodes and voters know.
-    fn audible_claims(&self, state: &State) -> impl Iterator<Item = Claim> {
-        let nodes = state.nodes[..self.copies].iter().filter(|node| node.is_running()).map(|node| node.claim);
-        nodes.chain(state.voters[self.inside_voters()..self.voter_count()].iter().map(|voter| voter.claim))
+    /// Returns the claims that running nodes and voters know, with their lists.
+    fn audible_claims(&self, state: &State) -> impl Iterator<Item = (Claim, Membership)> {
+        let running = (0..self.copies).filter(|node| state.nodes[*node].is_running());
+        let nodes = running.map(|node| (state.nodes[node].claim, state.voters[node].membership));
+        let voters = &state.voters[self.inside_voters()..self.voter_count()];
+        nodes.chain(voters.iter().map(|voter| (voter.claim, voter.membership)))
     }
 
     /// Returns whether the shard serves again, if it has to, when the nodes that are down stay down and nothing else fails.
     fn recovers(&self, state: &State) -> bool {
         let nodes = &state.nodes[..self.copies];
-        let has_copy = nodes.iter().any(|node| node.is_running() && node.data != 0);
+        let latest = self.audible_claims(state).max().filter(|_| self.is_group());
+        let (listed, count) = latest.map_or((u8::MAX, 3), |(_, list)| (list.nodes, list.nodes.count_ones()));
         let down = self.down(state);
-        let has_majority = 3 - (down & (bit(self.inside_voters()) - 1)).count_ones() as usize >= QUORUM;
+        let has_copy = (0..self.copies).any(|node| has(listed & !down, node) && nodes[node].data != 0);
+        let has_majority = count - (down & listed & (bit(self.inside_voters()) - 1)).count_ones() > count / 2;
         // A partition either ends or is like a crash. The search reaches both of those states.
         if !has_copy || !has_majority || nodes.iter().any(|node| node.health == Health::CutOff) {
             return true;
@@ -198,7 +217,7 @@ impl Run {
                 return true;
             }
             for node in (0..self.copies).filter(|node| !has(down, *node)) {
-                let absent = Absent { silent: down, given_up: state.may_give_up(self, node) };
+                let absent = Absent { silent: down & listed, given_up: state.may_give_up(self, node) };
                 self.attempt(&mut state, Step::Compare { node, absent });
                 self.attempt(&mut state, Step::Resume { node });
                 self.attempt(&mut state, Step::Poll { node, absent });
@@ -228,11 +247,9 @@ impl Run {
 
     /// Delivers all headers and claims.
     fn gossip(&self, state: &mut State) {
-        let claim = self.audible_claims(state).max().expect("a copy runs");
+        let (claim, membership) = self.audible_claims(state).max().expect("a copy runs");
         for node in 0..self.copies {
-            if claim.epoch > state.nodes[node].claim.epoch {
-                self.attempt(state, Step::Learn { node, claim });
-            }
+            self.attempt(state, Step::Learn { node, claim, membership });
             self.attempt(state, Step::Header { node, voters: self.uninformed(state, node) });
         }
     }
@@ -275,11 +292,15 @@ impl Model for Coverage {
         reach(can_resume, "a restarted primary resumes", |_, state| {
             state.nodes.iter().any(|node| node.phase == Phase::Serving && node.restarts > 0)
         });
-        reach(run.budget.elections > 1, "a primary can stand for election", |Coverage(run), state| {
-            let absent = Absent { silent: run.down(state), given_up: state.may_give_up(run, 0) };
-            let polled = state.after(run, Step::Poll { node: 0, absent });
-            state.is_primary(0) && polled.is_some_and(|polled| polled.nodes[0].phase == Phase::Polled)
-        });
+        reach(
+            run.budget.elections > 1 && run.budget.faults > 1,
+            "a primary can stand for election",
+            |Coverage(run), state| {
+                let absent = Absent { silent: run.down(state), given_up: state.may_give_up(run, 0) };
+                let polled = state.after(run, Step::Poll { node: 0, absent });
+                state.is_primary(0) && polled.is_some_and(|polled| polled.nodes[0].phase == Phase::Polled)
+            },
+        );
         reach(run.files != Files::Aof, "a restarted primary yields", |_, state| {
             state.nodes.iter().any(|node| node.must_poll && node.invited != 0)
         });
@@ -298,16 +319,25 @@ impl Model for Coverage {
         reach(run.budget.takeovers > 0, "a takeover outranks an election", |_, state| {
             state.nodes.iter().any(|node| node.claim.epoch > 1 && node.claim.epoch < state.oracle.takeover)
         });
+        reach(run.budget.membership_changes > 1, "a copy is replaced", |Coverage(run), state| {
+            let toggled = state.listed(run, 0) ^ run.first_membership().nodes;
+            toggled.count_ones() == 2 && state.listed(run, 0).count_ones() == 3 && !has(state.listed(run, 0), 1)
+        });
+        reach(run.is_group(), "a node is elected by a changed list", |Coverage(run), state| {
+            let is_changed = |node: usize| state.listed(run, node) != run.first_membership().nodes;
+            let is_new = |node: usize| state.voters[node].membership.version == 0;
+            (1..run.copies).any(|node| state.is_primary(node) && is_changed(node) && is_new(node))
+        });
+        reach(run.is_group(), "an election discards a change", |Coverage(run), state| {
+            let is_original = state.listed(run, 1) == run.first_membership().nodes;
+            state.is_primary(1) && is_original && state.voters[0].membership.version == 1 && state.is_primary(0)
+        });
         properties
     }
 }
 
 fn nodes_serving(state: &State) -> usize {
     state.nodes.iter().filter(|node| node.phase == Phase::Serving).count()
-}
-
-fn is_quorum(voters: u8) -> bool {
-    voters.count_ones() as usize == QUORUM
 }
 
 fn subsets(set: u8) -> impl Iterator<Item = u8> {

@@ -3,6 +3,7 @@
 //! Sets of copies, voters and writes are bit masks. Fields that no longer matter are reset, so that equivalent states are equal.
 
 use crate::data::Writes;
+use crate::membership::Membership;
 use crate::rules::Rule;
 use crate::safety::{Excuses, Oracle};
 
@@ -43,6 +44,8 @@ pub enum Voters {
     Inside,
     /// The shard's own primary and those of two other shards.
     ThreeShards,
+    /// The nodes of a list that can change, and starts as this set. A witness follows the copies.
+    Group(u8),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +79,7 @@ pub struct Budget {
     pub elections: u8,
     pub voter_changes: u8,
     pub takeovers: u8,
+    pub membership_changes: u8,
 }
 
 /// One exhaustive search.
@@ -95,7 +99,8 @@ pub struct Run {
 impl Run {
     /// Returns a run with the full budget: two faults, two writes and three elections.
     pub const fn new(copies: usize, voters: Voters, files: Files, detail: Detail) -> Run {
-        let budget = Budget { faults: 2, writes: 2, elections: 3, voter_changes: 0, takeovers: 0 };
+        let budget =
+            Budget { faults: 2, writes: 2, elections: 3, voter_changes: 0, takeovers: 0, membership_changes: 0 };
         Run { copies, voters, files, is_strict: false, start: Start::Serving, budget, detail, without: None }
     }
 
@@ -119,17 +124,25 @@ impl Run {
         Run { budget: Budget { takeovers: 1, ..self.budget }, ..self }
     }
 
+    pub const fn with_membership_changes(self, membership_changes: u8) -> Run {
+        Run { budget: Budget { membership_changes, ..self.budget }, ..self }
+    }
+
     pub fn follows(&self, rule: Rule) -> bool {
         self.without != Some(rule)
     }
 
     /// Returns the other copies.
-    pub fn members(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
+    pub fn others(&self, node: usize) -> impl Iterator<Item = usize> + use<> {
         (0..self.copies).filter(move |member| *member != node)
     }
 
     pub fn voter_count(&self) -> usize {
-        if self.voters == Voters::ThreeShards { self.copies + 2 } else { 3 }
+        match self.voters {
+            Voters::Outside | Voters::Inside => 3,
+            Voters::ThreeShards => self.copies + 2,
+            Voters::Group(_) => self.copies + 1,
+        }
     }
 
     /// Returns how many voters are copies. Each has the index of its copy.
@@ -140,11 +153,18 @@ impl Run {
     pub fn initial_states(&self) -> Vec<State> {
         let mut state = State {
             nodes: Default::default(),
-            voters: [Voter { claim: Claim::FIRST, last_vote: 1, ..Voter::default() }; MAX_VOTERS],
+            voters: [Voter {
+                claim: Claim::FIRST,
+                membership: self.first_membership(),
+                last_vote: 1,
+                ..Voter::default()
+            }; MAX_VOTERS],
             writes: Writes::new(self.start == Start::Seed),
             budget: self.budget,
             oracle: Oracle::default(),
         };
+        let listed = state.listed(self, 0);
+        state.observe_lease(self, 0);
         for (index, node) in state.nodes.iter_mut().enumerate().take(self.copies) {
             *node = Node { claim: Claim::FIRST, epoch: 1, data: 1, ..Node::default() };
             if self.start == Start::Serving {
@@ -152,8 +172,9 @@ impl Run {
             } else {
                 node.health = Health::Down;
             }
-            if self.start == Start::Seed && index > 0 {
+            if (self.start == Start::Seed && index > 0) || !has(listed, index) {
                 node.data = 0;
+                node.is_current = false;
             }
         }
         if self.start == Start::Serving {
@@ -266,6 +287,8 @@ impl Node {
 pub struct Voter {
     /// The highest claim that it knows.
     pub claim: Claim,
+    /// The latest list of that claim that it knows.
+    pub membership: Membership,
     /// The epoch of its last vote.
     pub last_vote: u8,
     /// The epoch of its open vote for each copy, or 0.
@@ -302,10 +325,10 @@ impl State {
 
     /// Returns the voters that `node` counts and that can answer.
     pub fn electorate(&self, run: &Run, node: usize) -> u8 {
-        let mut voters = bit(run.voter_count()) - 1;
+        let mut voters = (bit(run.voter_count()) - 1) & self.listed(run, node);
         for voter in 0..run.inside_voters() {
             let has_seat =
-                run.voters == Voters::Inside || (self.nodes[node].primary() == voter && self.is_primary(voter));
+                run.voters != Voters::ThreeShards || (self.nodes[node].primary() == voter && self.is_primary(voter));
             if !has_seat || !self.nodes[voter].is_running() {
                 voters &= !bit(voter);
             }

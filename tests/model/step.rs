@@ -1,5 +1,6 @@
 //! What can happen next. A counterexample is a list of these steps, and `protocol.rs` applies them.
 
+use crate::membership::Membership;
 use crate::state::Claim;
 
 /// The members that do not answer a poll in time.
@@ -51,10 +52,11 @@ pub enum Step {
         node: usize,
         voter: usize,
     },
-    /// A node hears of a higher claim from a running node or voter.
+    /// A node hears of a higher claim, or a later list of its own, from a running node or voter.
     Learn {
         node: usize,
         claim: Claim,
+        membership: Membership,
     },
     Write {
         node: usize,
@@ -117,5 +119,10 @@ pub enum Step {
     },
     Takeover {
         node: usize,
+    },
+    /// A primary adds these nodes to its list, or removes them.
+    ChangeMembership {
+        node: usize,
+        toggled: u8,
     },
 }

@@ -2,7 +2,7 @@
 
 use crate::protocol::{require, spend};
 use crate::rules::Rule;
-use crate::state::{Claim, Health, Phase, QUORUM, Run, Start, State, Voter, Voters, bit, elements, has};
+use crate::state::{Claim, Health, Phase, Run, Start, State, Voter, Voters, bit, elements, has};
 use coreslot_cluster::succession::{Rival, Verdict, tally, verdict};
 
 impl State {
@@ -20,7 +20,7 @@ impl State {
                 is_given_up: is_given_up || !run.follows(Rule::RivalIsAwaited),
             }
         };
-        let votes = run.members(node).filter(|other| open_votes[*other] != 0 && run.follows(Rule::OpenVoteIsRival));
+        let votes = run.others(node).filter(|other| open_votes[*other] != 0 && run.follows(Rule::OpenVoteIsRival));
         let votes = votes
             .filter(|other| !has(ignored, *other) && misfiled[*other] & !bit(claim.owner.into()) == 0)
             .map(|other| rival(other, open_votes[other], false));
@@ -29,7 +29,7 @@ impl State {
     }
 
     pub fn tally(&self, run: &Run, node: usize, voters: u8) -> Verdict {
-        let quorum = if run.follows(Rule::TallyNeedsMajority) { QUORUM } else { 1 };
+        let quorum = if run.follows(Rule::TallyNeedsMajority) { self.quorum(run, node) } else { 1 };
         tally(elements(voters).map(|voter| self.verdict(run, voter, node, 0)).collect(), quorum)
     }
 
@@ -51,8 +51,10 @@ impl State {
             // Before the primary has been down for a node timeout, only a rival that fell silent earlier can be given up.
             let is_too_early = candidate.is_early
                 && self.verdict(run, voter, node, self.nodes[primary].silent_before) != Verdict::Clear;
+            let is_outdated = self.lacks(node, self.voters[voter].claim, self.voters[voter].membership);
             (!is_unconfirmed || run.follows(Rule::UnconfirmedPrimaryVotes))
                 && !(is_inside && self.abstains(run, voter, node))
+                && (!is_outdated || !run.follows(Rule::VoteNeedsLatestList))
                 && (is_vacant || !run.follows(Rule::VoteNeedsFailure))
                 && (!is_leased || !run.follows(Rule::PromiseBarsVote))
                 && (!is_too_early || !run.follows(Rule::EarlyFailoverEndsAtTimeout))
@@ -97,7 +99,7 @@ impl State {
         }
         self.observe_header(self.nodes[node].claim.epoch);
         self.nodes[node].epoch = epoch;
-        if voters.count_ones() as usize >= QUORUM || !run.follows(Rule::WinNeedsMajority) {
+        if voters.count_ones() as usize >= self.quorum(run, node) || !run.follows(Rule::WinNeedsMajority) {
             self.nodes[node].phase = Phase::Chosen;
             self.observe_majority(run, node);
         } else {
