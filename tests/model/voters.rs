@@ -54,10 +54,10 @@ impl State {
             let is_outdated = self.lacks(node, self.voters[voter].claim, self.voters[voter].membership);
             (!is_unconfirmed || run.follows(Rule::UnconfirmedPrimaryVotes))
                 && !(is_inside && self.abstains(run, voter, node))
-                && (!is_outdated || !run.follows(Rule::VoteNeedsLatestList))
                 && (is_vacant || !run.follows(Rule::VoteNeedsFailure))
                 && (!is_leased || !run.follows(Rule::PromiseBarsVote))
                 && (!is_too_early || !run.follows(Rule::EarlyFailoverEndsAtTimeout))
+                && (!is_outdated || !run.follows(Rule::VoteNeedsLatestList))
                 && self.verdict(run, voter, node, 0) != Verdict::Refuse
         };
         elements(self.electorate(run, node)).filter(supports).map(bit).sum()
