@@ -190,3 +190,43 @@ impl Rollbacks {
         fields.map(|(name, value)| format!("{name}:{value}\r\n")).concat()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::{Duration, Instant};
+
+    /// Runs surveys until `is_done`.
+    fn survey(rollbacks: &mut Rollbacks, config: &Config, mut is_done: impl FnMut(&mut Rollbacks) -> bool) {
+        let idle = Demand { is_loading: true, spooled: 0, aof_base: 0, has_failed: false };
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !is_done(rollbacks) {
+            assert!(Instant::now() < deadline, "{}", rollbacks.info());
+            rollbacks.watch_disk(config, idle);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn only_the_file_of_a_cancelled_rollback_is_deleted() {
+        let (folder, mut config) = (tempfile::tempdir().unwrap(), Config::default());
+        config.load_text(format!("dir {:?}", folder.path()).as_bytes()).unwrap();
+        let mut rollbacks = Rollbacks::default();
+        for (unix_ms, is_cancelled) in [(1000, false), (2000, true)] {
+            let now = Now { unix_ms, mono_ms: 0 };
+            let has_step = |rollbacks: &mut Rollbacks| rollbacks.poll(&config, |_| true, now).is_some();
+            rollbacks.begin(Cause::FullSync, None, 1, now);
+            survey(&mut rollbacks, &config, has_step);
+            std::fs::write(file_path(&config, unix_ms), "data").unwrap();
+            rollbacks.end_save(Ok(()));
+            if is_cancelled {
+                assert_eq!(rollbacks.cancel(), Some(unix_ms));
+            } else {
+                survey(&mut rollbacks, &config, has_step);
+            }
+        }
+        let requested = rollbacks.requested;
+        survey(&mut rollbacks, &config, |rollbacks| rollbacks.survey.number > requested);
+        assert_eq!([1000, 2000].map(|time| file_path(&config, time).exists()), [true, false]);
+    }
+}
