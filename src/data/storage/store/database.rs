@@ -46,7 +46,12 @@ impl Database {
     /// Returns the table for `hash` in `slot`, if there is one.
     #[inline(always)]
     pub fn table(&self, slot: usize, hash: u64) -> Option<&SlotTable> {
-        let table = self.tables.get(slot)?;
+        self.table_in(self.tables.get(slot)?, hash)
+    }
+
+    /// Like [`table`](Self::table), given the result of [`slot`](Self::slot).
+    #[inline(always)]
+    pub fn table_in<'d>(&'d self, table: &'d SlotTable, hash: u64) -> Option<&'d SlotTable> {
         if table.lines() == 0 { self.part(table, hash) } else { Some(table) }
     }
 

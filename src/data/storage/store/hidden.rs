@@ -69,6 +69,7 @@ impl Store {
     }
 
     /// Returns how many keys of a database are hidden.
+    #[inline]
     pub(super) fn hidden_len(&self, db: Db) -> usize {
         let Some(hidden) = &self.observers.hidden else { return 0 };
         hidden.slots.iter().map(|slot| self.databases[db.index()].slot_len(slot.index())).sum()

@@ -19,6 +19,7 @@ impl Store {
 
     /// Returns the number of keys in a database. Includes expired keys that are not deleted yet, and excludes keys that are
     /// hidden during an atomic slot import.
+    #[inline]
     pub fn len(&self, db: Db) -> usize {
         self.databases[db.index()].len() - self.hidden_len(db)
     }

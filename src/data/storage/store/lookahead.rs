@@ -38,11 +38,16 @@ impl Store {
 
     /// Prefetches the entries of the first [`BATCH_SIZE`] keys, which may be in different stores.
     pub(super) fn prefetch_across<'a, 'k>(db: Db, keys: impl Iterator<Item = (&'a Store, Key<'k>)>) {
-        let keys: ArrayVec<_, BATCH_SIZE> = keys.take(BATCH_SIZE).collect();
-        keys.iter().filter_map(|(store, key)| store.databases[db.index()].slot(key.slot.index())).for_each(prefetch);
-        let probes = keys.iter().filter_map(|(store, key)| {
-            let table = store.databases[db.index()].table(key.slot.index(), key.hash)?;
-            Some((store, table.probe(store.arena.memory(), key.hash)?))
+        let mut slots = ArrayVec::<_, BATCH_SIZE>::new();
+        for (store, key) in keys.take(BATCH_SIZE) {
+            if let Some(slot) = store.databases[db.index()].slot(key.slot.index()) {
+                prefetch(slot);
+                slots.push((store, slot, key.hash));
+            }
+        }
+        let probes = slots.iter().filter_map(|(store, slot, hash)| {
+            let table = store.databases[db.index()].table_in(slot, *hash)?;
+            Some((store, table.probe(store.arena.memory(), *hash)?))
         });
         for (store, probe) in probes.collect::<ArrayVec<_, BATCH_SIZE>>() {
             store.prefetch_entries(&[probe]);
