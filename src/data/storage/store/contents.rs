@@ -151,22 +151,29 @@ impl<'s> Contents<'s> {
         table.find(self.arena.memory(), hash, |cell| self.key(cell) == key).map(|(_, cell)| cell)
     }
 
-    /// Among the entries with this name that `is_wanted` selects, returns the one whose part expires first, and its `next_expiry`.
-    pub fn first_to_expire(self, db: Db, name: Name, is_wanted: impl Fn(u32) -> bool) -> Option<((Place, u32), u64)> {
+    /// Visits the entries with this name that `is_wanted` selects and that have expiring parts, each with its `next_expiry`.
+    pub fn visit_named(self, db: Db, name: Name, is_wanted: impl Fn(u32) -> bool, mut visit: impl FnMut(u32, u64)) {
         let (slot, hash) = name.parts();
-        let table = self.databases[db.index()].table(slot, hash)?;
-        let mut first: Option<(u64, u32)> = None;
+        let Some(table) = self.databases[db.index()].table(slot, hash) else { return };
         table.find(self.arena.memory(), hash, |cell| {
             if is_wanted(cell)
                 && self.hasher.hash(self.key(cell)) == hash
                 && let Some(time) = self.next_expiry(cell)
-                && first.is_none_or(|(earliest, _)| time < earliest)
             {
-                first = Some((time, cell));
+                visit(cell, time);
             }
             false
         });
+    }
+
+    /// Among the entries of this name and type, returns the one whose part expires first, and its `next_expiry`.
+    pub fn first_to_expire(self, db: Db, name: Name, kind: Kind) -> Option<((Place, u32), u64)> {
+        let mut first: Option<(u64, u32)> = None;
+        let visit = |cell, time| first = Some(first.map_or((time, cell), |first| first.min((time, cell))));
+        self.visit_named(db, name, |cell| self.kind(cell) == kind, visit);
         let (time, cell) = first?;
+        let (slot, hash) = name.parts();
+        let table = self.databases[db.index()].table(slot, hash)?;
         Some((table.find(self.arena.memory(), hash, |other| other == cell)?, time))
     }
 

@@ -68,8 +68,7 @@ impl Store {
 
     /// If a hash with field TTLs has this name, returns its entry and a lower bound of the fields' expiry times.
     fn earliest_field(&self, db: Db, name: Name) -> Option<((Place, u32), u64)> {
-        let contents = self.contents();
-        contents.first_to_expire(db, name, |cell| contents.kind(cell) == Kind::Hash)
+        self.contents().first_to_expire(db, name, Kind::Hash)
     }
 
     /// Deletes the expired fields among `fields` on access. If `fields` is empty, checks a batch of arbitrary fields.
@@ -182,9 +181,10 @@ mod tests {
                 2 => _ = store.set_object(Db(0), &keys[3], hash(Some(99), 1), Deadline::Clear, 1),
                 _ => {}
             }
-            for (now, expired) in [(9, 0), (10, 1), (20, 101), (30, 102)] {
+            for (now, expired, left) in [(9, 0, 3), (10, 1, 2), (20, 101, 1), (30, 102, 0)] {
                 assert!(!store.expire_fields(now, 1000));
                 assert_eq!(store.stats.expired_fields, expired, "at {now}, after change {first_change}");
+                assert_eq!(store.expiring_len(Db(0)), left + usize::from(first_change >= 2));
             }
         }
     }

@@ -39,8 +39,7 @@ impl Store {
 
     /// If a stream with IIDs has this name, returns its entry and the time at which its next IID expires.
     fn find_stream(&self, db: Db, name: Name) -> Option<((Place, u32), u64)> {
-        let contents = self.contents();
-        contents.first_to_expire(db, name, |cell| contents.kind(cell) == Kind::Stream)
+        self.contents().first_to_expire(db, name, Kind::Stream)
     }
 
     /// Frees a batch of a stream's expired IIDs, without counting as an access for LRU or LFU.

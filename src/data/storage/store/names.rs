@@ -5,12 +5,13 @@ use crate::types::dict::Dict;
 use crate::types::dict::times::Moment;
 use crate::types::hash::expiry_order::ExpiryOrder;
 use coreslot_base::heap::{Defrag, Relocator};
+use std::collections::BTreeMap;
 
 /// The approximate number of names that one call to `sweep` returns.
 const SWEEP_STEP: usize = 64;
 
 /// Stands for all keys with one hash and slot. That is almost always one key, but a configured `hash-seed` allows crafted collisions.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Name([u8; 10]);
 
 impl Name {
@@ -36,13 +37,22 @@ impl Name {
 pub struct Names {
     times: Dict<Moment>,
     order: ExpiryOrder,
+    /// For each name that several keys share, their number less one.
+    further_keys: BTreeMap<Name, usize>,
+    further_total: usize,
     /// The position of the *sweep*: a repeating scan of all names, which lets the caller find names whose keys no longer exist.
     cursor: u64,
 }
 
 impl Names {
     pub fn new(hasher: KeyHasher) -> Names {
-        Names { times: Dict::new(hasher), order: ExpiryOrder::default(), cursor: 0 }
+        Names {
+            times: Dict::new(hasher),
+            order: ExpiryOrder::default(),
+            further_keys: BTreeMap::new(),
+            further_total: 0,
+            cursor: 0,
+        }
     }
 
     /// Returns the time of a name's next check.
@@ -50,14 +60,25 @@ impl Names {
         self.times.get(&name)
     }
 
-    /// Returns the number of names.
+    pub fn is_empty(&self) -> bool {
+        self.times.is_empty()
+    }
+
+    /// Returns the number of keys.
     pub fn count(&self) -> usize {
-        self.times.len()
+        self.times.len() + self.further_total
+    }
+
+    /// Records how many keys have a listed name.
+    pub fn set_keys(&mut self, name: Name, keys: usize) {
+        let further = keys.saturating_sub(1);
+        let old = if further > 0 { self.further_keys.insert(name, further) } else { self.further_keys.remove(&name) };
+        self.further_total = self.further_total - old.unwrap_or(0) + further;
     }
 
     /// Returns the heap usage in bytes.
     pub fn bytes(&self) -> usize {
-        if self.count() == 0 { 0 } else { self.times.heap_bytes() + self.order.heap_bytes() }
+        if self.is_empty() { 0 } else { self.times.heap_bytes() + self.order.heap_bytes() }
     }
 
     /// Frees about `budget` names. Returns whether any are left.
@@ -72,7 +93,10 @@ impl Names {
             self.order.replace(self.times.hash(&name), old, time);
             match time {
                 Some(time) => self.times.insert(&name, time),
-                None => self.times.remove(&name),
+                None => {
+                    self.set_keys(Name(name), 0);
+                    self.times.remove(&name)
+                }
             };
         }
     }

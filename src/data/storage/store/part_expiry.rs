@@ -72,7 +72,7 @@ impl PartExpiry {
         self.bytes -= names.bytes();
         names.set(key, time);
         self.bytes += names.bytes();
-        if names.count() == 0 {
+        if names.is_empty() {
             self.databases.remove(&db);
         }
         debug_assert!(self.bytes == 0 || !self.databases.is_empty());
@@ -88,29 +88,29 @@ impl PartExpiry {
         self.discarded.pop_if(|names| !names.release(FREED_PER_STEP)).is_some() || !self.discarded.is_empty()
     }
 
-    /// Indexes the entry in `cell`. If its check is already scheduled for an earlier time, that time is kept: rescheduling on
-    /// every write would cost more than one premature check.
-    fn update(&mut self, contents: Contents<'_>, db: Db, key: Name, cell: u32) {
-        match contents.next_expiry(cell) {
-            None => self.forget(contents, db, key, cell),
-            Some(time) if self.time_of(db, key).is_some_and(|scheduled| scheduled <= time) => {}
-            time => self.schedule(db, key, time),
+    /// Indexes the entry in `cell`, whose next part expires at `time`, or drops it. If a check of its name is already scheduled for an
+    /// earlier time, that time is kept: rescheduling on every write would cost more than one premature check.
+    fn update(&mut self, contents: Contents<'_>, db: Db, key: Name, cell: u32, time: Option<u64>) {
+        let Some(scheduled) = self.time_of(db, key) else {
+            if time.is_some() {
+                self.schedule(db, key, time);
+            }
+            return;
+        };
+        let mut keys = usize::from(time.is_some());
+        contents.visit_named(db, key, |other| other != cell && contents.kind(other) == self.kind, |_, _| keys += 1);
+        if keys == 0 || time.is_some_and(|time| time < scheduled) {
+            self.schedule(db, key, time);
         }
-    }
-
-    /// Cancels the check of the entry in `cell`, unless another key with the same name needs it.
-    fn forget(&mut self, contents: Contents<'_>, db: Db, key: Name, cell: u32) {
-        if self.time_of(db, key).is_some()
-            && contents.first_to_expire(db, key, |other| other != cell && contents.kind(other) == self.kind).is_none()
-        {
-            self.schedule(db, key, None);
+        if let Some(names) = self.databases.get_mut(&db) {
+            names.set_keys(key, keys);
         }
     }
 
     #[inline]
     fn remove(&mut self, target: &Target<'_>) {
         if !self.databases.is_empty() && target.contents.kind(target.at.cell) == self.kind {
-            self.forget(target.contents, target.at.db, Name::of(&target.key()), target.at.cell);
+            self.update(target.contents, target.at.db, Name::of(&target.key()), target.at.cell, None);
         }
     }
 }
@@ -124,7 +124,8 @@ impl Observer for PartExpiry {
 
     fn after_write(&mut self, target: &Target<'_>, _: Outcome) {
         if target.contents.kind(target.at.cell) == self.kind {
-            self.update(target.contents, target.at.db, Name::of(&target.key()), target.at.cell);
+            let time = target.contents.next_expiry(target.at.cell);
+            self.update(target.contents, target.at.db, Name::of(&target.key()), target.at.cell, time);
         }
     }
 
@@ -155,7 +156,7 @@ impl Observer for PartExpiry {
             for cell in contents.cells(db, slot).filter(|cell| contents.kind(*cell) == kind) {
                 let key = Name::of(&self.hasher.key(contents.key(cell)));
                 self.schedule(db, key, None);
-                to.update(contents, db, key, cell);
+                to.update(contents, db, key, cell, contents.next_expiry(cell));
             }
         }
     }
