@@ -7,6 +7,7 @@ use coreslot_resp::Error;
 use coreslot_storage::key::Key;
 use coreslot_storage::types::hash::Hash;
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 /// The latest expiry time that Redis accepts, in Unix milliseconds.
 const MAX_EXPIRY_MS: u64 = (1 << 46) - 1;
@@ -93,6 +94,21 @@ pub fn replicate(exec: &mut Exec<'_>, prefix: &[&[u8]], fields: &[&[u8]]) {
         let count = fields.len().to_string();
         exec.replicate_as(&[prefix, &[b"FIELDS", count.as_bytes()], fields].concat());
     }
+}
+
+/// Returns the fields that expire at each time, or `None` if HPEXPIREAT could not set one of those times.
+pub(crate) fn fields_by_deadline(hash: &Hash) -> Option<BTreeMap<u64, Vec<Vec<u8>>>> {
+    let fields = Vec::from_iter(hash.iter().map(|(field, _)| field.to_vec()));
+    let deadlines = Vec::from_iter(hash.at(0).deadlines(fields.iter().map(Vec::as_slice)));
+    let mut groups = BTreeMap::<u64, Vec<Vec<u8>>>::new();
+    for (field, deadline) in fields.into_iter().zip(deadlines) {
+        match deadline? {
+            Some(time @ ..=MAX_EXPIRY_MS) => groups.entry(time).or_default().push(field),
+            Some(_) => return None,
+            None => {}
+        }
+    }
+    Some(groups)
 }
 
 /// Deletes the expired fields among `fields`. If `fields` is empty, deletes a batch of any expired fields.
@@ -208,7 +224,7 @@ fn set_expiry_times(
     let (db, now, hasher) = (exec.db, exec.field_clock(), exec.hasher);
     let (deletes, deadline) = (exec.expires_at_once(deadline), deadline.max(1));
     let replies = exec.store(key.slot).edit(db, key, now, |hash: &mut Hash| {
-        let mut set = |field: &[u8]| match hash.at(now).deadline(field) {
+        let mut set = |field: &[u8]| match hash.seek_deadline(field, now) {
             None => MISSING,
             Some(old) if !condition.allows(old, deadline) => 0,
             Some(_) if deletes => {
@@ -277,12 +293,14 @@ fn reply_expiry(exec: &mut Exec<'_>, args: &[&[u8]], convert: fn(u64, u64) -> u6
     let (key, now, time) = (exec.key(args[1]), exec.field_clock(), exec.unix_ms());
     let hash = read::<Hash>(exec.stores, exec.db, &key, now)?;
     exec.reply.array(fields.len());
-    for field in fields {
-        exec.reply.int(match hash.and_then(|hash| hash.at(now).deadline(field)) {
+    let mut deadlines = hash.map(|hash| hash.at(now).deadlines(fields.iter().copied()));
+    for _ in fields {
+        exec.reply.int(match deadlines.as_mut().and_then(Iterator::next).flatten() {
             None => MISSING,
             Some(deadline) => deadline.map_or(NO_TTL, |deadline| convert(deadline, time) as i64),
         });
     }
+    drop(deadlines);
     if hash.is_none() {
         missed(exec, &key);
     }
@@ -294,7 +312,7 @@ pub fn hpersist(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let fields = fields(&args[2..], NO_COUNT)?;
     let (key, db, now) = (exec.key(args[1]), exec.db, exec.field_clock());
     let replies = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
-        let mut persist = |field: &[u8]| match hash.at(now).contains(field) {
+        let mut persist = |field: &[u8]| match hash.seek_deadline(field, now).is_some() {
             false => MISSING,
             true if hash.clear_deadline(field) => 1,
             true => NO_TTL,

@@ -38,7 +38,9 @@ pub fn hgetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let found = exec.store(key.slot).edit(db, &key, now, |hash: &mut Hash| {
         let (mut values, mut changed) = (Vec::with_capacity(fields.len()), Vec::new());
         for field in fields {
-            let value = hash.at(now).get(field).map(Entry::to_vec);
+            // Without TTLs, seeking would only repeat the search.
+            let is_live = hash.expiring().is_none() || hash.seek_deadline(field, now).is_some();
+            let value = is_live.then(|| hash.get(field)).flatten().map(Entry::to_vec);
             let is_changed = value.is_some()
                 && match change {
                     Change::Keep => false,

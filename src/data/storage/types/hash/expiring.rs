@@ -29,27 +29,28 @@ pub struct Expiring {
     finder: Finder,
 }
 
-/// Finds the positions of fields. It starts at the last field that was changed, because commands tend to name fields in their
-/// order. It must be reset whenever that field may move.
+/// Finds the positions of fields. It first tries the last field that it sought and the next one, because commands tend to name fields
+/// in their order. It must be reset whenever that field may move.
 #[derive(Clone, Copy, Debug, Default)]
-struct Finder {
+pub(super) struct Finder {
     /// That field's offset in the listpack, or 0.
     offset: u32,
     position: u32,
 }
 
 impl Finder {
-    fn position(self, plain: &Hash, field: &[u8]) -> Option<usize> {
-        self.find(plain, field).map(|(_, position)| position)
-    }
-
     fn find(self, plain: &Hash, field: &[u8]) -> Option<(Place, usize)> {
         let Hash::Listpack(listpack) = plain else { unreachable!("only the fields of a listpack have positions") };
-        let from = |start: Place, before: usize| {
-            listpack.find_counting(start, field, 1).map(|(place, count)| (place, before + count))
-        };
-        let later = if self.offset == 0 { None } else { from(Place(self.offset as usize), self.position as usize) };
-        later.or_else(|| from(listpack.first()?, 0))
+        if self.offset != 0 {
+            let (last, position) = (Place(self.offset as usize), self.position as usize);
+            if listpack.get(last).is(field) {
+                return Some((last, position));
+            }
+            if let Some(next) = listpack.skip(last, 2).filter(|next| listpack.get(*next).is(field)) {
+                return Some((next, position + 1));
+            }
+        }
+        listpack.find_counting(listpack.first()?, field, 1)
     }
 
     /// Like `find`, and starts the next search there.
@@ -151,15 +152,31 @@ impl Expiring {
 
     /// Returns the expiry time of `field`, if it has one.
     pub fn deadline(&self, field: &[u8]) -> Option<u64> {
-        self.find(field)?
+        self.find(field, &mut { self.finder })?
     }
 
     /// Like `deadline`, but returns `None` if the field is missing.
-    pub(super) fn find(&self, field: &[u8]) -> Option<Option<u64>> {
+    pub(super) fn find(&self, field: &[u8], finder: &mut Finder) -> Option<Option<u64>> {
         match &self.plain {
-            Hash::Listpack(_) => Some(self.time_at(self.finder.position(&self.plain, field)?)),
+            Hash::Listpack(_) => Some(self.time_at(finder.seek(&self.plain, field)?.1)),
             Hash::Large(_) => dict(&self.plain).time_of(field),
         }
+    }
+
+    /// Like `find`. The next access to this field needs no search.
+    pub(super) fn seek(&mut self, field: &[u8]) -> Option<Option<u64>> {
+        let mut finder = self.finder;
+        let found = self.find(field, &mut finder);
+        self.finder = finder;
+        found
+    }
+
+    /// Returns the value of `field`, even if the field has expired.
+    #[inline]
+    pub(super) fn get(&self, field: &[u8]) -> Option<Entry<'_>> {
+        let Hash::Listpack(listpack) = &self.plain else { return self.plain.get(field) };
+        let (place, _) = self.finder.find(&self.plain, field)?;
+        Some(listpack.get(listpack.next(place)?))
     }
 
     /// Like `deadline`, for a field that was read from the hash.
@@ -240,14 +257,27 @@ impl Expiring {
 
     /// Removes `field` and its TTL. Returns whether it existed.
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
-        self.replace_deadline(field, None);
-        if let Times::ByPosition(times) = &mut self.times
-            && let Some(at) = self.finder.position(&self.plain, field).filter(|at| *at < times.len())
-        {
-            times[at..].rotate_left(1);
+        if !self.plain.is_small() {
+            self.replace_deadline(field, None);
+            return self.plain.remove(field);
         }
+        let Some((place, position)) = self.finder.seek(&self.plain, field) else { return false };
+        self.replace_deadline(field, None);
+        self.remove_at(place, position);
+        true
+    }
+
+    /// Removes a field of the listpack, and leaves `earliest` to the caller.
+    fn remove_at(&mut self, place: Place, position: usize) {
+        let (Hash::Listpack(listpack), Times::ByPosition(times)) = (&mut self.plain, &mut self.times) else {
+            unreachable!("the times of a listpack are prepared")
+        };
+        if position < times.len() {
+            times.copy_within(position + 1.., position);
+            times[times.len() - 1] = NEVER;
+        }
+        listpack.delete_at(place, 2);
         self.finder = Finder::default();
-        self.plain.remove(field)
     }
 
     /// Returns the number of expired fields.
@@ -277,22 +307,44 @@ impl Expiring {
         let mut expired: Vec<Box<[u8]>> = Vec::new();
         while !self.is_plain() && self.earliest <= now && expired.len() < budget {
             self.prepare();
-            let field = match &self.times {
-                Times::Packed(_) | Times::Unordered => unreachable!("the times are prepared"),
-                Times::ByPosition(times) => {
-                    let first = self.plain.iter().zip(times).find(|(_, time)| **time == self.earliest);
-                    first.map(|((field, _), _)| field.to_vec().into())
-                }
-                Times::InDict(order) => {
-                    order.first().and_then(|due| dict(&self.plain).key_due_at(due.time, due.hash)).map(Box::from)
-                }
+            let Times::InDict(order) = &self.times else {
+                expired = self.expire_listed(now, budget);
+                break;
             };
-            let field: Box<[u8]> = field.expect("a field has the earliest time");
+            let field = order.first().and_then(|due| dict(&self.plain).key_due_at(due.time, due.hash));
+            let field: Box<[u8]> = field.expect("a field has the earliest time").into();
             self.remove(&field);
             expired.push(field);
         }
         let count = expired.len();
         (expired, count)
+    }
+
+    /// Like `expire_some`, in one pass over the listpack.
+    fn expire_listed(&mut self, now: u64, budget: usize) -> Vec<Box<[u8]>> {
+        let Hash::Listpack(listpack) = &self.plain else {
+            unreachable!("only the fields of a listpack have positions")
+        };
+        let times = self.times_by_position().enumerate().filter_map(|(position, time)| Some((time?, position)));
+        let mut times = Vec::from_iter(times);
+        let count = budget.min(times.iter().filter(|(time, _)| *time <= now).count());
+        self.earliest = if count < times.len() { times.select_nth_unstable(count).1.0 } else { NEVER };
+        times.truncate(count);
+        times.sort_unstable_by_key(|(_, position)| *position);
+
+        let (mut place, mut reached) = (listpack.first().expect("a field is due"), 0);
+        let mut due = Vec::with_capacity(count);
+        for (time, position) in times {
+            place = listpack.skip(place, 2 * (position - reached)).expect("each time has its field");
+            reached = position;
+            due.push((time, position, place, listpack.get(place).to_vec()));
+        }
+        // A removal moves the fields after it.
+        for (_, position, place, _) in due.iter().rev() {
+            self.remove_at(*place, *position);
+        }
+        due.sort_by_key(|(time, ..)| *time);
+        due.into_iter().map(|(.., field)| field.into()).collect()
     }
 
     /// Returns the heap usage in bytes. O(1).
@@ -363,6 +415,10 @@ mod tests {
                         prop_assert!(expired.is_sorted() && expired.iter().all(|expiry| *expiry <= time));
                         prop_assert!(expired.len() == 3 || !hash.has_dead(time));
                     }
+                    53..70 => {
+                        prop_assert_eq!(hash.seek_deadline(&field, 0), model.get(&field).copied());
+                        prop_assert_eq!(hash.get(&field).is_some(), model.contains_key(&field));
+                    }
                     _ => {
                         // In a dict, another length moves the item, and a long value takes it out of its bucket.
                         let length = if hash_entries == 5 { [1, 2, 247, 248][usize::from(action % 4)] } else { 1 };
@@ -376,6 +432,9 @@ mod tests {
                 prop_assert_eq!(hash.expiring().map(Expiring::earliest), model.values().flatten().min().copied());
             }
             prop_assert!(model.iter().all(|(field, time)| hash.at(0).deadline(field) == Some(*time)));
+            let listed = Vec::from_iter(hash.iter().map(|(field, _)| field.to_vec()).chain([b"missing".to_vec()]));
+            let times = hash.at(0).deadlines(listed.iter().map(Vec::as_slice));
+            prop_assert!(times.eq(listed.iter().map(|field| model.get(field).copied())));
             let living = model.values().filter(|time| time.is_none_or(|time| time > 10)).count();
             prop_assert_eq!([hash.at(10).len(), hash.at(10).iter().count()], [living; 2]);
         }

@@ -163,6 +163,15 @@ impl Hash {
         self.expiring()?.deadline(field)
     }
 
+    /// Like [`HashAt::deadline`], before a change of the field. That then needs no second search.
+    #[doc(hidden)]
+    pub fn seek_deadline(&mut self, field: &[u8], now: u64) -> Option<Option<u64>> {
+        match self.form_mut() {
+            FormMut::Expiring(expiring) => expiring.seek(field).filter(|time| time.is_none_or(|time| time > now)),
+            _ => self.contains(field).then_some(None),
+        }
+    }
+
     /// Sets the expiry time of `field`, which must exist.
     pub fn set_deadline(&mut self, field: &[u8], deadline: u64, _hasher: KeyHasher) {
         if self.expiring().is_none() {
@@ -247,7 +256,7 @@ impl Hash {
             }
             Form::Record(record) => record.get(field),
             Form::Dict(dict) => dict.get(field).map(Entry::Bytes),
-            Form::Expiring(expiring) => expiring.plain().get(field),
+            Form::Expiring(expiring) => expiring.get(field),
         }
     }
 

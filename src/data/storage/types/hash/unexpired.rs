@@ -1,6 +1,6 @@
 //! Reads a hash as clients see it, without the fields that have expired.
 
-use super::expiring::Expiring;
+use super::expiring::{Expiring, Finder};
 use super::{Hash, Pair};
 use crate::types::listpack::Entry;
 
@@ -43,10 +43,20 @@ impl<'h> HashAt<'h> {
     /// Returns the expiry time of `field`, if it has one. Returns `None` if the field is missing or has expired.
     #[doc(hidden)]
     pub fn deadline(self, field: &[u8]) -> Option<Option<u64>> {
-        match self.hash.expiring() {
-            Some(expiring) => expiring.find(field).filter(|time| time.is_none_or(|time| time > self.now)),
+        self.deadlines([field]).next()?
+    }
+
+    /// Returns the `deadline` of each field. Fields that are named in their order need no search.
+    #[doc(hidden)]
+    pub fn deadlines<'f>(
+        self,
+        fields: impl IntoIterator<Item = &'f [u8]>,
+    ) -> impl Iterator<Item = Option<Option<u64>>> {
+        let mut finder = Finder::default();
+        fields.into_iter().map(move |field| match self.hash.expiring() {
+            Some(expiring) => expiring.find(field, &mut finder).filter(|time| time.is_none_or(|time| time > self.now)),
             None => self.hash.contains(field).then_some(None),
-        }
+        })
     }
 
     /// Returns whether `field` has expired.
