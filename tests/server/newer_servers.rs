@@ -116,6 +116,30 @@ fn valkey_9_replicates_coreslot_with_field_ttls() {
 }
 
 #[test]
+fn restored_keys_reach_the_replicas_whichever_server_has_dumped_them() {
+    let primary = Node::start(&NO_SYNC_DELAY);
+    let follow = ["--replicaof", "127.0.0.1", &primary.port().to_string()];
+    let [redis, valkey] = SERVERS.map(|server| Node::newer(server, &follow));
+    let replicas = [redis, valkey, Node::start(&follow)];
+    let await_replicas =
+        || eventually("the replicas are in sync", || replicas.iter().all(|it| is_in_sync(it, &primary)));
+    await_replicas();
+    let [redis, valkey] = SERVERS.map(|server| Node::newer(server, &[]));
+    for (tag, source) in [("redis", redis), ("valkey", valkey), ("coreslot", Node::start(&[]))] {
+        let mut client = source.connect();
+        fill(&mut client, tag);
+        let keys = NAMES.map(|name| format!("{{{tag}}}{name}")).join(" ");
+        assert_eq!(client.run(&format!("MIGRATE 127.0.0.1 {}  0 5000 KEYS {keys}", primary.port())), "+OK\r\n");
+        eventually("a field has expired", || primary.connect().run(&format!("HLEN {{{tag}}}fields")).int() == 2);
+    }
+    await_replicas();
+    assert_eq!(info(&primary, "sync_full"), "3");
+    for replica in &replicas {
+        assert_same(&primary, replica);
+    }
+}
+
+#[test]
 fn migrate_moves_keys_of_all_types_to_newer_servers_and_back() {
     for server in SERVERS {
         let other = Node::newer(server, &[]);

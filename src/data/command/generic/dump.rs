@@ -2,6 +2,7 @@
 
 use super::{peek, read};
 use crate::exec::Exec;
+use crate::hash::expiry::{self, fields_by_deadline};
 use coreslot_base::notify::Class;
 use coreslot_base::number::parse_i64;
 use coreslot_resp::Error;
@@ -10,7 +11,7 @@ use coreslot_storage::rdb::write::Style;
 use coreslot_storage::rdb::{self, dump};
 use coreslot_storage::store::Deadline;
 use coreslot_storage::types::EncodingConfig;
-use coreslot_storage::types::value::Object;
+use coreslot_storage::types::value::{Object, Value};
 use std::sync::Arc;
 
 /// `DUMP key`
@@ -67,6 +68,9 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
         return Ok(());
     }
+    if exec.effects.logged {
+        replicate(exec, args, deadline.filter(|_| !options.absolute), value.value());
+    }
     let store = exec.store(key.slot);
     let expiry = deadline.map_or(Deadline::Clear, Deadline::At);
     let handle = match value {
@@ -78,18 +82,44 @@ pub fn restore(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         (false, _, Some(idle)) => store.set_idle_seconds(handle, idle, now),
         _ => {}
     }
-    if let Some(deadline) = deadline.filter(|_| !options.absolute) {
-        // Replicate the absolute time, so that replication lag does not extend the TTL.
-        let deadline = deadline.to_string();
-        let replicated_args = [&[args[0], args[1], deadline.as_bytes()], &args[3..], &[b"ABSTTL"]].concat();
-        exec.replicate_as(&replicated_args);
-    }
     exec.signal_ready(&key);
     exec.notify(Class::NEW, "new", &key);
     exec.notify(Class::GENERIC, "restore", &key);
     exec.notify_replaced(db, &key, old);
     exec.changed(1);
     Ok(())
+}
+
+/// Rewrites a RESTORE of `value` for replicas and the AOF. A relative TTL becomes `deadline`, so that replication lag does not extend it.
+///
+/// A replica may run a server that rejects the payload's version, and would then silently lack the key. Such a payload is replaced by
+/// one of Redis 7.0. Redis and Valkey share no format for field TTLs, so those follow as commands.
+fn replicate(exec: &mut Exec<'_>, args: &[&[u8]], deadline: Option<u64>, value: Value<'_>) {
+    let portable = match value {
+        _ if dump::is_portable(args[3]) => None,
+        Value::Hash(hash) if let Some(expiring) = hash.expiring() => {
+            fields_by_deadline(hash).map(|groups| (Value::Hash(expiring.plain()), groups))
+        }
+        _ => (!dump::depends_on_server(value)).then(|| (value, Default::default())),
+    };
+    if portable.is_none() && deadline.is_none() {
+        return;
+    }
+    let payload = portable.as_ref().map(|(value, _)| dump::dump(*value, Style::of(exec.settings)));
+    let deadline = deadline.map(|time| time.to_string());
+    let mut rewritten = args.to_vec();
+    if let Some(payload) = &payload {
+        rewritten[3] = payload;
+    }
+    if let Some(deadline) = &deadline {
+        rewritten[2] = deadline.as_bytes();
+        rewritten.push(b"ABSTTL");
+    }
+    exec.replicate_as(&rewritten);
+    for (time, fields) in portable.into_iter().flat_map(|(_, groups)| groups) {
+        let fields = Vec::from_iter(fields.iter().map(Vec::as_slice));
+        expiry::replicate(exec, &[b"HPEXPIREAT", args[1], time.to_string().as_bytes()], &fields);
+    }
 }
 
 /// Returns the error for a payload with a bad RDB version or checksum. The text must match Redis exactly, because migration tools

@@ -44,6 +44,12 @@ pub fn depends_on_server(value: Value<'_>) -> bool {
     value.rdb_type(Style::default()).1 != Version::REDIS_7_0
 }
 
+/// Returns whether every supported server accepts the payload's version.
+#[doc(hidden)]
+pub fn is_portable(payload: &[u8]) -> bool {
+    payload.last_chunk::<FOOTER>().is_some_and(|&[low, high, ..]| u16::from_le_bytes([low, high]) <= VERSION)
+}
+
 /// Serializes function libraries for FUNCTION DUMP.
 pub fn dump_libraries<'c>(sources: impl Iterator<Item = &'c [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
