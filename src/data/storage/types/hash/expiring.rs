@@ -17,7 +17,7 @@ use crate::types::listpack::{Entry, Listpack, Place};
 use coreslot_base::heap::{Defrag, Relocator, rounded};
 
 /// Stands for no TTL. Real times have at most 63 bits.
-const NEVER: u64 = u64::MAX;
+pub(super) const NEVER: u64 = u64::MAX;
 
 /// A plain hash and the expiry times of its fields.
 #[derive(Clone, Debug)]
@@ -104,14 +104,12 @@ impl Expiring {
         Expiring { plain, times: Times::Unordered, earliest, finder: Finder::default() }
     }
 
-    /// Must precede every change.
+    /// Must precede every change, except that of a value in the listpack.
     #[inline]
     fn prepare(&mut self) {
-        match self.times {
+        match &self.times {
             Times::ByPosition(_) | Times::InDict(_) => {}
-            Times::Packed(_) => {
-                self.times = Times::ByPosition(self.times_by_position().map(|time| time.unwrap_or(NEVER)).collect());
-            }
+            Times::Packed(offsets) => self.times = Times::ByPosition(offsets.decode(self.plain.len(), self.earliest)),
             Times::Unordered => {
                 let (dict, mut order) = (dict(&self.plain), ExpiryOrder::default());
                 for (field, _, time) in (0..dict.pieces()).flat_map(|number| dict.timed_items(number)) {
@@ -122,9 +120,29 @@ impl Expiring {
         }
     }
 
-    /// Iterates over the times of a listpack's fields.
-    pub(super) fn times_by_position(&self) -> impl Iterator<Item = Option<u64>> + Clone {
-        (0..self.plain.len()).map(|position| self.time_at(position))
+    /// Appends the `count` of a listpack's fields and their [`Offsets`], unless the width is 0. Returns the width.
+    pub(super) fn pack_times(&self, count: u8, out: &mut Vec<u8>) -> u8 {
+        let (fields, start) = (usize::from(count), out.len());
+        out.push(count);
+        let width = match &self.times {
+            Times::Packed(offsets) => {
+                out.extend_from_slice(&offsets.bytes);
+                offsets.width
+            }
+            Times::ByPosition(times) => {
+                let times = &times[..fields.min(times.len())];
+                let width = Offsets::width_of(times, fields, self.earliest);
+                if width > 0 {
+                    Offsets::encode(times, fields, self.earliest, width, out);
+                }
+                width
+            }
+            Times::InDict(_) | Times::Unordered => unreachable!("only the fields of a listpack have positions"),
+        };
+        if width == 0 {
+            out.truncate(start);
+        }
+        width
     }
 
     #[inline]
@@ -226,8 +244,10 @@ impl Expiring {
         if !self.plain.takes(field, value, encoding) {
             return None;
         }
-        self.prepare();
         let found = self.finder.seek(&self.plain, field);
+        if found.is_none() {
+            self.prepare();
+        }
         let position = self.plain.len();
         let Hash::Listpack(listpack) = &mut self.plain else { return None };
         match found {
@@ -325,7 +345,7 @@ impl Expiring {
         let Hash::Listpack(listpack) = &self.plain else {
             unreachable!("only the fields of a listpack have positions")
         };
-        let times = self.times_by_position().enumerate().filter_map(|(position, time)| Some((time?, position)));
+        let times = (0..self.plain.len()).filter_map(|position| Some((self.time_at(position)?, position)));
         let mut times = Vec::from_iter(times);
         let count = budget.min(times.iter().filter(|(time, _)| *time <= now).count());
         self.earliest = if count < times.len() { times.select_nth_unstable(count).1.0 } else { NEVER };

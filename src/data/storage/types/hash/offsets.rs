@@ -1,5 +1,6 @@
 //! The expiry times of a [packed](super::packed) hash's fields.
 
+use super::expiring::NEVER;
 use crate::types::block::Block;
 
 /// For each field, 0 if it has no TTL, and otherwise 1 more than its distance from the earliest time.
@@ -20,6 +21,42 @@ impl Offsets {
         }
         Some(earliest + read_number(&self.bytes[position * width..][..width]).checked_sub(1)?)
     }
+
+    /// Returns the times of all `count` fields.
+    pub fn decode(&self, count: usize, earliest: u64) -> Box<[u64]> {
+        if self.width == 0 {
+            return vec![earliest; count].into();
+        }
+        let time = |bytes| read_number(bytes).checked_sub(1).map_or(NEVER, |distance| earliest + distance);
+        self.bytes.chunks_exact(self.width.into()).map(time).collect()
+    }
+
+    /// Returns the width that `count` fields need. Those beyond `times` have no TTL.
+    pub fn width_of(times: &[u64], count: usize, earliest: u64) -> u8 {
+        // Only the highest bit of any offset matters.
+        let (mut bits, mut are_equal) = (1, times.len() == count);
+        for time in times {
+            bits |= offset(*time, earliest);
+            are_equal &= *time == earliest;
+        }
+        if are_equal { 0 } else { bits.ilog2() as u8 / 8 + 1 }
+    }
+
+    /// Appends the offsets of those fields.
+    pub fn encode(times: &[u64], count: usize, earliest: u64, width: u8, out: &mut Vec<u8>) {
+        let (start, width) = (out.len(), usize::from(width));
+        // Each offset is written as a whole word, whose zero bytes the next one overwrites.
+        out.resize(start + count * width + size_of::<u64>(), 0);
+        for (position, time) in times.iter().enumerate() {
+            out[start + position * width..][..size_of::<u64>()].copy_from_slice(&offset(*time, earliest).to_le_bytes());
+        }
+        out.truncate(start + count * width);
+    }
+}
+
+#[inline]
+fn offset(time: u64, earliest: u64) -> u64 {
+    if time == NEVER { 0 } else { time - earliest + 1 }
 }
 
 impl std::fmt::Debug for Offsets {

@@ -49,25 +49,12 @@ fn pack_expiring<'h>(expiring: &'h Expiring, packer: &mut Packer<'_>) -> Option<
     if earliest >> (8 * TIME_BYTES) != 0 {
         return None;
     }
-    let mut begin = |first: u8| {
-        packer.head.push(first);
-        packer.head.extend_from_slice(&earliest.to_le_bytes()[..TIME_BYTES]);
-    };
-    if !plain.is_small() {
-        begin(TIMED_DICT);
-        return plain.pack(packer);
-    }
-    let count = u8::try_from(plain.len()).ok()?;
-    let offsets = expiring.times_by_position().map(|time| time.map_or(0, |time| time - earliest + 1));
-    let (lowest, highest) = offsets.clone().fold((1, 1), |(low, high), offset| (offset.min(low), offset.max(high)));
-    let width = if lowest == highest { 0 } else { highest.ilog2() as usize / 8 + 1 };
-    begin(TIMED + width as u8);
-    if width > 0 {
-        packer.head.push(count);
-        for offset in offsets {
-            packer.head.extend(offset.to_le_bytes());
-            packer.head.truncate(packer.head.len() - (8 - width));
-        }
+    let first = packer.head.len();
+    packer.head.push(TIMED_DICT);
+    packer.head.extend_from_slice(&earliest.to_le_bytes()[..TIME_BYTES]);
+    if plain.is_small() {
+        let width = expiring.pack_times(u8::try_from(plain.len()).ok()?, packer.head);
+        packer.head[first] = TIMED + width;
     }
     plain.pack(packer)
 }

@@ -112,6 +112,7 @@ proptest! {
                 1 => hash.clear_deadline(&field),
                 3 if number % 7 == 0 => hash.expire_some(*number, usize::MAX).1 > 0,
                 2 => hash.set(&field, element.as_bytes(), encoding),
+                3 => hash.set_keeping(&field, element.as_bytes(), encoding),
                 _ => {
                     let is_new = hash.set_keeping(&field, element.as_bytes(), encoding);
                     hash.set_deadline(&field, *number, encoding.hasher);
