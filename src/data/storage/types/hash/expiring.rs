@@ -9,15 +9,12 @@
 pub use crate::types::dict::times::Moment;
 
 use super::expiry_order::ExpiryOrder;
-use super::offsets::Offsets;
+use super::offsets::{NEVER, Offsets};
 use super::{Form, FormMut, Hash, Large, Pair};
 use crate::types::EncodingConfig;
 use crate::types::dict::{Bytes, Dict};
 use crate::types::listpack::{Entry, Listpack, Place};
 use coreslot_base::heap::{Defrag, Relocator, rounded};
-
-/// Stands for no TTL. Real times have at most 63 bits.
-pub(super) const NEVER: u64 = u64::MAX;
 
 /// A plain hash and the expiry times of its fields.
 #[derive(Clone, Debug)]

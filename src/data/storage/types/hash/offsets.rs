@@ -1,7 +1,9 @@
 //! The expiry times of a [packed](super::packed) hash's fields.
 
-use super::expiring::NEVER;
 use crate::types::block::Block;
+
+/// Stands for no TTL. Real times have at most 63 bits.
+pub(super) const NEVER: u64 = u64::MAX;
 
 /// For each field, 0 if it has no TTL, and otherwise 1 more than its distance from the earliest time.
 #[derive(Clone)]
