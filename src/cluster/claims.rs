@@ -40,7 +40,7 @@ impl Claim {
         // 3. `node` itself contradicts the UPDATE: its last header had the same epoch, and claimed none of this node's slots.
         let is_denied = view.nodes[node].disjoint_in == Some(epoch);
         let is_new = epoch > view.myself().config_epoch() && view.foreign_nodes() == 0 && !is_denied;
-        (view.nodes[node].config_epoch() == epoch && view.is_voter(node) && is_new).then(|| {
+        (view.nodes[node].config_epoch() == epoch && view.leads(node) && is_new).then(|| {
             let mine = slots_in(slots).filter(|slot| view.owns(*slot));
             Claim::new(node, epoch, &bits_of(mine.chain(slots_in(&view.slots.claimed_bits(node)))))
         })
@@ -192,7 +192,7 @@ impl Claim {
 
     /// Returns the node to replicate after the claimer has taken the last slots of this node or of this node's primary.
     fn next_primary(&self, view: &View, taken: usize) -> Option<NodeIx> {
-        let successor = view.successor.and_then(|id| view.nodes.find(id)).filter(|node| view.is_voter(*node));
+        let successor = view.successor.and_then(|id| view.nodes.find(id)).filter(|node| view.leads(*node));
         let may_follow = view.options().allow_replica_migration || slots_in(&self.slots).count() == taken;
         successor.or(may_follow.then_some(self.claimer))
     }
@@ -258,7 +258,7 @@ pub fn may_be_reordered(view: &View, migration: &Migration, sender: NodeIx, head
     let predates_role = match header.replicaof {
         // A known primary reports being a replica. Either the packet predates the sender's promotion, or the sender ran CLUSTER
         // RESET and REPLICATE. Only its reply to a later ping can distinguish the two cases (see `Link::stale_pings`).
-        Some(_) => view.is_voter(sender) && header.config_epoch < node.config_epoch(),
+        Some(_) => view.leads(sender) && header.config_epoch < node.config_epoch(),
         // A known replica reports being a primary. If the packet predates its demotion, applying it would make elections overlook
         // that replica.
         None => node.is_replica() && header.config_epoch <= node.demoted_in,

@@ -100,12 +100,12 @@ impl Lease {
     }
 
     pub fn status(&self, view: &View, now: Now) -> LeaseState {
-        let is_deposed = !view.is_voter(view.me()) && self.deposed_at.is_some_and(|at| self.is_unexpired(at, now));
+        let is_deposed = !view.leads(view.me()) && self.deposed_at.is_some_and(|at| self.is_unexpired(at, now));
         if view.myself().replicaof().is_some() || is_deposed || now.mono_ms < self.void_until {
             LeaseState::Lost
         } else if view.foreign_nodes() > 0 {
             LeaseState::Unleased
-        } else if self.held_from.is_some_and(|from| self.is_unexpired(from, now)) || !view.is_voter(view.me()) {
+        } else if self.held_from.is_some_and(|from| self.is_unexpired(from, now)) || !view.leads(view.me()) {
             LeaseState::Held
         } else {
             LeaseState::InDoubt
@@ -131,7 +131,7 @@ impl Lease {
     /// Updates the cluster state when the lease expires or is regained.
     pub fn check_expiry(&mut self, view: &mut View, now: Now) {
         let has_expired = view.own.lapses && !self.is_unexpired(self.safe_at, now);
-        let has_lapsed = view.is_voter(view.me()) && (has_expired || view.looks_crashed_to_others());
+        let has_lapsed = view.leads(view.me()) && (has_expired || view.looks_crashed_to_others());
         if has_lapsed && !has_expired {
             self.held_from = None;
             view.pending.publish |= view.state.rejoin(now);
@@ -148,13 +148,13 @@ impl Lease {
 
     /// Updates whether this primary uses a short lease. Returns whether a renewal is due.
     pub fn tick(&mut self, view: &mut View, now: Now) -> bool {
-        let is_voter = view.is_voter(view.me());
+        let leads = view.leads(view.me());
         let may_be_replaced = view.state.has_lapsed || eligible_replicas(view).any(|node| !node.has_failed());
-        let lapses = is_voter && view.may_use_short_lease() && may_be_replaced;
+        let lapses = leads && view.may_use_short_lease() && may_be_replaced;
         let is_down = view.state.has_lapsed || is_rejoining(view, now);
-        self.voter_since = is_voter.then(|| self.voter_since.unwrap_or(now.mono_ms));
+        self.voter_since = view.is_voter(view.me()).then(|| self.voter_since.unwrap_or(now.mono_ms));
         // Announce a switch to or from a short lease, because peers apply the previous failure timeout until they learn of it.
-        view.pending.announce |= view.own.lapses != lapses && is_voter;
+        view.pending.announce |= view.own.lapses != lapses && leads;
         if !std::mem::replace(&mut view.own.lapses, lapses) {
             self.safe_at = now.mono_ms;
         }
@@ -168,7 +168,7 @@ impl Lease {
     pub fn renew(&mut self, view: &mut View, now: Now) -> Option<Vec<LinkId>> {
         let is_late = view.own.lapses && now.mono_ms > self.safe_at + 3 * self.time_ms / RENEWALS / 2;
         let asks_voters = is_late || now.mono_ms < self.wanted_until || is_rejoining(view, now);
-        if !view.is_voter(view.me()) || view.foreign_nodes() > 0 || !view.own.lapses && !asks_voters {
+        if !view.leads(view.me()) || view.foreign_nodes() > 0 || !view.own.lapses && !asks_voters {
             return None;
         }
         let is_asked =
@@ -188,7 +188,7 @@ impl Lease {
         }
         view.nodes[node].lease.granted_from = stamp;
         let has_granted = |node: &Node| node.lease.granted_from >= stamp;
-        let voters = view.slots.owners().filter(|voter| has_granted(&view.nodes[*voter]));
+        let voters = view.voters().filter(|voter| has_granted(&view.nodes[*voter]));
         if view.is_voter(node) && self.held_from < Some(stamp) && voters.count() >= view.quorum() {
             self.held_from = Some(stamp);
             view.state.lease_granted(stamp);

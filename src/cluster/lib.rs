@@ -325,7 +325,7 @@ impl Cluster {
 
     /// Returns whether this node is a primary that owns slots.
     pub fn is_voting_primary(&self) -> bool {
-        self.view.is_voter(self.view.me())
+        self.view.leads(self.view.me())
     }
 
     /// Returns whether `cluster_state` is `fail`.
@@ -436,7 +436,7 @@ impl Cluster {
         self.view.track_voter();
         self.lease.check_expiry(&mut self.view, now);
         self.migration.poll(&mut self.view, &mut self.bus, now);
-        if std::mem::take(&mut self.view.pending.replaced) && self.view.is_voter(self.view.me()) {
+        if std::mem::take(&mut self.view.pending.replaced) && self.view.leads(self.view.me()) {
             // This primary lost some slots in a failover, so its remaining slots may have been reassigned too. Stop serving until
             // the other nodes have had time to report that.
             self.view.pending.publish |= self.view.state.rejoin(now);

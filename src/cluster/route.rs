@@ -336,7 +336,7 @@ impl Cluster {
         self.view
             .nodes
             .find(successor)
-            .filter(|node| self.view.is_voter(*node) && !self.view.nodes[*node].is_foreign())?;
+            .filter(|node| self.view.leads(*node) && !self.view.nodes[*node].is_foreign())?;
         Some((crate::slots::slots_in(self.view.slots.bits(self.view.me())).collect(), successor))
     }
 

@@ -166,8 +166,17 @@ impl View {
         self.slots.owner(slot) == Some(self.me)
     }
 
-    pub fn is_voter(&self, node: NodeIx) -> bool {
+    /// Returns whether `node` is a primary with slots.
+    pub fn leads(&self, node: NodeIx) -> bool {
         self.nodes[node].is_primary() && self.slots.count(node) > 0
+    }
+
+    pub fn is_voter(&self, node: NodeIx) -> bool {
+        self.leads(node)
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = NodeIx> {
+        self.slots.owners()
     }
 
     pub fn quorum(&self) -> usize {
@@ -197,7 +206,7 @@ impl View {
     /// config epoch would then wrongly take the slots back.
     pub fn may_be_replaced(&self, now: Now) -> bool {
         let has_replicas = self.nodes.replicas_of(self.me).next().is_some();
-        self.is_voter(self.me) && has_replicas && !self.state.is_role_confirmed(&self.options, now)
+        self.leads(self.me) && has_replicas && !self.state.is_role_confirmed(&self.options, now)
     }
 
     /// Returns the nodes, other than `sender`, that own a slot claimed in `header` and whose config epoch is higher than the
@@ -288,7 +297,7 @@ impl View {
 
     /// Makes this node a replica of `primary`. Panics if this node is a primary with slots.
     pub fn replicate(&mut self, primary: NodeIx) {
-        assert!(!self.is_voter(self.me), "a primary gives up its slots before it is demoted");
+        assert!(!self.leads(self.me), "a primary gives up its slots before it is demoted");
         // Drop any slots that this node got from ADDSLOTS as a replica. As in Redis, a replica accepts but never advertises them.
         self.slots.unassign_all_of(self.me);
         if self.myself().is_primary() {

@@ -73,7 +73,7 @@ pub(super) fn shards(view: &View, call: &Call<'_>, reply: &mut Reply<'_>) -> Res
 /// because clients could not distinguish it from its successor if both were listed in one shard.
 fn successor_of(view: &View, primary: &Node) -> Option<NodeIx> {
     let shard = primary.has_failed().then(|| primary.shard_id())?;
-    view.slots.owners().find(|owner| view.is_voter(*owner) && view.nodes[*owner].shard_id() == shard)
+    view.slots.owners().find(|owner| view.leads(*owner) && view.nodes[*owner].shard_id() == shard)
 }
 
 /// A slot range served at one endpoint.

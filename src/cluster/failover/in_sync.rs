@@ -120,7 +120,7 @@ impl LinkWatch {
     /// the node timeout promptly. A ping also shows that this replica is eligible, which the primary awaits to start a short lease.
     pub fn tick(&self, view: &mut View, bus: &mut Bus, now: Now) {
         let Some(primary) = view.myself().replicaof() else { return };
-        let lacks_lease = view.may_use_short_lease() && view.is_voter(primary) && !view.nodes[primary].terms().lapses;
+        let lacks_lease = view.may_use_short_lease() && view.leads(primary) && !view.nodes[primary].terms().lapses;
         let may_lag = view.has_stream() && !self.is_in_sync(view, primary) || view.must_confirm_report(primary);
         if self.lost_after.is_some() || may_lag || lacks_lease && view.is_eligible() {
             bus.ping_if_idle(view, primary, now);
@@ -140,7 +140,7 @@ pub struct OffsetReports {
 
 impl OffsetReports {
     pub fn tick(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
-        if !view.is_voter(view.me()) {
+        if !view.leads(view.me()) {
             *self = OffsetReports::default();
             return;
         }
@@ -157,7 +157,7 @@ impl OffsetReports {
 
     /// Returns whether a replica at `offset` could still be considered in sync.
     pub fn admits(&self, view: &View, offset: u64) -> bool {
-        offset >= self.urgent && view.is_voter(view.me())
+        offset >= self.urgent && view.leads(view.me())
     }
 
     pub fn report_now(&mut self, view: &mut View, bus: &mut Bus, now: Now) {
@@ -192,7 +192,7 @@ fn report_to_replicas(view: &mut View, bus: &mut Bus, now: Now) {
 /// Reports the current offset to up to `FANOUT` voters, starting with the voters that were last sent the lowest offsets.
 fn report_to_voters(view: &mut View, bus: &mut Bus) {
     let offset = view.replication.offset;
-    let voters = view.slots.owners().map(|ix| (ix, &view.nodes[ix]));
+    let voters = view.voters().map(|ix| (ix, &view.nodes[ix]));
     let outdated = voters.filter(|(_, node)| node.sync.sent != offset && !node.is_foreign());
     let mut outdated: Vec<_> =
         outdated.filter_map(|(ix, node)| Some((node.sync.sent, ix, working_link(node)?))).collect();

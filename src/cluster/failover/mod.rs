@@ -117,7 +117,7 @@ impl Failover {
 
     /// Polls the others if this node wants to lead, and decides whether it may. Polls are repeated if `is_tick`.
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, lease: &Lease, is_tick: bool, now: Now) {
-        let has_members = view.is_voter(view.me()) && view.shard_members().next().is_some();
+        let has_members = view.leads(view.me()) && view.shard_members().next().is_some();
         if !has_members {
             view.pending.evaluate |= view.state.confirm();
         }

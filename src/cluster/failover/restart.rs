@@ -33,7 +33,7 @@ impl Restart {
 
     /// Returns whether to keep waiting.
     pub fn poll(&mut self, view: &mut View, bus: &mut Bus, survey: &mut Survey, now: Now) -> bool {
-        if !view.is_voter(view.me()) || view.patience_ms() == 0 {
+        if !view.leads(view.me()) || view.patience_ms() == 0 {
             return false;
         }
         let verdict = survey.tally(view, now);

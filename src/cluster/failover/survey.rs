@@ -59,7 +59,7 @@ impl Survey {
         let member_count = peers.len();
         if asks_voters && self.voters_asked.is_none_or(|at| now.since(at) >= interval_ms(view)) {
             self.voters_asked = Some(now);
-            peers.extend(view.slots.owners().filter(|voter| *voter != view.me()));
+            peers.extend(view.voters().filter(|voter| *voter != view.me()));
         }
         let question = view.packet(Poll::Question(self.round, cleared, ids).into_body());
         for (index, peer) in peers.into_iter().enumerate() {
@@ -114,7 +114,7 @@ impl Survey {
 
     /// Returns what a majority says about this primary's claim.
     pub fn tally(&self, view: &View, now: Now) -> Verdict {
-        let others = Vec::from_iter(view.slots.owners().filter_map(|voter| self.verdict_of(&view.nodes[voter])));
+        let others = Vec::from_iter(view.voters().filter_map(|voter| self.verdict_of(&view.nodes[voter])));
         let own = view.verdict_on(view.me(), None, now);
         match succession::tally([&others[..], &[own]].concat(), view.quorum()) {
             Verdict::Elect if view.has_outside_quorum() => succession::tally(others, view.quorum()),
@@ -124,7 +124,7 @@ impl Survey {
 
     /// Returns the voters that have replied, but cannot vote for a primary.
     pub fn legacy_voters(&self, view: &View) -> Vec<NodeIx> {
-        view.slots.owners().filter(|voter| self.has_legacy_reply(&view.nodes[*voter])).collect()
+        view.voters().filter(|voter| self.has_legacy_reply(&view.nodes[*voter])).collect()
     }
 
     /// Returns for how long a majority has seen `member` down.
@@ -137,7 +137,7 @@ impl Survey {
             Some((answer, ..)) => Some(answer.down_ms.iter().find(|(id, _)| *id == node.id).map_or(assumed, |it| it.1)),
             None => self.has_legacy_reply(&view.nodes[voter]).then_some(assumed),
         };
-        let down_ms = succession::down_for_majority(view.slots.owners().filter_map(seen_by).collect(), view.quorum());
+        let down_ms = succession::down_for_majority(view.voters().filter_map(seen_by).collect(), view.quorum());
         // An explicit wait covers machines that boot apart, so time in which this node was off too does not count.
         let down_ms = if view.startup_wait_ms().is_some() { down_ms.min(node.sync.down_ms) } else { down_ms };
         // A member that has just returned may not have reached the voters yet.
@@ -176,7 +176,7 @@ impl Survey {
             let is_down = || self.down_ms(view, member, now) > limit_ms;
             // Only an operator can make Redis or Valkey take over from a restarted primary.
             let is_overdue = || {
-                let answered = view.slots.owners().filter(|voter| self.has_answered(&view.nodes[*voter])).count();
+                let answered = view.voters().filter(|voter| self.has_answered(&view.nodes[*voter])).count();
                 self.age_ms(now) > view.startup_wait_ms().unwrap_or(view.vote_timeout_ms())
                     && answered + 1 >= view.quorum()
             };

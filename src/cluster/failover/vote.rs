@@ -162,7 +162,7 @@ impl Voter {
         let extras = header.extras.unwrap_or_default();
         // A primary that was partitioned may still own some slots while others have a new owner. So if it reports the cluster
         // as down, also check the owners of the slots that it claims.
-        let is_granted = view.is_voter(primary)
+        let is_granted = view.leads(primary)
             && !view.nodes[primary].has_failed()
             && view.verdict_on(primary, Some(header).filter(|header| header.down), now) == Verdict::Clear;
         if is_granted && (extras.terms.lapses || view.myself().replicaof().is_none()) {

@@ -95,12 +95,12 @@ impl Bus {
     /// Reports overdue and newly suspected nodes.
     pub fn report_failures(&mut self, view: &mut View, now: Now) {
         if self.inquiry.is_isolated(view) {
-            let voters: Vec<NodeIx> = view.slots.owners().filter(|ix| *ix != view.me() && view.is_idle(*ix)).collect();
+            let voters: Vec<NodeIx> = view.voters().filter(|ix| *ix != view.me() && view.is_idle(*ix)).collect();
             voters.into_iter().for_each(|voter| self.ping(view, voter, now));
         }
         let due = self.inquiry.tick(view, now);
         if !due.is_empty() {
-            let voters = view.slots.owners().filter(|ix| *ix != view.me() && !due.contains(ix)).collect();
+            let voters = view.voters().filter(|ix| *ix != view.me() && !due.contains(ix)).collect();
             let recipients = choose(&mut self.random, voters, FANOUT);
             self.send_reports(view, &due, &recipients);
         }

@@ -57,7 +57,7 @@ fn may_have_rejoined(view: &View, node: NodeIx, seconds: u64, now: Now) -> bool 
     const PRECISION_SECONDS: u64 = 2;
     let age_seconds = view.options().ban_seconds.saturating_sub(seconds.saturating_add(PRECISION_SECONDS));
     let is_live = !view.nodes[node].has_failed() && !view.nodes[node].is_suspected();
-    view.is_voter(node) && is_live && age_seconds > view.state.uptime_ms(now) / 1000
+    view.leads(node) && is_live && age_seconds > view.state.uptime_ms(now) / 1000
 }
 
 impl View {

@@ -54,7 +54,7 @@ impl FailureDetector {
 
     /// Records whether a quorum is reachable. Returns true once after a partition has healed.
     pub fn check_quorum_contact(&mut self, view: &View, now: Now) -> bool {
-        let (voters, silent) = view.slots.owners().fold((0, 0), |(voters, silent), voter| {
+        let (voters, silent) = view.voters().fold((0, 0), |(voters, silent), voter| {
             (voters + 1, silent + usize::from(view.nodes[voter].silence_ms(now) > UNANSWERED_MS))
         });
         self.observed_ms = self.last_tick.replace(now).map_or(0, |last| now.since(last).min(MAX_TICK_MS));
@@ -222,7 +222,7 @@ pub fn record_pong(view: &mut View, node: NodeIx, now: Now) -> bool {
 pub fn must_keep_fail_flag(view: &View, node: NodeIx, now: Now) -> bool {
     let undo_after = view.options().node_timeout_ms.saturating_mul(UNDO_TIMEOUTS);
     uses_redis_rules(view)
-        && view.is_voter(node)
+        && view.leads(node)
         && !view.nodes[node].sync.is_awaited
         && view.nodes[node].failed_at.is_some_and(|at| now.since(at) <= undo_after)
         && (!view.options().fast_failure_detection || view.nodes.replicas_of(node).any(|(_, node)| node.is_electable()))
@@ -244,7 +244,7 @@ pub fn has_returned_early(view: &View, primary: NodeIx, now: Now) -> bool {
 fn clear_failure(view: &mut View, node: NodeIx) {
     let role = match view.nodes[node].is_replica() {
         true => "replica ",
-        false if view.is_voter(node) => "",
+        false if view.leads(node) => "",
         false => "master without slots ",
     };
     log::info!("Clear FAIL state for node {}: {role}is reachable again.", view.nodes[node]);

@@ -138,7 +138,7 @@ impl ReplicaSync {
 impl View {
     /// Checks that the latest confirmation of each eligible replica satisfies `is_enough`.
     fn check_replicas(&self, is_enough: impl Fn(Confirmed) -> bool, now: Now) -> Result<(), Error> {
-        let replicas = self.nodes.replicas_of(self.me()).filter(|_| self.is_voter(self.me()));
+        let replicas = self.nodes.replicas_of(self.me()).filter(|_| self.leads(self.me()));
         let successors = replicas.filter(|(ix, node)| may_confirm(node) && self.may_be_elected(*ix, now));
         let unconfirmed = successors.map(|(_, node)| node).find(|node| !is_enough(node.confirmed));
         unconfirmed.map_or(Ok(()), |node| Err(Error::ReplicaUnconfirmed(node.to_string().into())))

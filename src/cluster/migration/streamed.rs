@@ -189,7 +189,7 @@ impl Streamed {
             }
             match view.slots.owner(*slot).filter(|_| !is_under_way(view, *slot, old.direction)) {
                 // NODE for the last slot would make the replicas leave the shard. They learn of it from the cluster bus.
-                Some(_) if !view.is_voter(view.me()) => continue,
+                Some(_) if !view.leads(view.me()) => continue,
                 Some(owner) => push(slot, &format!("NODE {}", view.nodes[owner].id)),
                 None => {}
             }

@@ -97,7 +97,7 @@ impl View {
     /// Records this replica's promotion. Must be called after its epoch is raised, and before its role changes.
     pub fn succeed(&mut self, old: NodeIx) {
         let was_replaced = |ix: NodeIx, node: &Node| {
-            node.is_primary() && !self.is_voter(ix) && node.shard_id() == self.myself().shard_id()
+            node.is_primary() && !self.leads(ix) && node.shard_id() == self.myself().shard_id()
         };
         let predecessors = self.nodes.iter().filter(|(ix, node)| *ix == old || was_replaced(*ix, node));
         self.tenure.predecessors = predecessors.map(|(_, node)| node.id).collect();
@@ -131,7 +131,7 @@ impl View {
     pub fn track_predecessor(&mut self, sender: NodeIx, header: &Header, was_my_replica: bool) {
         let was_predecessor = self.tenure.predecessors.contains(&header.sender);
         let claimant = || header.replicaof.map_or(Some(sender), |id| self.nodes.find(id));
-        let is_rival = || !claimant().is_some_and(|ix| self.is_voter(ix)) && header.slots.iter().any(|bits| *bits != 0);
+        let is_rival = || !claimant().is_some_and(|ix| self.leads(ix)) && header.slots.iter().any(|bits| *bits != 0);
         let is_predecessor = (was_predecessor || was_my_replica) && is_rival();
         if is_predecessor != was_predecessor {
             self.tenure.predecessors.retain(|id| *id != header.sender);
