@@ -202,7 +202,9 @@ impl Claim {
 /// does not bump, because it may have been replaced and would win back its old slots.
 pub fn resolve_epoch_collision(view: &mut View, sender: NodeIx, header: &Header, now: Now) {
     let (other, myself) = (&view.nodes[sender], view.myself());
-    let collide = other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch();
+    // In a group, only elections give epochs.
+    let collide =
+        !view.is_group() && other.is_primary() && myself.is_primary() && header.config_epoch == myself.config_epoch();
     let shares_slots = || overlap(view.slots.bits(view.me()), &header.slots);
     let may_take_epoch = || {
         let is_confirmed = !view.state.is_unconfirmed() || shares_slots();

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// The flags that have a name, in the order they are written.
-pub(super) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
+pub(super) const FLAG_NAMES: [(NodeFlags, &str); 10] = [
     (NodeFlags::MYSELF, "myself"),
     (NodeFlags::PRIMARY, "master"),
     (NodeFlags::REPLICA, "slave"),
@@ -19,7 +19,13 @@ pub(super) const FLAG_NAMES: [(NodeFlags, &str); 8] = [
     (NodeFlags::HANDSHAKE, "handshake"),
     (NodeFlags::NO_ADDRESS, "noaddr"),
     (NodeFlags::NO_FAILOVER, "nofailover"),
+    // Earlier releases reject a file with this flag. They would skip a variable, and take their primary for a majority.
+    (NodeFlags::GROUP, "group"),
+    (NodeFlags::WITNESS, "witness"),
 ];
+
+/// Marks the voters of a group for clients. nodes.conf has them in a variable.
+pub(super) const VOTER: &str = "voter";
 
 pub struct Describer<'c> {
     view: &'c View,
@@ -65,6 +71,9 @@ impl<'c> Describer<'c> {
         }
         *line += " ";
         write_flags(line, node.flags());
+        if self.client.is_some() && self.view.is_group() && self.view.is_voter(ix) {
+            write_to(line, format_args!(",{VOTER}"));
+        }
         *line += " ";
         *line += node.replicaof().map_or("-", |primary| self.view.nodes[primary].id.as_str());
         let unix_ms = |moment: Option<Now>| moment.map_or(0, |moment| moment.unix_ms);

@@ -1,6 +1,6 @@
 //! Leader leases: a primary that holds one has not been replaced.
 //!
-//! A primary requests a lease by sending a timestamp in a ping. A *voter* (a primary with slots) grants the request if it agrees
+//! A primary requests a lease by sending a timestamp in a ping. A *voter* (`view/voters.rs`) grants the request if it agrees
 //! on the sender's slots and has no open vote to replace the sender. The voter echoes the timestamp, and promises not to elect a
 //! successor for one lease time. Once a quorum has granted it, the lease lasts for 90% of the lease time from the timestamp.
 //!
@@ -35,6 +35,9 @@ const RETRY_MS: u64 = 90;
 
 /// How long renewals continue after a reply to a client last needed a lease.
 const KEEP_RENEWING_MS: u64 = 60_000;
+
+/// How long renewals continue after a change of the roster last needed a lease.
+const BRIEFLY_MS: u64 = 2000;
 
 /// The tolerated forward jump of the wall clock.
 const MAX_CLOCK_JUMP_MS: u64 = 50;
@@ -83,8 +86,9 @@ impl Lease {
         self.void_until = now.mono_ms + RETRY_MS;
     }
 
-    /// Ends the lease, because its voters did not know of this node's new slots. A successor could still be elected without them.
-    pub fn slots_gained(&mut self, now: Now) {
+    /// Ends the lease, because its voters did not know of this node's new slots or roster. A successor could still be elected
+    /// without them.
+    pub fn claim_changed(&mut self, now: Now) {
         self.held_from = None;
         self.valid_from = now.mono_ms.max(self.requested_at + 1);
     }
@@ -97,6 +101,11 @@ impl Lease {
     pub fn want(&mut self, view: &mut View, now: Now) -> bool {
         become_strict(view);
         std::mem::replace(&mut self.wanted_until, now.mono_ms + KEEP_RENEWING_MS) <= now.mono_ms
+    }
+
+    /// Asks for a lease on the next ticks, without making the shard strict.
+    pub fn want_briefly(&mut self, now: Now) {
+        self.wanted_until = self.wanted_until.max(now.mono_ms + BRIEFLY_MS);
     }
 
     pub fn status(&self, view: &View, now: Now) -> LeaseState {

@@ -18,6 +18,8 @@ mod describe;
 mod epochs;
 pub mod failover;
 pub mod gossip;
+#[doc(hidden)]
+pub mod group;
 pub mod lease;
 pub mod load;
 mod members;
@@ -29,6 +31,7 @@ pub mod options;
 mod pending;
 mod position;
 mod receive;
+mod roster;
 mod route;
 mod shortcuts;
 mod slots;
@@ -165,6 +168,7 @@ pub struct Cluster {
     failover: failover::Failover,
     migration: migration::Migration,
     core_layout: core_layout::CoreLayout,
+    group: group::Group,
     /// Packets of this kind are dropped on receipt, for tests.
     dropped_kind: Option<MessageKind>,
     topology_filter: Option<shortcuts::TopologyFilter>,
@@ -191,6 +195,7 @@ impl Cluster {
             failover,
             migration,
             core_layout: Default::default(),
+            group: Default::default(),
             dropped_kind: None,
             topology_filter: None,
         })
@@ -265,7 +270,7 @@ impl Cluster {
     #[doc(hidden)]
     pub fn was_silenced(&mut self, silent_ms: u64, now: Now) {
         let is_long = silent_ms > self.view.options().node_timeout_ms / 2;
-        if is_long && self.is_voting_primary() && self.view.shard_members().next().is_some() {
+        if is_long && self.is_voting_primary() && self.view.has_rivals() {
             self.view.pending.publish |= self.view.state.rejoin(now);
         }
     }
@@ -291,8 +296,8 @@ impl Cluster {
     /// Reconciles the slot map with `populated`, the slots for which keys were loaded from disk. Claims each unassigned slot.
     /// Marks each slot that another node owns as importing, so that `redis-cli --cluster fix` finds its keys.
     pub fn adopt_loaded(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
-        if self.view.myself().is_replica() {
-            return Vec::new(); // Only primaries claim slots.
+        if self.view.myself().is_replica() || self.view.is_group() {
+            return Vec::new(); // Only the primaries of a cluster claim slots by themselves.
         }
         self.view.adopt_loaded(populated);
         self.settle(now)

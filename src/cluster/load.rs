@@ -10,6 +10,7 @@ use super::nodes_conf::{
 };
 use super::now::Now;
 use super::options::{Options, OptionsError};
+use super::roster::VOTERS;
 use super::slots::{Phase, SlotMap, slots_in};
 use super::view::View;
 use super::view::tenure::{Files, Tenure};
@@ -39,6 +40,11 @@ impl Cluster {
         let epochs = Epochs::restore(conf.current_epoch, conf.last_vote_epoch, &nodes);
         log::info!("Node configuration loaded, I'm {}", nodes[me].id);
         let mut view = View::restore(options, nodes, me, slots, epochs);
+        // Without its roster, a member of a group would take the primary for the only voter.
+        if failover.roster.is_some() != view.is_group() && (failover.roster.is_some() || view.slots.assigned() > 0) {
+            return Err(Corrupt::file(Problem::OddVars).into());
+        }
+        view.set_roster(failover.roster);
         view.own.is_strict = conf.is_strict;
         view.tenure = failover.tenure.unwrap_or_else(|| Tenure::unrecorded(view.myself().config_epoch()));
         if view.myself().is_replica() {
@@ -103,6 +109,7 @@ impl View {
         for (_, node) in self.nodes.iter().filter(|(_, node)| node.sync.down_ms > self.options().node_timeout_ms) {
             text += &format!(" {DOWN} {}:{}", node.id, node.sync.down_ms);
         }
+        text.extend(self.roster().map(|roster| format!(" {VOTERS} {roster}")));
         text + "\n"
     }
 

@@ -102,6 +102,9 @@ pub struct Node {
     pub shard: ShardId,
     pub dialect: Dialect,
     pub attributes: Attributes,
+    /// In a group, the port on which it answers Sentinel's protocol, or 0, and the stamp of the roster in its last packet.
+    pub discovery_port: u16,
+    pub roster_stamp: Option<(u64, u64)>,
 }
 
 /// What a node has announced about its cluster shard (a primary and its replicas).
@@ -219,6 +222,8 @@ impl Node {
             shard: ShardId::Unknown,
             dialect: Dialect::default(),
             attributes: Attributes::default(),
+            discovery_port: 0,
+            roster_stamp: None,
         }
     }
 

@@ -4,14 +4,15 @@
 //! <id> <ip>:<port>@<bus port>[,<hostname>] <flags> <primary's id or -> <ping> <pong> <epoch> <link> [<slots> ...]
 //! vars currentEpoch <epoch> lastVoteEpoch <epoch> [handover <id>:<ranges>] [arrived <id>:<ranges> ...] [disclaimed <ranges>]
 //!      [shard <id>] [tenure <term>,<files>[,<id>...]] [strict 1] [synced <unix ms>] [vote <id>:<id>:<epoch> ...]
-//!      [down <id>:<ms> ...]
+//!      [down <id>:<ms> ...] [voters <group>,<epoch>,<version>,<id>...]
 //! ```
 //!
 //! Slots are `n`, `start-end`, `[n->-id]` (migrating) or `[n-<-id]` (importing). Ranges are comma-separated. Redis ignores the
 //! optional variables. Files from Redis 7.0 are accepted, unless they contain duplicate nodes or slot owners.
 
-use super::describe::FLAG_NAMES;
+use super::describe::{FLAG_NAMES, VOTER};
 use super::options::{BUS_PORT_OFFSET, MAX_HOSTNAME_LENGTH, is_hostname, is_ip_text};
+use super::roster::{Roster, VOTERS};
 use super::view::ballots::{Ballots, VOTE};
 use super::view::dataset::SYNCED;
 use super::view::tenure::{TENURE, Tenure};
@@ -47,6 +48,7 @@ pub(crate) struct FailoverVariables {
     pub synced_at: Option<u64>,
     pub ballots: Ballots,
     pub down_ms: Vec<(NodeId, u64)>,
+    pub roster: Option<Roster>,
 }
 
 /// A parsed nodes.conf.
@@ -225,6 +227,7 @@ impl NodesConf {
                     let (id, ms) = value.split_once(':').ok_or(Problem::OddVars)?;
                     failover.down_ms.push((node_id(id)?, number(ms)?));
                 }
+                VOTERS => failover.roster = Some(Roster::parse(value).ok_or(Problem::OddVars)?),
                 STRICT => self.is_strict = value != &"0",
                 _ => log::warn!("Skipping unknown cluster config variable '{name}'"),
             }
@@ -277,7 +280,7 @@ fn parse_address(text: &str) -> Option<Address> {
 
 fn parse_flags(text: &str) -> Result<NodeFlags, Problem> {
     let mut flags = NodeFlags::default();
-    for name in text.split(',').filter(|name| !name.eq_ignore_ascii_case("noflags")) {
+    for name in text.split(',').filter(|name| !name.eq_ignore_ascii_case("noflags") && *name != VOTER) {
         let known = FLAG_NAMES.iter().find(|(_, known)| known.eq_ignore_ascii_case(name));
         flags = flags.with(known.ok_or(Problem::Flag)?.0);
     }

@@ -7,6 +7,7 @@ use super::gossip::Incoming;
 use super::nodes::NodeIx;
 use super::now::Now;
 use super::stats::MessageKind;
+use super::wire::member::Member;
 use super::wire::poll::Poll;
 use super::wire::{Body, Extensions, GossipEntry, GossipKind, Header, Packet, SlotBits};
 use super::{Action, Cluster, LinkId};
@@ -18,10 +19,12 @@ impl Cluster {
         self.check_suspension(now);
         let kind = packet.body.kind();
         packet.body.count(|kind| self.bus.stats.received.count(kind));
-        let Packet { header, body } = packet;
+        let Packet { mut header, body } = packet;
+        let member = self.view.is_group().then(|| Member::take(&mut header)).flatten();
         let ip = if header.ip.is_empty() { ip } else { &header.ip };
-        let is_dropped = self.dropped_kind == Some(kind);
-        if is_dropped || self.dispatch(&Incoming { link, ip, header: &header, now }, body).is_none() {
+        let incoming = Incoming { link, ip, header: &header, now };
+        let is_dropped = self.dropped_kind == Some(kind) || self.is_of_other_group(member.as_ref(), &incoming);
+        if is_dropped || self.dispatch(&incoming, member.as_ref(), body).is_none() {
             self.bus.stats.ignored += 1;
         }
         self.failover_step(now);
@@ -42,15 +45,15 @@ impl Cluster {
     }
 
     /// Passes a packet to the subsystem that handles it. Returns `None` if the packet is ignored.
-    fn dispatch(&mut self, incoming: &Incoming<'_>, body: Body) -> Option<()> {
+    fn dispatch(&mut self, incoming: &Incoming<'_>, member: Option<&Member>, body: Body) -> Option<()> {
         let Incoming { link, header, now, .. } = *incoming;
         let sender = self.bus.sender(&mut self.view, incoming)?;
         if let Some(sender) = sender {
             self.view.report_received(sender, header, &body);
-            self.apply_header(sender, incoming);
+            self.apply_header(sender, incoming, member);
         }
         if let Body::Gossip { kind, entries, extensions } = body {
-            return self.handle_gossip(sender, incoming, kind, &entries, *extensions);
+            return self.handle_gossip(sender, incoming, member, kind, &entries, *extensions);
         }
         // All other packets need a known sender.
         let sender = sender?;
@@ -74,7 +77,7 @@ impl Cluster {
                 self.handle_update(self.view.find_peer(node)?, config_epoch, &slots)?
             }
             Body::ManualFailoverStart if from_replica => {
-                if view.myself().is_primary() && migration.handover.granted_at().is_none() {
+                if view.myself().is_primary() && view.may_stand(sender) && migration.handover.granted_at().is_none() {
                     failover.manual.accept(view, sender, now);
                 }
             }
@@ -87,11 +90,7 @@ impl Cluster {
             }
             Body::OpenSlotsKnown if from_replica => view.sync_confirmed(sender, header),
             Body::TakeOver if from_primary => failover.take_over(view, bus, sender, now),
-            Body::StepDown if from_primary => {
-                if view.accept_step_down(sender) {
-                    self.begin_manual_failover(sender, Mode::Coordinated, now);
-                }
-            }
+            Body::StepDown if from_primary || view.is_group() => self.step_up(now),
             Body::ContactRequest(node) => bus.contact_requested(view, link, node),
             Body::ContactReply(node, contact) => {
                 bus.contact_replied(view, sender, view.nodes.find(node)?, contact, now)
@@ -106,8 +105,18 @@ impl Cluster {
         Some(())
     }
 
+    /// Starts a manual failover that another node has asked for, if this replica is able to.
+    pub(super) fn step_up(&mut self, now: Now) {
+        if let Some(primary) = self.view.myself().replicaof().filter(|primary| self.view.accept_step_down(*primary)) {
+            self.begin_manual_failover(primary, Mode::Coordinated, now);
+        }
+    }
+
     /// Applies the header fields common to all packets.
-    fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>) {
+    fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>, member: Option<&Member>) {
+        if member.is_some_and(|member| self.view.member_received(sender, member)) {
+            self.failover.roster_changed(&mut self.view);
+        }
         self.bus.header_received(&mut self.view, sender, incoming);
         in_sync::header_received(&mut self.view, sender, incoming.link, incoming.header);
         self.failover.manual.header_received(&self.view, incoming.header);
@@ -117,6 +126,7 @@ impl Cluster {
         &mut self,
         mut sender: Option<NodeIx>,
         incoming: &Incoming<'_>,
+        member: Option<&Member>,
         kind: GossipKind,
         entries: &[GossipEntry],
         extensions: Extensions,
@@ -147,7 +157,7 @@ impl Cluster {
                     return None;
                 }
                 sender = Some(node);
-                self.apply_header(node, incoming);
+                self.apply_header(node, incoming, member);
                 self.bus.learn_dialect(&mut self.view, node, header, &extensions);
             }
             if kind == GossipKind::Pong {

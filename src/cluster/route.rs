@@ -9,6 +9,7 @@ use super::nodes::{LinkStats, NodeIx};
 use super::now::Now;
 use super::position::{Label, Position, TAKEOVER_EPOCHS};
 use super::slots::Phase;
+use super::succession::Verdict;
 use super::view::dataset::{DataStatus, Loaded};
 use super::wire::GossipKind;
 use super::{Action, Cluster, LinkEnd, LinkId, Replication};
@@ -161,11 +162,14 @@ impl Cluster {
         self.settle(now)
     }
 
-    fn renew_lease(&mut self, now: Now) {
+    pub(super) fn renew_lease(&mut self, now: Now) {
         let Some(links) = self.lease.renew(&mut self.view, now) else { return };
         self.bus.send_lease(&mut self.view, &links, GossipKind::Ping, now.mono_ms);
         let me = self.view.me();
-        self.lease.record_grant(&mut self.view, me, now.mono_ms, now);
+        // A group's primary is one of few voters, so its own vote for a replica must bar the grant as any other does.
+        if !self.view.is_group() || self.view.verdict_on(me, None, now) == Verdict::Clear {
+            self.lease.record_grant(&mut self.view, me, now.mono_ms, now);
+        }
     }
 
     /// Returns the status of this node's lease.
@@ -236,7 +240,7 @@ impl Cluster {
     }
 
     pub(super) fn run_election(&mut self, now: Now) {
-        if self.failover.elect(&mut self.view, &mut self.bus, now) {
+        if self.failover.elect(&mut self.view, &mut self.bus, &self.lease, now) {
             self.replace_primary(now);
         }
     }
@@ -257,7 +261,9 @@ impl Cluster {
                 log::warn!("Taking over the master (user request).");
                 self.view.raise_current_epoch(self.view.epochs().current().saturating_add(TAKEOVER_EPOCHS - 1));
                 self.view.take_next_epoch();
+                self.drop_silent_voters(now);
                 self.replace_primary(now);
+                self.failover.abort(&mut self.view);
             }
         }
     }
@@ -383,7 +389,7 @@ impl Cluster {
         self.migration.take(&mut self.view, &mut self.bus, slots, source, now)?;
         let mut actions = self.settle(now);
         // The request must follow the announcement.
-        self.lease.slots_gained(now);
+        self.lease.claim_changed(now);
         self.renew_lease(now);
         actions.extend(self.settle(now));
         Ok(actions)
@@ -410,7 +416,7 @@ impl Cluster {
     /// Schedules the deletion of local keys in slots that other nodes own. `populated` lists the slots that have local keys.
     pub fn find_strays(&mut self, populated: impl IntoIterator<Item = Slot>, now: Now) -> Vec<Action> {
         let is_stray = |slot: &Slot| matches!(self.view.slots.phase(*slot, self.view.me()), Phase::Remote(_));
-        let strays = populated.into_iter().filter(is_stray).collect();
+        let strays = populated.into_iter().filter(|slot| !self.view.is_group() && is_stray(slot)).collect();
         self.migration.strays.add(&mut self.view, strays);
         self.settle(now)
     }

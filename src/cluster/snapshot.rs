@@ -24,8 +24,8 @@ impl View {
         }
         migrating.sort_unstable();
         let primary = self.myself().replicaof().map(|primary| &self.nodes[primary]);
-        let may_import_atomically =
-            primary.is_some_and(|node| node.data_received.is_none() || node.dialect > Dialect::Redis70);
+        let may_import_atomically = !self.is_group()
+            && primary.is_some_and(|node| node.data_received.is_none() || node.dialect > Dialect::Redis70);
         let mut owners = Box::new([NO_NODE; SLOTS]);
         for run in self.slots.runs() {
             owners[run.start.index()..=run.end.index()].fill(index(Some(run.owner)));

@@ -16,6 +16,7 @@
 use super::nodes::{Node, NodeTable};
 use super::now::Now;
 use super::options::Options;
+use super::roster::Roster;
 use super::slots::SlotMap;
 use coreslot_base::limits::SLOTS;
 use coreslot_contract::topology::DownReason;
@@ -58,7 +59,7 @@ impl State {
         self.down
     }
 
-    /// Returns the number of voters (primaries with slots) at the last evaluation.
+    /// Returns the number of voters at the last evaluation.
     pub fn size(&self) -> usize {
         self.size
     }
@@ -145,6 +146,7 @@ impl State {
         &mut self,
         nodes: &NodeTable,
         slots: &SlotMap,
+        roster: Option<&Roster>,
         options: &Options,
         am_primary: bool,
         now: Now,
@@ -154,9 +156,14 @@ impl State {
             return false;
         }
         let uncovered = options.require_full_coverage && !all_covered(nodes, slots);
-        let voters = || slots.owners().map(|owner| &nodes[owner]).filter(|node| node.is_primary());
+        let voters = || {
+            let owners = slots.owners().filter(|owner| roster.is_none() && nodes[*owner].is_primary());
+            owners.chain(roster.into_iter().flat_map(|roster| roster.voters(nodes))).map(|voter| &nodes[voter])
+        };
         self.size = voters().count();
-        let minority = voters().filter(|node| !node.has_timed_out()).count() <= self.size / 2;
+        // Once both of a group's two voters have saved that roster, no election can do without the primary.
+        let is_irreplaceable = roster.is_some() && self.size == 2 && am_primary && !self.is_unconfirmed;
+        let minority = voters().filter(|node| !node.has_timed_out()).count() <= self.size / 2 && !is_irreplaceable;
         self.resumed.take_if(|at| voters().filter(|node| has_replied_since(node, *at)).count() > self.size / 2);
         if minority || self.resumed.is_some() {
             self.record_minority(now);
@@ -243,7 +250,7 @@ mod tests {
 
         fn down_at(&mut self, mono_ms: u64) -> Option<DownReason> {
             self.state.confirm();
-            self.state.evaluate(&self.nodes, &self.slots, &self.options, true, Now { unix_ms: 0, mono_ms });
+            self.state.evaluate(&self.nodes, &self.slots, None, &self.options, true, Now { unix_ms: 0, mono_ms });
             self.state.down()
         }
 
@@ -264,7 +271,7 @@ mod tests {
     #[test]
     fn replica_has_no_startup_delay() {
         let mut world = World::of(1);
-        assert!(world.state.evaluate(&world.nodes, &world.slots, &world.options, false, Now::default()));
+        assert!(world.state.evaluate(&world.nodes, &world.slots, None, &world.options, false, Now::default()));
         assert_eq!(world.state.down(), None);
     }
 

@@ -3,6 +3,7 @@
 pub mod ballots;
 pub mod dataset;
 pub mod tenure;
+mod voters;
 
 use super::attributes::Attributes;
 use super::epochs::Epochs;
@@ -10,6 +11,7 @@ use super::nodes::{Confirmed, Node, NodeIx, NodeTable, ShardId};
 use super::now::Now;
 use super::options::Options;
 use super::pending::Pending;
+use super::roster::Roster;
 use super::slots::{SlotMap, slots_in};
 use super::state::State;
 use super::wire::Header;
@@ -33,6 +35,8 @@ pub struct View {
     pub dataset: Dataset,
     pub tenure: Tenure,
     pub ballots: ballots::Ballots,
+    /// `None` in a cluster, and until a node knows its group.
+    roster: Option<Roster>,
     /// The number of peers without lease support, as of the last tick.
     foreign_nodes: usize,
     pub own: OwnStatus,
@@ -118,7 +122,7 @@ impl View {
 
     /// Records a vote in the current epoch.
     pub fn record_vote(&mut self) {
-        debug_assert!(self.is_voter(self.me), "only primaries with slots vote");
+        debug_assert!(self.is_voter(self.me), "only voters vote");
         self.epochs.record_vote();
     }
 
@@ -169,23 +173,6 @@ impl View {
     /// Returns whether `node` is a primary with slots.
     pub fn leads(&self, node: NodeIx) -> bool {
         self.nodes[node].is_primary() && self.slots.count(node) > 0
-    }
-
-    pub fn is_voter(&self, node: NodeIx) -> bool {
-        self.leads(node)
-    }
-
-    pub fn voters(&self) -> impl Iterator<Item = NodeIx> {
-        self.slots.owners()
-    }
-
-    pub fn quorum(&self) -> usize {
-        self.slots.owners().filter(|owner| self.nodes[*owner].is_primary()).count() / 2 + 1
-    }
-
-    /// Returns whether the voters of the other shards are enough for a quorum.
-    pub fn has_outside_quorum(&self) -> bool {
-        self.slots.owners().count() > self.quorum()
     }
 
     pub fn may_use_short_lease(&self) -> bool {
@@ -240,7 +227,7 @@ impl View {
         }
         myself.attributes.clone_from(&options.attributes);
         myself.hostname = options.announce_hostname.clone().unwrap_or_default();
-        myself.set_flag(NodeFlags::NO_FAILOVER, options.replica_no_failover);
+        myself.set_flag(NodeFlags::NO_FAILOVER, options.replica_no_failover || myself.is_witness());
     }
 
     fn announcement(&self) -> (String, String, [u16; 3], CorePorts, NodeFlags, Attributes) {
@@ -257,6 +244,8 @@ impl View {
         let exists = |ix: NodeIx| self.nodes.get(ix).is_some();
         assert!(self.myself().config_epoch() <= self.epochs.current(), "configEpoch exceeds currentEpoch");
         assert!(self.slots.owners().all(exists), "a removed node owns slots");
+        assert!(self.voters().all(exists), "a removed node votes");
+        assert!(!self.is_group() || self.roster.is_some() || self.slots.assigned() == 0, "a claim has no roster");
         for (ix, node) in self.nodes.iter() {
             assert_eq!(node.is_myself(), ix == self.me, "misplaced MYSELF flag");
             assert!(node.replicaof().is_none_or(|primary| primary != ix && exists(primary)), "invalid primary");
@@ -386,7 +375,8 @@ impl View {
     }
 
     pub fn primary_address(&self) -> Option<(String, u16)> {
-        let primary = &self.nodes[self.myself().replicaof()?];
+        // A witness follows the primary only on the bus.
+        let primary = &self.nodes[self.myself().replicaof().filter(|_| !self.myself().is_witness())?];
         // Fall back to the hostname if the primary's IP address was cleared because another node now answers there.
         let host = if primary.ip.is_empty() && primary.port != 0 { &primary.hostname } else { &primary.ip };
         self.replication_address(host, primary)
@@ -435,7 +425,8 @@ impl View {
     /// Recomputes `cluster_state`. Returns whether it changed.
     pub fn evaluate(&mut self, now: Now) -> bool {
         let am_primary = self.myself().is_primary();
-        let has_changed = self.state.evaluate(&self.nodes, &self.slots, &self.options, am_primary, now);
+        let has_changed =
+            self.state.evaluate(&self.nodes, &self.slots, self.roster.as_ref(), &self.options, am_primary, now);
         self.pending.publish |= has_changed;
         has_changed
     }

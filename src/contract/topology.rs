@@ -93,6 +93,13 @@ impl NodeFlags {
     /// The replica has marked its primary FAIL. Only Valkey 9.1 and later set this.
     pub const PRIMARY_FAILED: NodeFlags = NodeFlags(8192);
 
+    /// The local node is in group mode. It is not a flag of the bus protocol, and neither is the next.
+    #[doc(hidden)]
+    pub const GROUP: NodeFlags = NodeFlags(1 << 14);
+    /// The node is a group's witness, which has no data.
+    #[doc(hidden)]
+    pub const WITNESS: NodeFlags = NodeFlags(1 << 15);
+
     /// Returns whether any of `other`'s flags is set.
     pub fn any(self, other: NodeFlags) -> bool {
         self.0 & other.0 != 0
@@ -235,6 +242,13 @@ impl Topology {
     /// This node.
     pub fn myself(&self) -> &NodeView {
         &self.nodes[usize::from(self.me)]
+    }
+
+    /// Returns whether this node is in group mode.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_group(&self) -> bool {
+        self.node(self.me).is_some_and(|myself| myself.flags.any(NodeFlags::GROUP))
     }
 
     /// Returns whether data commands are served at all.

@@ -236,7 +236,7 @@ fn preferred_backend(config: &Config) -> Backend {
     }
 }
 
-/// Returns the initial topology and, in cluster mode, the cluster driver.
+/// Returns the initial topology and, in a cluster or a group, the cluster driver.
 fn control_plane(
     config: &Config,
     owners: OwnerMap,
@@ -245,13 +245,13 @@ fn control_plane(
 ) -> Result<(Option<ClusterDriver>, Arc<Topology>), StartError> {
     let options = cluster_options(config, owners);
     let seeded = Xoshiro256PlusPlus::seed_from_u64(random.next_u64());
-    if !config.flag(key!("cluster-enabled")) {
+    if !config.has_bus() {
         // Default options are enough, because a standalone node never announces its address.
         return Ok((None, Cluster::new(Options::default(), seeded)?.topology().into()));
     }
     let path = config.path(key!("cluster-config-file")).ok_or("cluster-config-file is empty")?;
     let (file, text) = NodesFile::open(&path)?;
-    let cluster = match text {
+    let mut cluster = match text {
         Some(text) => Cluster::load(options, seeded, &text, controller::now())
             .map_err(|error| format!("{error} (in {})", path.display()))?,
         None => {
@@ -260,6 +260,14 @@ fn control_plane(
             cluster
         }
     };
+    let fits = match config.group_name() {
+        Some(_) => cluster.enter_group(config.flag(key!("group-witness")), config.announced_sentinel_port()),
+        None if cluster.is_group() => {
+            Err("it belongs to a member of a group. Set group-name, or start with an empty directory")
+        }
+        None => Ok(()),
+    };
+    fits.map_err(|reason| format!("Can't use {}: {reason}", path.display()))?;
     let topology = Arc::new(cluster.topology());
     let saver = Saver::start(file, waker.try_clone()?)?;
     Ok((Some(ClusterDriver::new(cluster, saver)), topology))

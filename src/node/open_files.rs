@@ -64,7 +64,7 @@ fn reserved(config: &Config, allowed: u64) -> u64 {
     let core_ports = [false, true].into_iter().filter_map(|tls| config.core_port_base(tls)).count();
     // The bus core and the accepting core each have a descriptor for a listener.
     let listeners = 2 * (core_ports * config.addresses(key!("bind")).len()) as u64;
-    let links = if config.flag(key!("cluster-enabled")) { BUS_LINKS } else { 0 };
+    let links = if config.has_bus() { BUS_LINKS } else { 0 };
     let http = if config.number::<u16>(key!("http-port")) != 0 { HTTP } else { 0 };
     let capped = links.min(allowed / RESERVE_DIVISOR) + http.min(allowed / RESERVE_DIVISOR);
     RESERVED + SPARE_DESCRIPTORS + cores * (PER_CORE + listeners) + capped

@@ -162,6 +162,9 @@ pub struct Replication {
     waiters: Waiters,
     /// Whether this replica adds `HEIR 1` to its ACKs, to report to the primary that it is eligible for failover.
     pub is_heir: bool,
+    /// This node's ID, if it is in a group.
+    #[doc(hidden)]
+    pub member_id: Option<coreslot_contract::topology::NodeId>,
     /// Whether no client can have written yet, because this node's cluster has been down since it started.
     #[doc(hidden)]
     pub has_never_served: bool,
@@ -255,6 +258,7 @@ impl Replication {
             logs_for_slots: false,
             waiters: Waiters::default(),
             is_heir: false,
+            member_id: None,
             has_never_served: false,
             upstream: None,
             is_stream_from_valkey: false,

@@ -453,7 +453,13 @@ impl Replication {
     /// Returns how many replicas have acknowledged `offset` as applied, and how many as fsynced. If `eligible_only` is set, a
     /// replica is included only if its last ACK reported it as eligible for failover.
     pub fn count_acks(&self, offset: u64, eligible_only: bool) -> (usize, usize) {
-        self.replicas.count_acks(offset, eligible_only)
+        self.replicas.count_acks(offset, |ack| ack.is_eligible() || !eligible_only)
+    }
+
+    /// Like `count_acks`, for the eligible replicas among these members of a group.
+    #[doc(hidden)]
+    pub fn count_acks_of(&self, offset: u64, members: &[coreslot_contract::topology::NodeId]) -> (usize, usize) {
+        self.replicas.count_acks(offset, |ack| ack.member().is_some_and(|id| members.contains(&id)))
     }
 
     /// Records that a blocked client's writes are fsynced locally.

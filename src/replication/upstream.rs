@@ -515,7 +515,8 @@ impl Replication {
 
     fn send_ack(&mut self) {
         if let Some(upstream) = &self.upstream {
-            upstream.send_ack(self.offset(), &self.divergence, self.is_heir, &mut self.actions);
+            let heir = self.is_heir.then(|| self.member_id.as_ref().map_or(&b"1"[..], NodeId::as_bytes));
+            upstream.send_ack(self.offset(), &self.divergence, heir, &mut self.actions);
         }
     }
 

@@ -26,6 +26,7 @@ mod first_moments;
 mod forewarning;
 mod full_sync;
 mod generated;
+mod group;
 mod group_commit;
 mod http;
 mod json_and_bloom;

@@ -53,7 +53,8 @@ pub(super) fn reset(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error>
         return Err(Refusal::ResetWithKeys.into());
     }
     forget_the_cluster(cluster);
-    if hard {
+    // A member of a group forgets its votes, so it must not keep its seat.
+    if hard || cluster.is_group() {
         reset_identity(&mut cluster.view, random_id(&mut cluster.bus.random));
     }
     cluster.view.pending.config_changed();
@@ -67,6 +68,7 @@ fn forget_the_cluster(cluster: &mut Cluster) {
     // Clear the CLUSTER FORGET bans, so that gossip does not spread them to the next cluster that this node joins.
     cluster.bus.bans = Default::default();
     cluster.view.own.is_strict = false;
+    cluster.view.set_roster(None);
     cluster.view.slots.close_all();
     cluster.failover.manual.reset(&mut cluster.view);
     cluster.view.slots.unassign_all_of(cluster.view.me());

@@ -70,6 +70,8 @@ const LINES: &[&str] = &[
     "LINKS",
     "    Return information about all network links between this node and its peers.",
     "    Output format is an array where each array element is a map containing attributes of a link",
+    "VOTERS (CREATE | ADD <node-id> | REMOVE <node-id>)",
+    "    Create a group with this node as its primary, or change its voters.",
     "HELP",
     "    Prints this help.",
 ];

@@ -43,6 +43,9 @@ pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error
     if cluster.view.myself().replicaof() == Some(node) {
         return Err(Refusal::ForgetMyPrimary.into());
     }
+    if cluster.view.is_group() && cluster.view.is_voter(node) {
+        return Err(Refusal::ForgetVoter.into());
+    }
     cluster.bus.bans.restart(cluster.view.nodes[node].id, cluster.view.options().ban_seconds, call.now);
     cluster.forget(node);
     cluster.bus.bans.refresh(&cluster.view.nodes, call.now);
@@ -54,6 +57,7 @@ pub(super) fn forget(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error
 pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
     let primary = match call.parameters() {
         [id] => find_node(&cluster.view, id)?,
+        [_, _] if cluster.is_group() => return Err(Refusal::NotGroupPrimary.into()),
         [_, _] if call.is(0, "no") && call.is(1, "one") => {
             if cluster.view.myself().is_replica() {
                 log::info!("CLUSTER REPLICATE NO ONE: becoming an empty primary");
@@ -69,6 +73,9 @@ pub(super) fn replicate(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Er
     }
     if cluster.view.nodes[primary].is_replica() {
         return Err(Refusal::ReplicateReplica.into());
+    }
+    if cluster.is_group() && !cluster.view.leads(primary) {
+        return Err(Refusal::NotGroupPrimary.into());
     }
     let is_in_use = cluster.view.slots.count(cluster.view.me()) != 0 || call.facts.keys != 0;
     if cluster.view.myself().is_primary() && is_in_use {
@@ -94,10 +101,16 @@ pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
         1 => return Err(Error::Syntax),
         _ => return Err(Refusal::Grammar(format_arg_truncated(call.args[1])).into()),
     };
-    if cluster.view.myself().is_primary() {
+    let me = cluster.view.me();
+    // A group's primary can be all that is left of it.
+    let is_survivor = mode == Mode::Takeover && cluster.is_group() && cluster.view.leads(me);
+    if cluster.view.myself().is_primary() && !is_survivor {
         return Err(Refusal::FailoverOfPrimary.into());
     }
-    let primary = cluster.view.myself().replicaof().ok_or(Refusal::PrimaryUnknown)?;
+    if cluster.view.myself().is_witness() || mode != Mode::Takeover && !cluster.view.may_stand(me) {
+        return Err(Refusal::Unlisted.into());
+    }
+    let primary = cluster.view.myself().replicaof().or(is_survivor.then_some(me)).ok_or(Refusal::PrimaryUnknown)?;
     let node = &cluster.view.nodes[primary];
     if mode == Mode::Coordinated && (node.has_failed() || node.is_unreachable()) {
         return Err(Refusal::PrimaryIsDown.into());
@@ -107,4 +120,16 @@ pub(super) fn failover(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Err
     }
     cluster.begin_manual_failover(primary, mode, call.now);
     Ok(())
+}
+
+/// CLUSTER VOTERS CREATE | ADD id | REMOVE id
+pub(super) fn voters(cluster: &mut Cluster, call: &Call<'_>) -> Result<(), Error> {
+    match call.parameters() {
+        _ if !cluster.is_group() => Err(Refusal::NotInGroup.into()),
+        [_] if call.is(0, "create") => cluster.found_group(),
+        [_, id] if call.is(0, "add") || call.is(0, "remove") => {
+            cluster.change_roster(find_node(&cluster.view, id)?, call.is(0, "add"), call.now)
+        }
+        _ => Err(Refusal::Grammar(format_arg_truncated(call.args[1])).into()),
+    }
 }

@@ -128,6 +128,19 @@ const SUBCOMMANDS: &[(&str, i32, Handler)] = &[
     ("shards", 2, Handler::Read(shards::shards)),
     ("slaves", 3, Handler::Read(views::replicas)),
     ("slots", 2, Handler::Read(shards::slots)),
+    ("voters", -3, Handler::Write(membership::voters)),
+];
+
+/// The subcommands that change slots or epochs. In a group, only elections do that.
+const NOT_IN_GROUPS: [&str; 8] = [
+    "addslots",
+    "addslotsrange",
+    "bumpepoch",
+    "delslots",
+    "delslotsrange",
+    "flushslots",
+    "set-config-epoch",
+    "setslot",
 ];
 
 impl Cluster {
@@ -169,6 +182,11 @@ impl Cluster {
 
     fn execute(&mut self, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), Error> {
         match find(call.args)? {
+            _ if self.is_group()
+                && NOT_IN_GROUPS.iter().any(|name| call.args[1].eq_ignore_ascii_case(name.as_bytes())) =>
+            {
+                Err(Refusal::InGroup.into())
+            }
             Handler::Read(read) => read(&self.view, call, reply),
             Handler::Info => views::info(&self.view, &self.bus.stats, reply),
             _ if self.view.saves_fail() => Err(Refusal::NotSaved.into()),

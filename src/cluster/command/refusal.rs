@@ -74,6 +74,16 @@ pub(super) enum Refusal {
     ReplicateWithData,
     #[error("ERR CLUSTER RESET can't be called with master nodes containing keys")]
     ResetWithKeys,
+    #[error("ERR This node is in a group, which has one primary and no slots to change")]
+    InGroup,
+    #[error("ERR This node is not in a group. Start it with group-name")]
+    NotInGroup,
+    #[error("ERR That node is a voter. Run CLUSTER VOTERS REMOVE on the primary first")]
+    ForgetVoter,
+    #[error("ERR Only a replica that is a voter can be elected. Run CLUSTER VOTERS ADD on the primary first")]
+    Unlisted,
+    #[error("ERR A node of a group can replicate only its primary")]
+    NotGroupPrimary,
 }
 
 /// Returns whether a command that failed with `error` should be retried after [`Action::Confirmed`](crate::Action).

@@ -18,6 +18,8 @@ pub enum Ineligible {
          configuration option."
     )]
     DataAge,
+    #[error("This node is a witness, or is not among the group's voters.")]
+    Unlisted,
     #[error("The master's dataset is not loaded.")]
     NoData,
 }
@@ -36,7 +38,8 @@ pub fn primary_to_replace(view: &View) -> Option<NodeIx> {
         None => view.own.may_lead,
     };
     let primary = view.myself().replicaof().unwrap_or(view.me());
-    (wanted && !view.dataset.is_stopping() && view.slots.count(primary) > 0).then_some(primary)
+    (wanted && view.may_stand(view.me()) && !view.dataset.is_stopping() && view.slots.count(primary) > 0)
+        .then_some(primary)
 }
 
 impl View {
@@ -44,6 +47,9 @@ impl View {
     pub fn check_data(&self) -> Result<(), Ineligible> {
         if self.options().replica_no_failover {
             return Err(Ineligible::Disabled);
+        }
+        if !self.may_stand(self.me()) {
+            return Err(Ineligible::Unlisted);
         }
         // Without a stream from its current primary, a replica needs a position that can be ranked. As in Redis, a
         // validity factor of 0 prefers even an empty replica to an outage.

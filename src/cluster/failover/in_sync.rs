@@ -91,7 +91,9 @@ pub fn is_before_timeout(view: &View, primary: NodeIx, now: Now) -> bool {
 /// Returns whether a voter must defer its vote until the node timeout, because `candidate` is not in sync. If it must, and `primary`
 /// is disconnected, also sets the primary's `is_awaited` flag, so that the failover ends if the primary returns.
 pub fn must_defer_vote(view: &mut View, candidate: NodeIx, primary: NodeIx, now: Now) -> bool {
-    let position = view.position_of(candidate).filter(|_| !view.nodes[candidate].sync.missed_restart);
+    // `LinkWatch` judges whether this node itself has missed a restart.
+    let is_trusted = candidate == view.me() || !view.nodes[candidate].sync.missed_restart;
+    let position = view.position_of(candidate).filter(|_| is_trusted);
     let must_wait = !is_in_sync(view, primary, position) && is_before_timeout(view, primary, now);
     let node = &mut view.nodes[primary];
     node.sync.is_awaited |= must_wait && node.link.is_none();

@@ -110,6 +110,7 @@ impl Failover {
             view.succeed(old);
             self.abort(view);
         }
+        view.inherit_roster();
         view.own.may_lead = false;
         view.state.confirm();
         self.purpose = None;
@@ -117,7 +118,7 @@ impl Failover {
 
     /// Polls the others if this node wants to lead, and decides whether it may. Polls are repeated if `is_tick`.
     pub fn advance(&mut self, view: &mut View, bus: &mut Bus, lease: &Lease, is_tick: bool, now: Now) {
-        let has_members = view.leads(view.me()) && view.shard_members().next().is_some();
+        let has_members = view.leads(view.me()) && view.has_rivals();
         if !has_members {
             view.pending.evaluate |= view.state.confirm();
         }
@@ -236,7 +237,7 @@ impl Failover {
     }
 
     /// Advances the election. Returns true if it is won, and this node must take or keep the role.
-    pub fn elect(&mut self, view: &mut View, bus: &mut Bus, now: Now) -> bool {
+    pub fn elect(&mut self, view: &mut View, bus: &mut Bus, lease: &Lease, now: Now) -> bool {
         let election = &mut self.election;
         let was_manual = view.own.force_ack;
         self.manual.review(view, now);
@@ -258,11 +259,14 @@ impl Failover {
                 // On a retry, broadcast a pong. It tells the voters that their votes for the previous attempt are void, and
                 // corrects voters that have the wrong role for this node.
                 view.pending.announce |= election.schedule(view, primary, jitter, now);
-                return self.elect(view, bus, now);
+                return self.elect(view, bus, lease, now);
             }
             Ok(Step::RequestVotes(epoch)) => {
                 Self::request_votes(view, bus, primary, epoch, now);
-                if primary == view.me() {
+                if view.is_group() {
+                    // A member's vote for itself has the same conditions as any other.
+                    self.vote(view, bus, lease, view.me(), &view.packet(Body::AuthRequest).header, now);
+                } else if primary == view.me() {
                     self.vote_for_myself(view);
                 }
             }
@@ -326,6 +330,12 @@ impl Failover {
         }
     }
 
+    /// Discards the votes and answers that were counted by the previous roster.
+    pub fn roster_changed(&mut self, view: &mut View) {
+        self.election.withdraw(view);
+        self.purpose = None;
+    }
+
     /// Ends the election and the manual failover, if any.
     pub fn abort(&mut self, view: &mut View) {
         self.election.cancel(view);
@@ -367,6 +377,9 @@ impl Failover {
         match result {
             Ok(()) => {
                 view.pending.config_changed();
+                if sender == view.me() {
+                    return self.election.record_vote(view, sender, view.epochs().current());
+                }
                 bus.send_to(view, sender, Body::AuthAck);
                 log::warn!("Failover auth granted to {candidate} for epoch {}", view.epochs().current());
             }
@@ -416,12 +429,15 @@ impl Failover {
 }
 
 impl View {
-    /// Returns whether to accept STEP_DOWN from a primary that is shutting down.
+    /// Returns whether to accept STEP_DOWN which asks this replica to replace `primary` without loss.
     pub fn accept_step_down(&self, primary: NodeIx) -> bool {
-        let may_lead = self.replication.link_up && !self.dataset.is_stopping();
+        let may_lead = self.replication.link_up && self.may_stand(self.me()) && !self.dataset.is_stopping();
         let is_able = may_lead && !self.nodes[primary].is_unreachable() && !self.own.in_manual_failover;
         if is_able {
-            log::warn!("The primary is shutting down and requests a failover.");
+            match self.is_group() {
+                true => log::warn!("The group requests a planned failover."),
+                false => log::warn!("The primary is shutting down and requests a failover."),
+            }
         }
         is_able
     }

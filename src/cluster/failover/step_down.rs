@@ -30,8 +30,9 @@ impl StepDown {
             let is_redirecting = !self.asked.is_empty() && now.since(*self.demoted.get_or_insert(now)) < REDIRECT_MS;
             return is_redirecting.then(Vec::new);
         }
-        let mut replicas: Vec<_> =
-            cluster.view.nodes.replicas_of(cluster.view.me()).filter(|(_, node)| node.link.is_some()).collect();
+        let replicas = cluster.view.nodes.replicas_of(cluster.view.me());
+        let mut replicas =
+            Vec::from_iter(replicas.filter(|(ix, node)| node.link.is_some() && cluster.view.may_stand(*ix)));
         let awaits_response = self.asked.last().is_some_and(|(_, at)| now.since(*at) < RESPONSE_MS);
         if !replicas.is_empty() && (awaits_response || cluster.is_in_manual_failover()) {
             return Some(Vec::new());

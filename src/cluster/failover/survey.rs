@@ -59,7 +59,9 @@ impl Survey {
         let member_count = peers.len();
         if asks_voters && self.voters_asked.is_none_or(|at| now.since(at) >= interval_ms(view)) {
             self.voters_asked = Some(now);
-            peers.extend(view.voters().filter(|voter| *voter != view.me()));
+            let voters =
+                view.voters().filter(|voter| *voter != view.me() && !(view.is_group() && peers.contains(voter)));
+            peers.extend(Vec::from_iter(voters));
         }
         let question = view.packet(Poll::Question(self.round, cleared, ids).into_body());
         for (index, peer) in peers.into_iter().enumerate() {

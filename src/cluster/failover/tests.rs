@@ -560,7 +560,7 @@ fn headers_reflect_a_forced_election_until_it_is_aborted() {
     use crate::testing::{at, bus_of, view_of};
     let (view, mut failover) = (&mut view_of(3), super::Failover::default());
     failover.manual.start(view, super::manual::Mode::Forced, at(0));
-    assert!(!failover.elect(view, &mut bus_of(view), at(0)));
+    assert!(!failover.elect(view, &mut bus_of(view), &Default::default(), at(0)));
     for is_running in [true, false] {
         let header = view.packet(Body::AuthRequest).header;
         assert_eq!([header.message_flags.force_ack, header.extras.unwrap().terms.is_candidate], [is_running; 2]);

@@ -1,4 +1,4 @@
-//! The voter's side of an election. A *voter* is a primary with slots. A candidate is *in sync* if it has reached the last offset
+//! The voter's side of an election. A *voter* is a primary with slots, or a node on the roster of a group. A candidate is *in sync* if it has reached the last offset
 //! that its primary reported (`in_sync.rs`).
 //!
 //! Voting follows Redis 7.0's `clusterSendFailoverAuthIfNeeded`, with these differences:
@@ -53,6 +53,8 @@ pub enum Denial {
     Leased(u64),
     #[error("it may lack writes of its master, which can return until the node timeout")]
     NotInSync,
+    #[error("it is not on the latest list of voters, or does not have that list")]
+    Unlisted,
     #[error("I am not connected to it")]
     NoLink,
 }
@@ -80,6 +82,9 @@ impl Voter {
         if view.epochs().last_vote() >= current {
             return Err(Denial::AlreadyVoted(view.epochs().last_vote()));
         }
+        if view.has_old_roster(sender) || !view.may_stand(sender) {
+            return Err(Denial::Unlisted);
+        }
         let candidate = &view.nodes[sender];
         let primary = match candidate.is_primary() {
             true if header.replicaof.is_some() || header.extras.is_none() => return Err(Denial::NoSlots),
@@ -92,11 +97,12 @@ impl Voter {
         if view.verdict_on(sender, Some(header), now) == Verdict::Refuse {
             return Err(Denial::Rival);
         }
-        if view.nodes[sender].link.is_none() {
-            return Err(Denial::NoLink);
+        // A vote for itself is open for as long as this node is a candidate.
+        if sender != view.me() {
+            view.nodes[sender].link.ok_or(Denial::NoLink)?;
+            view.open_ballot(sender, now);
         }
         view.record_vote();
-        view.open_ballot(sender, now);
         Ok(())
     }
 
@@ -165,7 +171,7 @@ impl Voter {
         let is_granted = view.leads(primary)
             && !view.nodes[primary].has_failed()
             && view.verdict_on(primary, Some(header).filter(|header| header.down), now) == Verdict::Clear;
-        if is_granted && (extras.terms.lapses || view.myself().replicaof().is_none()) {
+        if is_granted && (extras.terms.lapses || view.myself().replicaof().is_none() || view.is_group()) {
             let promised = &mut view.nodes[primary].lease.promised_until;
             *promised = (now.mono_ms + u64::from(extras.terms.lease_ms)).max(*promised);
         }

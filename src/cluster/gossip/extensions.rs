@@ -42,6 +42,7 @@ impl Bus {
     pub fn apply_ban(&mut self, view: &View, sender: NodeIx, id: NodeId, seconds: u64, now: Now) -> Option<NodeIx> {
         let node = view.nodes.find(id);
         let is_exempt = node.is_some() && [Some(view.me()), Some(sender), view.myself().replicaof()].contains(&node);
+        let is_exempt = is_exempt || view.roster().is_some_and(|roster| roster.has(id));
         let is_exempt = is_exempt || node.is_some_and(|node| may_have_rejoined(view, node, seconds, now));
         let is_new = !is_exempt && self.bans.add(id, seconds, now);
         let node = node.filter(|_| is_new)?;

@@ -153,9 +153,13 @@ pub fn uses_redis_rules(view: &View) -> bool {
     !view.options().fast_failure_detection || view.foreign_nodes() > 0
 }
 
-/// Returns whether `node` is this replica's primary and has stopped serving.
+/// Returns whether `node` is this replica's primary and has stopped serving. A group's primary cannot resume while its replicas
+/// mark it FAIL, because they are its voters.
 fn is_down_primary(view: &View, node: NodeIx) -> bool {
-    view.myself().replicaof() == Some(node) && view.nodes[node].reports_down && !uses_redis_rules(view)
+    !view.is_group()
+        && view.myself().replicaof() == Some(node)
+        && view.nodes[node].reports_down
+        && !uses_redis_rules(view)
 }
 
 /// Returns the nodes that aggregate failure reports: the healthy primaries with the lowest IDs.

@@ -110,7 +110,7 @@ impl Bus {
 
     fn update_known_node(&mut self, view: &mut View, sender: NodeIx, node: NodeIx, entry: &GossipEntry, now: Now) {
         let is_up = !entry.flags.any(DOWN);
-        if view.nodes[sender].is_primary() && sender != node {
+        if (view.nodes[sender].is_primary() || view.is_voter(sender)) && sender != node {
             if record_report(view, sender, node, is_up, now) {
                 self.fail_if_agreed(view, node, now);
             }

@@ -87,7 +87,10 @@ impl View {
 
 impl Bus {
     /// Sends one shared packet over `links`. Gossip is adapted to each peer.
-    pub fn send(&mut self, view: &mut View, links: &[LinkId], packet: Packet) {
+    pub fn send(&mut self, view: &mut View, links: &[LinkId], mut packet: Packet) {
+        if let Some(member) = view.as_member() {
+            member.put(&mut packet.header);
+        }
         let shared = Arc::new(packet);
         for &link in links {
             let mut packet = shared.clone();

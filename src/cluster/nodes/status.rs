@@ -17,6 +17,10 @@ impl Node {
         self.replicaof
     }
 
+    pub fn is_witness(&self) -> bool {
+        self.flags.any(NodeFlags::WITNESS)
+    }
+
     /// Clears the config epoch for CLUSTER RESET HARD. Nothing else lowers it.
     pub fn reset_epoch(&mut self) {
         debug_assert!(self.is_myself(), "a peer's config epoch never decreases");
@@ -26,7 +30,8 @@ impl Node {
     /// Sets or clears a flag that is independent of role and health. Returns whether it changed.
     pub fn set_flag(&mut self, flag: NodeFlags, is_set: bool) -> bool {
         debug_assert!(
-            [NodeFlags::MIGRATE_TO, NodeFlags::NO_FAILOVER, NodeFlags::NO_ADDRESS, NodeFlags::MEET].contains(&flag),
+            [NodeFlags::MIGRATE_TO, NodeFlags::NO_FAILOVER, NodeFlags::NO_ADDRESS, NodeFlags::MEET].contains(&flag)
+                || [NodeFlags::GROUP, NodeFlags::WITNESS].contains(&flag),
             "this flag has its own transitions"
         );
         let flags = if is_set { self.flags.with(flag) } else { self.flags.without(flag) };

@@ -67,10 +67,10 @@ impl View {
     }
 
     /// A new voter does not know the votes that were cast before, so it assumes one for each node of the other shards. Those
-    /// in the current epoch have elected only itself.
+    /// in the current epoch have elected only itself. In a group, a vote stays with the node that has cast it.
     pub fn track_voter(&mut self) {
         let is_voter = self.is_voter(self.me());
-        if std::mem::replace(&mut self.ballots.is_voter, is_voter) == is_voter {
+        if self.is_group() || std::mem::replace(&mut self.ballots.is_voter, is_voter) == is_voter {
             return;
         }
         self.ballots.open.clear();
@@ -111,7 +111,7 @@ impl View {
     /// that it has given up: it cannot tell who is cut off, so it must not elect itself in a higher epoch than theirs.
     pub fn prune_ballots(&mut self) {
         let (nodes, patience_ms) = (&self.nodes, self.patience_ms());
-        let is_alone = self.slots.owners().nth(1).is_none();
+        let is_alone = self.voters().nth(1).is_none();
         let is_open = |candidate: NodeIx, primary: NodeIx, epoch: u64| {
             nodes[primary].config_epoch() <= epoch && !(is_alone && nodes[candidate].sync.down_ms > patience_ms)
         };
@@ -137,11 +137,17 @@ impl View {
         let votes_expire = node.is_legacy() || header.is_some_and(|header| header.message_flags.force_ack);
         let votes = self.ballots.open.iter().filter(|(candidate, ballot)| {
             let is_open = !votes_expire || self.is_recent(ballot, now);
-            ballot.primary == self.nodes[primary].id && **candidate != node.id && is_open
+            (ballot.primary == self.nodes[primary].id || self.is_group()) && **candidate != node.id && is_open
         });
         let votes = votes.filter_map(|(id, ballot)| Some(rival(self.nodes.find(*id)?, ballot.epoch, false)));
         let owners = header.filter(|_| primary == claimant).map(|header| self.other_owners(claimant, header));
         let owners = owners.into_iter().flatten().map(|owner| rival(owner, self.nodes[owner].config_epoch(), true));
-        succession::verdict(header.map_or(node.config_epoch(), |header| header.config_epoch), votes.chain(owners))
+        let epoch = header.map_or(node.config_epoch(), |header| header.config_epoch);
+        // In a group, a candidate has voted for itself, and a roster can arrive before the claim that it belongs to.
+        let stands = self.is_group() && self.own.is_candidate && claimant != self.me();
+        let myself = stands.then(|| rival(self.me(), self.epochs().current(), false));
+        let later = self.roster().map(|roster| roster.stamp().0).filter(|later| *later > epoch);
+        let later = later.map(|epoch| Rival { epoch, has_claimed: true, is_given_up: false });
+        succession::verdict(epoch, votes.chain(owners).chain(myself).chain(later))
     }
 }

@@ -82,12 +82,15 @@ impl View {
 
     /// Returns the shard's other replicas, this primary's predecessors, and the replicas of both. Any of them may have followed the
     /// primary, or have won an election, without this node's knowledge.
+    /// In a group, these are the copies on the roster instead.
     pub fn shard_members(&self) -> impl Iterator<Item = NodeIx> {
         let primary = self.myself().replicaof().unwrap_or(self.me());
         let predecessors = self.tenure.predecessors.iter().filter(move |_| primary == self.me());
         let known =
             self.nodes.replicas_of(primary).map(|(ix, _)| ix).chain(predecessors.filter_map(|id| self.find_peer(*id)));
-        known.flat_map(|ix| self.with_replicas(ix)).filter(move |ix| *ix != self.me() && *ix != primary)
+        let known = known.filter(|_| !self.is_group()).flat_map(|ix| self.with_replicas(ix));
+        let listed = self.roster().into_iter().flat_map(|roster| roster.voters(&self.nodes));
+        known.chain(listed.filter(|ix| self.may_stand(*ix))).filter(move |ix| *ix != self.me() && *ix != primary)
     }
 
     pub fn with_replicas(&self, node: NodeIx) -> impl Iterator<Item = NodeIx> {

@@ -2,6 +2,7 @@
 
 pub mod codec;
 mod extensions;
+pub(crate) mod member;
 pub(crate) mod poll;
 
 use super::options::MAX_IP_LENGTH;

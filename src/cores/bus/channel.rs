@@ -1,10 +1,11 @@
 //! The transport of a cluster bus link: a socket, optional TLS and an output queue.
 
+use super::auth::Session;
 use super::runtime::Connection;
 use super::send_queue::SendQueue;
 use super::socket::SharedStream;
 use super::tls::Tls;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::{Rc, Weak};
 
@@ -12,6 +13,8 @@ use std::rc::{Rc, Weak};
 pub(crate) struct Channel<F> {
     pub queue: SendQueue<F>,
     pub tls: Tls,
+    /// In a group, the keys that authenticate each packet.
+    pub(super) session: OnceCell<Session>,
     stream: RefCell<Weak<SharedStream>>,
     stall_timeout_ms: Cell<Option<u64>>,
 }

@@ -114,6 +114,11 @@ pub trait ControlPlane {
     fn is_portable(&self) -> bool {
         false
     }
+    /// Returns what authenticates the bus links of a group. It is read at startup, and with each [`LinkCommand::Configure`].
+    #[doc(hidden)]
+    fn bus_secret(&self) -> Option<Vec<u8>> {
+        None
+    }
     /// Returns whether the event loop should exit.
     fn is_over(&self) -> bool;
 }

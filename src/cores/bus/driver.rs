@@ -5,7 +5,7 @@
 //! [`Outgoing`]. Client load cannot starve the loop: it has its own thread and, if there are enough CPUs, its own CPU.
 //! It does wait while a stream's reader passes small input to the controller (`state.rs`).
 
-use crate::bus::links::{self, Link, LinkSettings, Links};
+use crate::bus::links::{self, LinkSettings, Links};
 use crate::bus::replica_links::{InputHandler, Streams};
 use crate::bus::runtime::{self, Connection, ListenSocket, Runtime, sleep};
 use crate::bus::state::{BusState, SharedState, handle_input};
@@ -96,6 +96,8 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
             let (state, commit) = (state.clone(), commit.clone());
             Arc::new(move |stream| handle_input(&state, &commit, stream))
         });
+        let mut links = Links::new(resources.links);
+        links.set_secret(resources.controller.bus_secret());
         *lock(&state) = Some(BusState {
             controller: resources.controller,
             group_commit: resources.group_commit,
@@ -109,7 +111,7 @@ pub fn run(resources: BusResources, started: impl FnOnce()) -> io::Result<()> {
             RefCell::new(Bus {
                 state,
                 own_waker: resources.waker,
-                links: Links::new(resources.links),
+                links,
                 streams: Streams::new(commit, input_handler),
                 me: Handle(me.clone()),
             })
@@ -243,7 +245,7 @@ impl links::Listener for Handle {
         });
     }
 
-    fn accepted(&self) -> Option<(LinkId, Rc<Link>)> {
+    fn accepted(&self) -> Option<links::Accepted> {
         self.0.upgrade()?.borrow_mut().links.accept()
     }
 }
@@ -381,6 +383,9 @@ impl Bus {
             if before > sent {
                 state.send_messages(rest.by_ref().take(before - sent));
                 sent = before;
+            }
+            if matches!(command, links::LinkCommand::Configure(_)) {
+                self.links.set_secret(state.controller.bus_secret());
             }
             self.links.execute(command, &self.me);
         }

@@ -9,6 +9,7 @@
 //! another type is sent.
 
 use crate::acceptor::is_transient_accept_error;
+use crate::bus::auth::{self, Secret};
 use crate::bus::channel::Channel;
 use crate::bus::runtime::{self, Connection, ListenSocket, sleep, timeout};
 use crate::bus::socket::{SharedStream, dial, ip_of};
@@ -67,14 +68,23 @@ pub(crate) trait Listener: Clone + 'static {
     fn ended(&self, link: LinkId, end: LinkEnd);
     fn received(&self, link: LinkId, ip: &str, frame: &[u8]);
     /// Registers an inbound link.
-    fn accepted(&self) -> Option<(LinkId, Rc<Link>)>;
+    fn accepted(&self) -> Option<Accepted>;
 }
 
 pub(crate) type Link = Channel<Rc<[u8]>>;
 
+/// An inbound link.
+pub(crate) struct Accepted {
+    id: LinkId,
+    link: Rc<Link>,
+    secret: Option<Rc<Secret>>,
+}
+
 pub(crate) struct Links {
     links: BTreeMap<LinkId, Rc<Link>>,
     settings: LinkSettings,
+    /// In a group, what new links are authenticated with.
+    secret: Option<Rc<Secret>>,
     next_inbound: u64,
     /// The last encoded frame, so that a broadcast is encoded once.
     encoded: Option<(Arc<Packet>, Rc<[u8]>)>,
@@ -89,7 +99,18 @@ fn extra_links(frame: &Rc<[u8]>) -> usize {
 
 impl Links {
     pub fn new(settings: LinkSettings) -> Links {
-        Links { links: BTreeMap::new(), settings, next_inbound: 0, encoded: None, shared: VecDeque::new() }
+        Links {
+            links: BTreeMap::new(),
+            settings,
+            secret: None,
+            next_inbound: 0,
+            encoded: None,
+            shared: VecDeque::new(),
+        }
+    }
+
+    pub fn set_secret(&mut self, secret: Option<Vec<u8>>) {
+        self.secret = secret.map(|secret| Rc::new(Secret::new(&secret)));
     }
 
     pub fn execute(&mut self, command: LinkCommand, listener: &impl Listener) {
@@ -120,13 +141,13 @@ impl Links {
     }
 
     /// Registers an inbound link, unless there are too many.
-    pub fn accept(&mut self) -> Option<(LinkId, Rc<Link>)> {
+    pub fn accept(&mut self) -> Option<Accepted> {
         if self.links.len() >= limits::MAX_LINKS {
             return None;
         }
         let id = LinkId(LinkId::INBOUND + self.next_inbound);
         self.next_inbound += 1;
-        Some((id, self.add(id, Identity::accept_peer)))
+        Some(Accepted { id, link: self.add(id, Identity::accept_peer), secret: self.secret.clone() })
     }
 
     /// Registers a link. `new_session` creates its session if TLS is on.
@@ -152,9 +173,10 @@ impl Links {
 
     fn connect(&mut self, id: LinkId, ip: String, port: u16, listener: impl Listener) {
         let (link, source) = (self.add(id, Identity::connect), self.settings.source);
+        let secret = self.secret.clone();
         spawn(link.clone(), id, listener.clone(), async move {
             match timeout(limits::DIALING, dial(ip.clone(), port, source)).await {
-                Ok(stream) => serve(stream, id, &ip, &link, &listener).await,
+                Ok(stream) => serve(stream, id, &ip, &link, secret.as_deref(), &listener).await,
                 Err(error) => {
                     log::debug!("Unable to connect to cluster node [{ip}]:{port} -> {error}");
                     if error.raw_os_error() == Some(libc::ECONNREFUSED) { LinkEnd::Refused } else { LinkEnd::Lost }
@@ -170,7 +192,9 @@ impl Links {
         // is acceptable.
         let may_wait = matches!(packet.body, Body::Publish { .. });
         if link.queue.bytes() <= limits::MAX_LINK_OUTPUT {
-            link.queue.push(link.tls.seal(self.encode(packet)));
+            let frame = self.encode(packet);
+            let signed = link.session.get().map(|session| session.sign(&frame).into());
+            link.queue.push(link.tls.seal(signed.unwrap_or(frame)));
         }
         if !may_wait && let Some(stream) = link.stream() {
             link.queue.flush(|frame| stream.try_send(frame));
@@ -228,18 +252,31 @@ pub(crate) async fn accept(listening: ListenSocket, listener: impl Listener) {
 }
 
 fn serve_inbound(stream: Connection, listener: impl Listener) {
-    let Some((id, link)) = listener.accepted() else { return };
+    let Some(Accepted { id, link, secret }) = listener.accepted() else { return };
     spawn(link.clone(), id, listener.clone(), async move {
         let Some(ip) = ip_of(SockRef::from(&stream).peer_addr()) else { return LinkEnd::Lost };
-        serve(stream, id, &ip, &link, &listener).await
+        serve(stream, id, &ip, &link, secret.as_deref(), &listener).await
     });
 }
 
-async fn serve(stream: Connection, id: LinkId, ip: &str, link: &Link, listener: &impl Listener) -> LinkEnd {
+async fn serve(
+    stream: Connection,
+    id: LinkId,
+    ip: &str,
+    link: &Link,
+    secret: Option<&Secret>,
+    listener: &impl Listener,
+) -> LinkEnd {
     let local = ip_of(SockRef::from(&stream).local_addr()).unwrap_or_default();
-    let Ok((stream, input)) = link.open(stream).await.inspect_err(|error| log_close_reason(ip, error)) else {
+    let Ok((stream, mut input)) = link.open(stream).await.inspect_err(|error| log_close_reason(ip, error)) else {
         return LinkEnd::Lost;
     };
+    if let Some(secret) = secret {
+        let handshake = authenticate(&stream, &mut input, !id.is_inbound(), ip, link, secret);
+        if timeout(limits::HANDSHAKE, handshake).await.is_err() {
+            return LinkEnd::Lost;
+        }
+    }
     listener.opened(id, ip, &local);
     let read = async {
         let result =
@@ -253,6 +290,54 @@ async fn serve(stream: Connection, id: LinkId, ip: &str, link: &Link, listener: 
         false
     };
     if or(read, write).await || stream.was_closed_by_peer() { LinkEnd::Closed } else { LinkEnd::Lost }
+}
+
+/// Runs the handshake of `auth.rs`, and gives the link its session.
+async fn authenticate(
+    stream: &SharedStream,
+    input: &mut Vec<u8>,
+    is_dialer: bool,
+    ip: &str,
+    link: &Link,
+    secret: &Secret,
+) -> io::Result<()> {
+    let reject = |reason: &str| {
+        secret.warn(ip, reason);
+        io::Error::from(io::ErrorKind::PermissionDenied)
+    };
+    // An acceptor says no by closing the connection. A dialer that closes may be a mere health check.
+    let on_close = |reason: &str, error: io::Error| if is_dialer { reject(reason) } else { error };
+    let own = auth::new_hello()?;
+    stream.write_all(&link.tls.seal(own.clone())).await?;
+    let theirs =
+        read_exactly(stream, input, auth::HELLO, link).await.map_err(|error| on_close(auth::NO_MEMBER, error))?;
+    if !auth::is_hello(&theirs) {
+        return Err(reject(auth::NO_MEMBER));
+    }
+    let session = secret.session(&own, &theirs, is_dialer);
+    if is_dialer {
+        stream.write_all(&link.tls.seal(session.sign(b""))).await?;
+    }
+    let tag =
+        read_exactly(stream, input, auth::TAG, link).await.map_err(|error| on_close(auth::WRONG_SECRET, error))?;
+    if !session.verify(b"", &tag) {
+        return Err(reject(auth::WRONG_SECRET));
+    }
+    if !is_dialer {
+        stream.write_all(&link.tls.seal(session.sign(b""))).await?;
+    }
+    link.session.get_or_init(|| session);
+    Ok(())
+}
+
+/// Takes `count` bytes from `input`, and reads those that it lacks.
+async fn read_exactly(stream: &SharedStream, input: &mut Vec<u8>, count: usize, link: &Link) -> io::Result<Vec<u8>> {
+    let mut chunk = [0; 512];
+    while input.len() < count {
+        let read = stream.read(&mut chunk).await?;
+        input.extend_from_slice(&link.tls.open(&chunk[..read])?);
+    }
+    Ok(input.drain(..count).collect())
 }
 
 /// Logs why a link closed. Protocol and certificate errors are warnings.
@@ -276,9 +361,14 @@ async fn read(
         while !link.queue.is_closed() {
             let rest = &input[used..];
             let need = codec::need(rest).map_err(io::Error::other)?;
-            let Some(frame) = rest.get(..need) else { break };
+            let session = link.session.get();
+            let Some(signed) = rest.get(..need + session.map_or(0, |_| auth::TAG)) else { break };
+            let (frame, tag) = signed.split_at(need);
+            if session.is_some_and(|session| !session.verify(frame, tag)) {
+                return Err(io::Error::other("a packet was altered on its way"));
+            }
             listener.received(id, ip, frame);
-            used += need;
+            used += signed.len();
         }
         if link.queue.is_closed() {
             return Ok(());

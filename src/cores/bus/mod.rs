@@ -1,6 +1,7 @@
 //! The bus core, which runs the control plane: its event loop ([`driver`]), cluster bus connections ([`links`]) and
 //! replication connections ([`replica_links`]).
 
+mod auth;
 mod channel;
 mod control_plane;
 mod dns;

@@ -93,8 +93,7 @@ impl CoreState {
     /// Returns whether this thread's own commit took so long that a failover may be waiting in its inbox.
     #[inline]
     pub(super) fn was_commit_stuck(&self) -> bool {
-        self.plane.settings.cluster_enabled
-            && clock::monotonic_ns().saturating_sub(self.plane.now.mono_ns) > limits::STOP_NS
+        self.plane.has_elections() && clock::monotonic_ns().saturating_sub(self.plane.now.mono_ns) > limits::STOP_NS
     }
 
     /// Closes the clients whose replies were stuck in a commit while this primary was replaced.

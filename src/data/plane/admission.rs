@@ -142,7 +142,7 @@ impl Admission<'_> {
     fn check_client(self, at: ClientSlot, line: CommandLine<'_>, flags: u32, is_busy: bool) -> Result<(), Error> {
         let ((command, args), client) = (line, &mut self.clients[at]);
         client.session.require_login(command.spec)?;
-        if self.role.state().restricts() {
+        if self.role.restricts() {
             self.role.admit_again(&client.session, command, flags, is_busy)?;
         }
         self.access.check(client, command.spec, args, *self.now).map_err(|denied| denied.error(command.spec))?;

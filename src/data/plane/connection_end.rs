@@ -118,6 +118,14 @@ impl Plane {
         self.output.closing.push(client.reference);
     }
 
+    /// Makes a client look for its group's primary, by closing it. Some libraries would otherwise stay on this node for good.
+    pub(crate) fn send_to_primary(&mut self, at: ClientSlot) {
+        let session = &self.clients[at].session;
+        if !session.is_direct() && !session.library().redirects && !session.closing {
+            self.close_after_reply(at);
+        }
+    }
+
     /// Returns whether a client is blocked on a key or on replicas.
     pub(super) fn may_wait_forever(&self, at: ClientSlot) -> bool {
         self.clients[at].waiting.is_some() || self.proxy.is_blocked(at) || self.clients[at].waits_for_replicas()

@@ -100,7 +100,7 @@ impl Plane {
     }
 
     fn await_bus_core(&mut self, scope: holds::Scope) {
-        if self.settings.cluster_enabled {
+        if self.has_elections() {
             self.cron.suspensions += 1;
             self.hold(Reason::Suspended, scope);
             self.outbox.notify(ThreadId::BUS, Notice::WasStopped(self.cron.suspensions));

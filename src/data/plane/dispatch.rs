@@ -338,7 +338,12 @@ impl Plane {
                 // During a role change there is no redirect yet, so admit the command. `paused` then delays it.
                 return self.role.redirection().map_or(Ok(()), Err);
             }
-            self.role.admit(&self.clients[at].session, command, self.scripts.is_busy(), self.now)?;
+            if let Err(error) = self.role.admit(session, command, self.scripts.is_busy(), self.now) {
+                if self.role.fence_error(session.flags_in_effect(command)).is_some() {
+                    self.send_to_primary(at);
+                }
+                return Err(error);
+            }
             if self.role.state().replica && reads_keys(command) {
                 self.replication.report_use(&mut self.outbox, self.now.mono_ns);
             }

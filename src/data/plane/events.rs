@@ -182,6 +182,7 @@ impl Plane {
         }
         let was_replica = self.topology.myself().is_replica();
         let was_cut_off = self.topology.down.is_some() && self.topology.owners.contains(&self.topology.me);
+        let has_led_group = self.topology.is_group() && self.topology.owners[0] == self.topology.me;
         if let Some(topology) = topology {
             self.with_relay(|relay| relay.reroute(&topology));
             if changes_ports_silently(&self.topology, &topology) {
@@ -189,12 +190,19 @@ impl Plane {
             }
             self.topology = topology;
             self.update_confirmation_check();
+            self.role.set_topology(&self.topology);
+            self.holds.set_check(Reason::Restricted, self.role.is_restricted());
         }
         self.routes.refresh(&self.settings, &self.topology);
         if !was_replica && self.topology.myself().is_replica() {
             self.unblock_all();
             if was_cut_off {
                 self.abandon_replies();
+            }
+            if has_led_group {
+                for client in Vec::from_iter(self.clients.iter().map(|client| client.reference.index)) {
+                    self.send_to_primary(client);
+                }
             }
         }
         self.stats.retain_slots(|slot| has_slot(&self.settings, &self.topology, slot));

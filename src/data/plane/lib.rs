@@ -285,6 +285,13 @@ impl Plane {
         plane
     }
 
+    /// Returns whether an election can replace this node.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_elections(&self) -> bool {
+        self.settings.cluster_enabled || self.topology.is_group()
+    }
+
     /// Returns this core's ID.
     pub fn core(&self) -> CoreId {
         self.options.core
@@ -382,6 +389,7 @@ impl Plane {
         self.update_confirmation_check();
         let (&NodeState { log, replica, waits, .. }, settings) = (&**self.role.state(), &self.settings);
         self.role.configure(settings);
+        self.role.set_topology(&self.topology);
         self.overflow.replace_limit(client::reply_limit(settings, false, false));
         self.access.configure(settings);
         self.stats.configure(settings, self.now);

@@ -38,6 +38,9 @@ fn disk_error(error: &DiskError) -> Error {
 const MIXED_CLUSTER: &str = "ERR This cluster has nodes that are not coreslot, or too old, so ack-policy replicas and read-policy lease \
                      can't be kept in a failover. Replace them, or CONFIG SET ack-in-mixed-cluster try";
 
+const FENCED: &str =
+    "This node has no majority of its group, is a witness, or has not joined yet: see INFO replication";
+
 const NEEDS_AOF: &str = "ERR ack-policy disk needs appendonly yes, and an appendfsync other than no";
 
 /// One core's copy of the node state, and the rules that follow from it.
@@ -48,12 +51,42 @@ pub struct Role {
     /// The latest monotonic time (ms) as of which this replica is known to have caught up.
     caught_up_at_ms: u64,
     was_replaced: bool,
+    /// Whether this node is in a group that does not let it serve as the primary.
+    lacks_mandate: bool,
 }
 
 impl Role {
     /// Installs new settings.
     pub fn configure(&mut self, settings: &Arc<Settings>) {
         self.settings = settings.clone();
+    }
+
+    /// Installs a new topology.
+    pub(crate) fn set_topology(&mut self, topology: &Topology) {
+        self.lacks_mandate = topology.is_group() && !(topology.cluster_ok() && topology.owners[0] == topology.me);
+    }
+
+    /// Returns whether this member of a group must not serve data, although it is no replica.
+    #[inline]
+    fn is_fenced(&self) -> bool {
+        self.lacks_mandate && !self.state.replica && !self.state.loading
+    }
+
+    /// Returns the error of a fenced node for a command with these effective flags. Its code makes clients look for the primary.
+    pub(crate) fn fence_error(&self, flags: u32) -> Option<Error> {
+        let code = match flags {
+            _ if !self.is_fenced() => return None,
+            _ if flags & (flag::WRITE | flag::MAY_REPLICATE) != 0 && flags & flag::READONLY == 0 => "READONLY",
+            _ if flags & flag::READONLY != 0 && !self.settings.cluster_allow_reads_when_down => "MASTERDOWN",
+            _ => return None,
+        };
+        Some(Error::new(format!("{code} {FENCED}")))
+    }
+
+    /// Returns whether the node's state can cause commands to be rejected.
+    #[inline]
+    pub(crate) fn restricts(&self) -> bool {
+        self.state.restricts() || self.lacks_mandate
     }
 
     /// Installs a new node state.
@@ -86,7 +119,7 @@ impl Role {
     /// Returns whether [`admit`](Self::admit) may reject a command.
     #[inline]
     pub fn is_restricted(&self) -> bool {
-        self.state.restricts() || self.lacks_replicas()
+        self.restricts() || self.lacks_replicas()
     }
 
     fn lacks_replicas(&self) -> bool {
@@ -124,7 +157,7 @@ impl Role {
         if self.lacks_replicas() && flags & flag::WRITE != 0 {
             return Err(Error::NotEnoughReplicas);
         }
-        if !self.state.restricts() {
+        if !self.restricts() {
             return Ok(());
         }
         self.check_replica_lag(session, flags, now)?;
@@ -178,9 +211,9 @@ impl Role {
         }
     }
 
-    /// Returns whether clients' writes are refused because this node is a replica.
+    /// Returns whether clients' writes are refused because this node is a replica, or is fenced.
     pub(crate) fn is_read_only(&self) -> bool {
-        self.state.replica && self.settings.replica_read_only
+        self.state.replica && self.settings.replica_read_only || self.is_fenced()
     }
 
     /// Fails if a persistence error disables writes.
@@ -202,6 +235,7 @@ impl Role {
     /// for longer than `busy-reply-threshold`.
     pub(crate) fn admit_in_state(&self, command: &Command, flags: u32, is_busy: bool) -> Result<(), Error> {
         let node_state = &self.state;
+        self.fence_error(flags).map_or(Ok(()), Err)?;
         if flags & flag::WRITE != 0 || command.spec.full_name() == "ping" {
             self.check_disk_error()?;
         }

@@ -36,8 +36,7 @@ impl Plane {
     /// Describes a command that has waited on its client's core, for [`Admission::admit`].
     pub(crate) fn waited<'c>(&self, client: ClientSlot, (command, args): CommandLine<'c>) -> Waited<'c> {
         let session = &self.clients[client].session;
-        let flags =
-            if self.role.state().restricts() { self.scripts.runtime.flags_of(session, args, command) } else { 0 };
+        let flags = if self.role.restricts() { self.scripts.runtime.flags_of(session, args, command) } else { 0 };
         Waited::OnItsCore { client, line: (command, args), flags, is_busy: self.scripts.is_busy() }
     }
 

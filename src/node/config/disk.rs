@@ -22,7 +22,7 @@ impl Config {
             let folder = self.path(key!("appenddirname")).filter(|folder| folder.is_dir());
             writable(&folder.as_deref().unwrap_or(self.dir()).join("temp-check"))?;
         }
-        match self.path(key!("cluster-config-file")).filter(|_| self.flag(key!("cluster-enabled"))) {
+        match self.path(key!("cluster-config-file")).filter(|_| self.has_bus()) {
             Some(path) => writable(&path).and_then(|()| self.check_nodes_file(&path)),
             None => Ok(()),
         }

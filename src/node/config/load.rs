@@ -86,7 +86,10 @@ impl Config {
         if self.flag(key!("cluster-enabled")) && self.replica_of().is_some() {
             return Err(ConfigError::new("replicaof directive not allowed in cluster mode"));
         }
-        self.check_bus_protection().map_err(ConfigError::new)
+        if self.group_name().is_some() && self.replica_of().is_some() {
+            return Err(ConfigError::new("A group elects its primary: remove replicaof, and run coreslot cluster add"));
+        }
+        self.check_group().and_then(|()| self.check_bus_protection()).map_err(ConfigError::new)
     }
 }
 

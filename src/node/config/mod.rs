@@ -27,6 +27,7 @@ pub mod value;
 mod disk;
 mod error;
 mod get;
+mod group;
 mod include;
 mod load;
 mod machine;
@@ -193,6 +194,7 @@ impl Config {
     /// Returns how many data cores to start on a machine of `cpus` CPUs.
     pub fn data_cores(&self, cpus: usize) -> usize {
         match (self.number(key!("data-cores")), self.cpu_list().len()) {
+            _ if self.flag(key!("group-witness")) => 1,
             (0, 0) => data_cores(cpus),
             (0, listed) => listed.min(coreslot_base::limits::MAX_CORES),
             (cores, _) => cores,

@@ -6,7 +6,7 @@
 use super::directive::Directive;
 use super::user_sources::user_of;
 use super::value::Value;
-use super::{Config, key, table};
+use super::{Config, table};
 use crate::folder;
 use coreslot_resp::inline::split_args;
 use coreslot_resp::quote::quote;
@@ -41,7 +41,7 @@ impl Config {
         let is_explicit = self.sizing.is_explicit(row.name);
         match (value, &default) {
             // Omit `replicaof` in cluster mode, where nodes.conf records the node's role.
-            (Value::ReplicaOf(_), _) if self.flag(key!("cluster-enabled")) => Vec::new(),
+            (Value::ReplicaOf(_), _) if self.has_bus() => Vec::new(),
             (Value::Bind(_), _) if *value == default => Vec::new(),
             (Value::Text(text), Value::Text(default)) if text.is_empty() && default.is_empty() => Vec::new(),
             // Always written, because the default may be different at the next startup.

@@ -67,7 +67,7 @@ impl Config {
                 return Err(failed(assignment.name.as_bytes(), &refusal));
             }
         }
-        if let Err(reason) = self.check_bus_protection() {
+        if let Err(reason) = self.check_group().and_then(|()| self.check_bus_protection()) {
             let name = changes.first_of(&[key!("tls-cluster")]).unwrap_or("cluster-bus-port-protected-mode");
             self.undo(changes);
             return Err(failed(name.as_bytes(), reason));

@@ -172,7 +172,7 @@ impl Config {
     fn agrees(&self, other: &Config, row: &Directive) -> bool {
         let is_derived = self.sizing.is_explicit(row.name) == Some(false);
         match (self.value_of(row), other.value_of(row)) {
-            (Value::ReplicaOf(_), _) if self.flag(key!("cluster-enabled")) => true,
+            (Value::ReplicaOf(_), _) if self.has_bus() => true,
             (Value::OutputLimits([normal, _, pubsub]), Value::OutputLimits(theirs)) if is_derived => {
                 (normal, pubsub) == (&theirs[0], &theirs[2])
             }

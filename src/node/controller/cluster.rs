@@ -55,6 +55,7 @@ impl Controller {
         if let Some(driver) = &mut self.cluster {
             let actions = feed(&mut driver.cluster);
             self.replication.is_heir = driver.cluster.acks_as_eligible();
+            self.replication.member_id = driver.cluster.is_group().then(|| driver.cluster.my_id());
             self.replication.has_never_served = !driver.cluster.may_have_served();
             self.queue_actions(actions, Then::Nothing, outgoing);
             self.advance_startup(outgoing);
@@ -97,6 +98,7 @@ impl Controller {
     pub(super) fn label_histories(&mut self) {
         if let Some(label) = self.cluster.as_mut().and_then(ClusterDriver::take_new_label) {
             self.replication.label_histories(label.to_string());
+            self.confirmer.begin_term(self.replication.offset().max(self.loading.log_offset().unwrap_or(0)));
         }
     }
 
@@ -161,6 +163,7 @@ impl Controller {
     /// `until` (monotonic ms).
     pub(super) fn try_cluster_command(&mut self, call: ClusterCall, until: u64, outgoing: &mut Outgoing) {
         self.update_cluster();
+        self.report_complete_copies();
         let is_discovery = call
             .command
             .args

@@ -18,6 +18,7 @@ impl Controller {
     pub(super) fn replication_info(&self) -> String {
         let mut info = self.replication.info() + &self.rollbacks.info();
         info.extend(self.cluster().map(|cluster| format!("shard_position:{}\r\n", cluster.position())));
+        info.extend(self.group_info());
         match self.config.uses_tls().then(|| self.identity.status((clock::unix_us() / 1_000_000) as i64)).flatten() {
             Some(status) => format!("{info}tls_cert_status:{status}\r\n"),
             None => info,

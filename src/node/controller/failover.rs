@@ -20,6 +20,16 @@ pub fn execute(args: &[Vec<u8>], is_cluster: bool, replication: &mut Replication
     if abort { replication.abort_failover() } else { replication.fail_over(target, timeout, force) }.map_err(refusal)
 }
 
+/// Parses FAILOVER for a group, in which it can only name the replica.
+pub(super) fn parse_target(args: &[Vec<u8>]) -> Result<Option<(String, u16)>, Error> {
+    match parse(&args[1..])? {
+        FailoverOptions { target, timeout: None, force: false, abort: false } => Ok(target),
+        _ => Err(Error::new(
+            "ERR In a group, FAILOVER takes only TO host port. See cluster-manual-failover-timeout and CLUSTER FAILOVER FORCE",
+        )),
+    }
+}
+
 fn parse(args: &[Vec<u8>]) -> Result<FailoverOptions, Error> {
     let (mut options, mut rest) = (FailoverOptions::default(), args.iter());
     while let Some(arg) = rest.next() {

@@ -14,7 +14,7 @@
 
 pub(super) mod state;
 
-use super::{Controller, Handled, Holder, Reload, Requester, Then, interrupted_imports, now};
+use super::{Controller, Handled, Holder, Requester, Then, interrupted_imports, now};
 use crate::aof::directory::Directory;
 use crate::config::key;
 use crate::controller::rdb::state::{NO_DATA_YET, Purpose, has_save_points};
@@ -29,6 +29,7 @@ use coreslot_plane::message::Notice;
 use coreslot_plane::message::query::{Query, StoreQuery};
 use coreslot_slot::Slot;
 use coreslot_storage::load::Plan;
+use state::Reload;
 use state::{LoadStep, Phase, Startup};
 
 impl Controller {

@@ -19,10 +19,12 @@ mod config;
 mod connections;
 mod continuation;
 pub mod data_cores;
+mod debug;
 mod discovery;
 mod endpoint;
 mod failover;
 mod fan_out;
+mod group;
 mod loading;
 mod memory;
 mod messages;
@@ -44,7 +46,7 @@ use crate::controller::aof::state::AofState;
 use crate::controller::cluster::driver::ClusterCall;
 use crate::controller::connections::Connections;
 use crate::controller::fan_out::FanOut;
-use crate::controller::loading::state::{LoadState, Phase, Reload};
+use crate::controller::loading::state::{LoadState, Phase};
 use crate::controller::rdb::state::{RdbState, snapshot_path};
 use crate::controller::replication::full_sync::FullSync;
 use crate::controller::replication::spool::Spool;
@@ -56,7 +58,6 @@ use crate::listeners::Listeners;
 use crate::log::LogDrain;
 use crate::resolver::Resolver;
 use crate::title::Title;
-use acl::user_lines;
 use bytes::Bytes;
 use chunks::ChunkQueue;
 use continuation::Then;
@@ -262,6 +263,9 @@ impl Controller {
             },
             b"psync" => return Err(Error::NotAnInteger),
             b"role" => requester.reply_with(command.proto, outgoing, |reply| self.replication.role(reply)),
+            b"failover" if self.config.group_name().is_some() => {
+                self.switch_primary(requester, &command.args, outgoing)?
+            }
             b"failover" => {
                 let result = failover::execute(&command.args, self.cluster.is_some(), &mut self.replication);
                 self.run_replication(outgoing);
@@ -328,32 +332,6 @@ impl Controller {
         self.cores.check_invariants();
         self.replication.check_invariants();
         self.migrations.check_invariants();
-    }
-
-    /// Executes the DEBUG subcommands that concern the bus core.
-    fn debug(&mut self, requester: Requester, args: &[Vec<u8>], outgoing: &mut Outgoing) -> Handled {
-        let [name, args @ ..] = args else { return Err(Error::Syntax) };
-        match (name.to_ascii_lowercase().as_slice(), args) {
-            (b"reload", _) => return self.begin_reload(Reload::parse(args)?, requester, outgoing),
-            (b"loadaof", _) => return self.begin_reload(Reload::Aof, requester, outgoing),
-            (b"segfault", []) => crash(libc::SIGSEGV),
-            (b"panic", []) => crash(libc::SIGABRT),
-            (b"config-rewrite-force-all", []) => self.config.save_all(true, &user_lines(&self.users, &self.config))?,
-            (b"change-repl-id", []) => self.replication.change_id(),
-            (b"aof-flush-sleep", [time]) => self.aof.sleep_before_writes(parse_number(time)?),
-            (b"drop-cluster-packet-filter", [kind]) => {
-                let kind = usize::try_from(parse_number::<i64>(kind)?).ok().and_then(|at| MessageKind::ALL.get(at));
-                self.cluster.iter_mut().for_each(|driver| driver.cluster.drop_kind(kind.copied()));
-            }
-            (b"clusterlink", [_, direction, node]) => {
-                let off = Error::new("ERR Debug option only available for cluster mode enabled setup!");
-                let actions = self.cluster.as_mut().ok_or(off)?.cluster.kill_links(node, direction, now())?;
-                self.queue_actions(actions, Then::Nothing, outgoing);
-            }
-            _ => return Err(Error::Syntax),
-        }
-        requester.ok(outgoing);
-        Ok(())
     }
 }
 
@@ -558,6 +536,10 @@ impl ControlPlane for Controller {
 
     fn is_portable(&self) -> bool {
         true
+    }
+
+    fn bus_secret(&self) -> Option<Vec<u8>> {
+        self.config.bus_secret()
     }
 
     fn is_over(&self) -> bool {

@@ -393,6 +393,9 @@ impl Controller {
             // A former replica would take another shard's data for a loss of its own.
             return refuse(handoff, "NOMASTERLINK Can't SYNC before my role is announced");
         }
+        if self.is_outside_group() {
+            return refuse(handoff, "NOMASTERLINK Can't SYNC from a witness, or a node that has not joined its group");
+        }
         adopt(&mut handoff, link, Direction::Out, !self.config.flag(key!("repl-disable-tcp-nodelay")), outgoing);
         let ReplicaHandoff { id, user, addr, laddr, replica_info, command, input, .. } = handoff;
         self.connections.add(link, Some((id, user)), addr, laddr);
@@ -502,7 +505,11 @@ impl Controller {
             let now = now();
             let lease = self.cluster.as_mut().map_or(LeaseState::Unleased, |driver| driver.cluster.lease_state(now));
             let lease = if self.replication.is_replica() { LeaseState::Lost } else { lease };
-            let acks = |offset| self.replication.count_acks(offset, lease != LeaseState::Unleased);
+            let voters = self.cluster.as_ref().and_then(|driver| driver.cluster.group_voters());
+            let acks = |offset| match voters {
+                Some(voters) => self.replication.count_acks_of(offset, voters),
+                None => self.replication.count_acks(offset, lease != LeaseState::Unleased),
+            };
             self.confirmer.answer(lease, acks, now.mono_ms, outgoing);
         }
     }

@@ -1,5 +1,6 @@
 //! The connected replicas, their shared snapshot, and the part of the stream that is retained for them.
 
+use super::ack::Ack;
 use super::lag::OffsetAges;
 use super::reconnect::{Reservation, resume_offset};
 use super::replica::{Replica, State};
@@ -281,8 +282,8 @@ impl Replicas {
 
     /// Returns how many replicas have applied the stream up to `offset`, and how many have fsynced it, according to their last
     /// ACKs.
-    pub fn count_acks(&self, offset: u64, eligible_only: bool) -> (usize, usize) {
-        let acks = self.iter().filter_map(Replica::last_ack).filter(|ack| ack.is_eligible() || !eligible_only);
+    pub(super) fn count_acks(&self, offset: u64, counts: impl Fn(&Ack) -> bool) -> (usize, usize) {
+        let acks = self.iter().filter_map(Replica::last_ack).filter(&counts);
         let on_disk = acks.clone().filter(|ack| ack.has_fsynced(offset)).count();
         (acks.filter(|ack| ack.has_applied(offset)).count(), on_disk)
     }

@@ -534,7 +534,13 @@ impl Upstream {
 
     /// Sends REPLCONF ACK if the link is up. A replica that is missing writes reports only the offset up to which it has them
     /// all.
-    pub(super) fn send_ack(&self, offset: u64, divergence: &Divergence, is_eligible: bool, actions: &mut Vec<Action>) {
+    pub(super) fn send_ack(
+        &self,
+        offset: u64,
+        divergence: &Divergence,
+        heir: Option<&[u8]>,
+        actions: &mut Vec<Action>,
+    ) {
         if !self.is_up() {
             return;
         }
@@ -542,8 +548,8 @@ impl Upstream {
         let (offset, on_disk) = (complete(offset), self.disk_ack.offset().map(complete));
         let mut args: Vec<&[u8]> = vec![b"REPLCONF", b"ACK", offset.as_bytes()];
         args.extend(on_disk.iter().flat_map(|on_disk| [b"FACK", on_disk.as_bytes()]));
-        if is_eligible {
-            args.extend([&b"HEIR"[..], b"1"]);
+        if let Some(heir) = heir {
+            args.extend([b"HEIR", heir]);
         }
         send_command(self.link, &args, actions);
     }

@@ -131,8 +131,8 @@ fn an_election_repeats_a_recent_failure() {
     let rows = [("0124", ""), ("", "0:failed=15001, slow_failover, -may_lead, -0:failed forced")];
     check("me=3 may_lead 0:failed 0:replied", &rows, |view, bus, _| {
         let mut failover = Failover::default();
-        failover.elect(view, bus, NOW);
-        failover.elect(view, bus, after(1100));
+        failover.elect(view, bus, &Default::default(), NOW);
+        failover.elect(view, bus, &Default::default(), after(1100));
         sent(view, MessageKind::Fail)
     });
 }
@@ -143,7 +143,7 @@ fn an_election_briefly_awaits_the_answer_of_a_sibling() {
     check("me=3 may_lead 0:failed", &rows, |view, bus, facts| {
         let mut failover = Failover::default();
         failover.survey.restart(bus, NOW);
-        failover.elect(view, bus, facts.now());
+        failover.elect(view, bus, &Default::default(), facts.now());
         failover.election.wake_at().is_some() || view.own.is_candidate
     });
 }
@@ -155,8 +155,8 @@ fn an_epoch_is_fsynced_unless_the_election_is_urgent() {
         if facts.has("@forced") {
             failover.manual.start(view, Mode::Forced, NOW);
         }
-        failover.elect(view, bus, NOW);
-        failover.elect(view, bus, after(1100));
+        failover.elect(view, bus, &Default::default(), NOW);
+        failover.elect(view, bus, &Default::default(), after(1100));
         view.pending.save
     });
 }
@@ -167,9 +167,9 @@ fn votes_for_a_manual_failover_count_only_until_its_deadline() {
     check("me=3 0:failed 0:replied", &rows, |view, bus, facts| {
         let mut failover = Failover::default();
         failover.manual.start(view, Mode::Forced, NOW);
-        failover.elect(view, bus, NOW);
+        failover.elect(view, bus, &Default::default(), NOW);
         (1..3).for_each(|voter| failover.election.record_vote(view, NodeIx(voter), 1));
-        (failover.elect(view, bus, facts.now()), view.myself().config_epoch())
+        (failover.elect(view, bus, &Default::default(), facts.now()), view.myself().config_epoch())
     });
 }
 

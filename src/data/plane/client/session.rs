@@ -98,6 +98,9 @@ pub struct Library {
     pub max_lag_ms: Option<u64>,
 }
 
+/// The [`Library::max_lag_ms`] of `CLIENT ROUTE direct` in a group: the client wants this very node, whatever its role and lag.
+pub(crate) const ANY_LAG: u64 = u64::MAX;
+
 /// The defaults for a client that declared nothing.
 pub static UNKNOWN: Library = Library {
     name: Vec::new(),
@@ -154,6 +157,11 @@ pub struct Session {
 }
 
 impl Session {
+    /// Returns whether the client has sent `CLIENT ROUTE direct` to a member of a group.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.library().max_lag_ms == Some(ANY_LAG)
+    }
+
     /// Creates a session with default settings.
     pub fn new(id: ClientId, now: u64, user: Arc<User>) -> Session {
         let open = user.is_open();

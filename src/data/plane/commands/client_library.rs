@@ -2,6 +2,7 @@
 
 use super::connection::is_valid_name;
 use crate::Plane;
+use crate::client::session::ANY_LAG;
 use crate::commands::connection::either;
 use crate::request::{Done, Request, SessionHandler};
 use coreslot_base::ids::ClientSlot;
@@ -89,7 +90,8 @@ fn route(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
         return Err(Error::new("ERR The route can't change while the connection subscribes, tracks or watches"));
     }
     (session.ends.is_proxied, session.readonly) = (is_proxied, max_lag_ms.is_some());
-    session.library.get_or_insert_default().max_lag_ms = max_lag_ms;
+    let is_direct = plane.topology.is_group() && request.args[2].eq_ignore_ascii_case(b"direct");
+    session.library.get_or_insert_default().max_lag_ms = max_lag_ms.or(is_direct.then_some(ANY_LAG));
     client.refresh_fast_path();
     plane.with_relay(|relay| relay.renew(at));
     plane.ok(at)

@@ -146,14 +146,14 @@ fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn describe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, topic: Topic) -> Done {
-    cluster_only(plane)?;
+    admit_cluster_command(plane, at, request)?;
     describe_cluster(plane, at, request, topic)
 }
 
 /// Forwards a command to the bus core.
 pub(crate) fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if request.args[0].eq_ignore_ascii_case(b"cluster") {
-        cluster_only(plane)?;
+        admit_cluster_command(plane, at, request)?;
     }
     plane.ask_bus(at, request.args)
 }
@@ -172,10 +172,21 @@ fn keyslot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.respond(at, |reply| reply.int(i64::from(Slot::of_key(request.args[2]).number())))
 }
 
-fn my_id(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    cluster_only(plane)?;
+fn my_id(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    admit_cluster_command(plane, at, request)?;
     let id = plane.topology.myself().id;
     plane.respond(at, |reply| reply.bulk(id.as_bytes()))
+}
+
+/// Checks a subcommand of CLUSTER. A group offers those that administer it. Libraries use the others to detect a cluster, so they need
+/// `CLIENT ROUTE direct`.
+fn admit_cluster_command(plane: &Plane, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
+    let is_offered = || match request.admitted().spec.full_name().strip_prefix("cluster|").unwrap_or_default() {
+        "info" | "nodes" | "slots" | "shards" => plane.clients[at].session.is_direct(),
+        "migrateslots" | "migration" | "cancelslotmigrations" => false,
+        _ => true,
+    };
+    if plane.topology.is_group() && is_offered() { Ok(()) } else { cluster_only(plane) }
 }
 
 pub(crate) fn cluster_only(plane: &Plane) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! Redis Cluster.
+//! Redis Cluster, and groups.
 
 use super::{INT, LONG, PORT, ULONG};
 use crate::config::directive::{Directive, choice, flag, memory, number, text};
@@ -9,6 +9,16 @@ const ENDPOINTS: &[&str] = &["ip", "hostname", "unknown-endpoint"];
 
 pub(super) const ROWS: &[Directive] = &[
     flag("cluster-enabled", "no", "Run in cluster mode.").immutable(),
+    text("group-name", "", "Run as a member of this group: standalone nodes that elect their primary.")
+        .check(group_name)
+        .immutable(),
+    text("group-secret", "", "Secret that authenticates the members of a group to each other.").sensitive(),
+    flag("group-witness", "no", "Only vote in the group's elections, and hold no data.").immutable(),
+    number("sentinel-port", 0, PORT, "0", "Port on which a member of a group answers Sentinel clients; 0 is off.")
+        .immutable(),
+    flag("sentinel-tls", "no", "Use TLS on sentinel-port.").immutable(),
+    text("sentinel-password", "", "Password of sentinel-port; empty means none.").sensitive(),
+    number("sentinel-announce-port", 0, PORT, "0", "Sentinel port to advertise; 0 uses sentinel-port.").immutable(),
     text("cluster-name", "", "Name of the cluster, which coreslot cluster apply --name must match.")
         .check(cluster_name),
     number("cluster-databases", 1, INT, "1", "How many logical databases a node in a cluster has.").immutable(),
@@ -156,6 +166,10 @@ fn cluster_name(value: &Value) -> Result<(), &'static str> {
         return Err("A cluster name has at most 128 printable ASCII characters, and no spaces");
     }
     Ok(())
+}
+
+fn group_name(value: &Value) -> Result<(), &'static str> {
+    cluster_name(value).map_err(|_| "A group name has at most 128 printable ASCII characters, and no spaces")
 }
 
 fn hostname(value: &Value) -> Result<(), &'static str> {

@@ -8,12 +8,14 @@ pub struct Claim {
     epoch: u64,
     slots: SlotBits,
     is_down: bool,
+    /// In a group, every packet also claims that this node has saved its list of voters.
+    roster: Option<(u64, u64)>,
 }
 
 impl Claim {
     pub fn of(cluster: &Cluster) -> Claim {
         let (epoch, slots) = cluster.own_claim();
-        Claim { epoch, slots: *slots, is_down: cluster.is_down() }
+        Claim { epoch, slots: *slots, is_down: cluster.is_down(), roster: cluster.roster_stamp() }
     }
 
     fn is_empty(&self) -> bool {
@@ -26,7 +28,7 @@ impl Claim {
 
     /// Returns whether a node that restarts with `saved` would retract part of this claim.
     pub fn exceeds(&self, saved: &Claim) -> bool {
-        self.has_slots_beyond(saved) || self.epoch > saved.epoch && !self.is_empty()
+        self.has_slots_beyond(saved) || self.epoch > saved.epoch && !self.is_empty() || self.roster > saved.roster
     }
 
     /// Returns whether the node has lost a slot since `earlier`, or has stopped serving its slots.

@@ -24,6 +24,8 @@ pub struct Confirmer {
     syncs: u64,
     /// The sequence number of the last fsync completed.
     synced: u64,
+    /// No confirmed write of this node's history ends beyond this offset.
+    confirmed: u64,
 }
 
 struct Confirmation {
@@ -53,6 +55,15 @@ impl Confirmer {
         }
     }
 
+    /// Records that this primary begins a term. Any write up to `offset` may have been confirmed before.
+    pub fn begin_term(&mut self, offset: u64) {
+        self.confirmed = offset;
+    }
+
+    pub fn confirmed_offset(&self) -> u64 {
+        self.confirmed
+    }
+
     pub fn awaits_acks(&self) -> bool {
         !self.sequenced.is_empty()
     }
@@ -80,6 +91,9 @@ impl Confirmer {
                 let verdict = check(request.policy, acks(request.offset), self.synced >= request.sync, lease);
                 if verdict.is_err_and(|shortfall| shortfall != Shortfall::Deposed) && now < request.deadline {
                     break;
+                }
+                if verdict.is_ok() {
+                    self.confirmed = self.confirmed.max(request.offset);
                 }
                 outgoing.notify(request.core, Notice::Confirmed(request.ticket, verdict));
                 queue.pop_front();

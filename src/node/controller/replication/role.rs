@@ -44,7 +44,7 @@ impl Role {
         self.has_begun = true;
         // If no offset was saved, a standalone replica is forced into a full sync. A cluster replica instead tries a partial
         // resync with its own replication ID and offset, like a demoted primary.
-        let is_configured = primary.is_some() && !config.flag(key!("cluster-enabled"));
+        let is_configured = primary.is_some() && !config.has_bus();
         config.set_primary(primary.clone());
         replication.tick(now().mono_ms);
         replication.follow(primary);
@@ -97,6 +97,9 @@ pub fn current_primary(replication: &Replication) -> Primary {
 pub fn parse_replicaof(args: &[Vec<u8>], config: &Config, replication: &Replication) -> Result<Option<Primary>, Error> {
     if config.flag(key!("cluster-enabled")) {
         return Err(Error::new("ERR REPLICAOF not allowed in cluster mode."));
+    }
+    if config.group_name().is_some() {
+        return Err(Error::new("ERR REPLICAOF not allowed in a group. Use FAILOVER, or coreslot cluster add."));
     }
     if replication.is_failing_over() {
         return Err(Error::new("ERR REPLICAOF not allowed while failing over."));

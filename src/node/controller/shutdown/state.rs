@@ -1,6 +1,6 @@
 //! The shutdown state machine. It decides the next step; the controller performs it.
 
-use crate::config::{Config, key};
+use crate::config::Config;
 use crate::controller::Requester;
 use crate::controller::rdb::state::has_save_points;
 use coreslot_cluster::failover::step_down::StepDown;
@@ -93,7 +93,7 @@ impl ShutdownOptions {
         if FLAGS.into_iter().map(count).sum::<usize>() < args.len() || has("save") && has("nosave") {
             return Err(Error::Syntax);
         }
-        if has("failover") && !config.flag(key!("cluster-enabled")) {
+        if has("failover") && !config.has_bus() {
             return Err(Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
         }
         Ok(Some(Self::new(has_save_points(config), has)))

@@ -132,6 +132,9 @@ pub(in super::super) const DOCS: &[Doc] = &[
             .history(&[("4.0.0", "Added node IDs."), ("7.0.0", "Added additional networking metadata field.")]),
         doc("cluster|syncslots", "9.0.0", "An internal command for atomic slot migration.")
             .complexity("Depends on subcommand."),
+        doc("cluster|voters", "7.0.0", "Creates a group, or adds or removes one of its voters.")
+            .complexity("O(1)")
+            .args(&[string("action"), string("node-id").optional()]),
     ]),
     doc("clusterscan", "9.1.0", "Iterates over the keys of the whole cluster.")
         .complexity("O(N) where N is the number of elements returned.")

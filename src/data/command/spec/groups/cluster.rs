@@ -43,6 +43,7 @@ pub(crate) const ROWS: &[Row] = &[
         row("cluster|slot-stats", -4, LOADING | STALE).tips(&["nondeterministic_output", "request_policy:all_shards"]),
         row("cluster|slots", 2, STALE).tips(&["nondeterministic_output"]),
         row("cluster|syncslots", -3, ADMIN | NOSCRIPT | STALE | NO_ASYNC_LOADING | NO_MULTI),
+        row("cluster|voters", -3, ADMIN | NOSCRIPT | STALE | NO_ASYNC_LOADING),
     ]),
     row("clusterscan", -2, READONLY).acl(acl::KEYSPACE).keys(&[at(1, NOT_KEY)]).tips(&[
         "nondeterministic_output",

@@ -1,0 +1,1 @@
+//! Groups on the in-memory network.

@@ -1,0 +1,43 @@
+//! What a member of a group says about itself in every packet.
+//!
+//! A group's primary has all slots, so the header has no use for a bitmap. It holds this text there instead, and the list of voters
+//! thus arrives with each claim, request and answer. Only members of groups see these packets.
+//!
+//! ```text
+//! HAS-SLOTS IS-WITNESS DISCOVERY-PORT [ROSTER]
+//! ```
+
+use super::Header;
+use crate::roster::Roster;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    pub is_witness: bool,
+    pub discovery_port: u16,
+    /// `None` until the node knows a group.
+    pub roster: Option<Roster>,
+}
+
+impl Member {
+    pub fn put(&self, header: &mut Header) {
+        let has_slots = u8::from(header.slots.iter().any(|bits| *bits != 0));
+        let roster = self.roster.as_ref().map(|roster| format!(" {roster}")).unwrap_or_default();
+        let text = format!("{has_slots} {} {}{roster}", u8::from(self.is_witness), self.discovery_port);
+        header.slots.fill(0);
+        header.slots[..text.len()].copy_from_slice(text.as_bytes());
+    }
+
+    /// Reads the text, and restores the bitmap.
+    pub fn take(header: &mut Header) -> Option<Member> {
+        let text = str::from_utf8(header.slots.split(|byte| *byte == 0).next()?).ok()?;
+        let [has_slots, is_witness, port, roster @ ..] = &Vec::from_iter(text.split(' '))[..] else { return None };
+        let roster = match roster.first() {
+            Some(text) => Some(Roster::parse(text)?),
+            None => None,
+        };
+        let member = Member { is_witness: *is_witness == "1", discovery_port: port.parse().ok()?, roster };
+        let bits = if *has_slots == "1" { u8::MAX } else { 0 };
+        header.slots.fill(bits);
+        Some(member)
+    }
+}
