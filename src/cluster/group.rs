@@ -246,7 +246,7 @@ impl Cluster {
         let next = roster.next(view.myself().config_epoch(), others.chain(is_added.then_some(id)));
         // Removing a voter that is up must not leave the majority to those that are down.
         let is_up = |voter: &NodeIx| *voter == view.me() || view.nodes[*voter].is_answering(now);
-        if next.voters(&view.nodes).filter(is_up).count() <= next.ids().len() / 2 {
+        if view.nodes.listed(&next).filter(is_up).count() <= next.ids().len() / 2 {
             return Err(Error::new(
                 "TRYAGAIN The voters that are up would be no majority. Remove those that are down first",
             ));

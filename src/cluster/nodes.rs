@@ -10,6 +10,7 @@ use super::attributes::Attributes;
 use super::now::Now;
 use super::options::{EndpointType, Options};
 use super::position::Report;
+use super::roster::{Roster, Stamp};
 use super::wire::{Dialect, Terms};
 use coreslot_base::hash::RandomState;
 use coreslot_contract::topology::{NO_NODE, NodeFlags, NodeId};
@@ -104,7 +105,7 @@ pub struct Node {
     pub attributes: Attributes,
     /// In a group, the port on which it answers Sentinel's protocol, or 0, and the stamp of the roster in its last packet.
     pub discovery_port: u16,
-    pub roster_stamp: Option<(u64, u64)>,
+    pub roster_stamp: Option<Stamp>,
 }
 
 /// What a node has announced about its cluster shard (a primary and its replicas).
@@ -446,6 +447,10 @@ impl NodeTable {
 
     pub fn find(&self, id: NodeId) -> Option<NodeIx> {
         self.by_id.get(&id).copied()
+    }
+
+    pub fn listed<'a>(&'a self, roster: &'a Roster) -> impl Iterator<Item = NodeIx> + 'a {
+        roster.ids().iter().map(|id| self.find(*id).expect("a voter is never forgotten"))
     }
 
     pub fn get(&self, ix: NodeIx) -> Option<&Node> {

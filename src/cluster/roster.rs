@@ -1,6 +1,5 @@
 //! The list of a group's voters. `tests/model/membership.rs` has the rules for changing it.
 
-use crate::nodes::{NodeIx, NodeTable};
 use coreslot_contract::topology::NodeId;
 use std::fmt;
 
@@ -50,10 +49,6 @@ impl Roster {
 
     pub fn has(&self, id: NodeId) -> bool {
         self.voters.contains(&id)
-    }
-
-    pub fn voters<'a>(&'a self, nodes: &'a NodeTable) -> impl Iterator<Item = NodeIx> + 'a {
-        self.voters.iter().map(|id| nodes.find(*id).expect("a voter is never forgotten"))
     }
 
     /// Returns the list that follows this one under the primary of `epoch`.

@@ -158,7 +158,7 @@ impl State {
         let uncovered = options.require_full_coverage && !all_covered(nodes, slots);
         let voters = || {
             let owners = slots.owners().filter(|owner| roster.is_none() && nodes[*owner].is_primary());
-            owners.chain(roster.into_iter().flat_map(|roster| roster.voters(nodes))).map(|voter| &nodes[voter])
+            owners.chain(roster.into_iter().flat_map(|roster| nodes.listed(roster))).map(|voter| &nodes[voter])
         };
         self.size = voters().count();
         // Once both of a group's two voters have saved that roster, no election can do without the primary.

@@ -89,7 +89,7 @@ impl View {
         let known =
             self.nodes.replicas_of(primary).map(|(ix, _)| ix).chain(predecessors.filter_map(|id| self.find_peer(*id)));
         let known = known.filter(|_| !self.is_group()).flat_map(|ix| self.with_replicas(ix));
-        let listed = self.roster().into_iter().flat_map(|roster| roster.voters(&self.nodes));
+        let listed = self.roster().into_iter().flat_map(|roster| self.nodes.listed(roster));
         known.chain(listed.filter(|ix| self.may_stand(*ix))).filter(move |ix| *ix != self.me() && *ix != primary)
     }
 

@@ -23,7 +23,7 @@ impl View {
 
     pub fn voters(&self) -> impl Iterator<Item = NodeIx> {
         let owners = self.roster.is_none().then(|| self.slots.owners()).into_iter().flatten();
-        owners.chain(self.roster.iter().flat_map(|roster| roster.voters(&self.nodes)))
+        owners.chain(self.roster.iter().flat_map(|roster| self.nodes.listed(roster)))
     }
 
     pub fn quorum(&self) -> usize {

@@ -3,6 +3,7 @@
 
 use crate::Plane;
 use crate::client::SCRIPT_CLIENT;
+use crate::client::session::Session;
 use crate::commands::discovery::{describe_cluster, info};
 use crate::discovery::Topic;
 use crate::message::query::{Query, StatsQuery};
@@ -13,6 +14,7 @@ use coreslot_base::ids::{ClientRef, ClientSlot, Db};
 use coreslot_base::number;
 use coreslot_command::keyspace::{self, FlushMode, KeyBatch};
 use coreslot_command::{help, modules};
+use coreslot_contract::topology::Topology;
 use coreslot_resp::Error;
 use coreslot_slot::Slot;
 use rand_xoshiro::rand_core::Rng;
@@ -146,14 +148,18 @@ fn swapdb(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn describe(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, topic: Topic) -> Done {
-    admit_cluster_command(plane, at, request)?;
+    if !is_group_command(&plane.topology, &plane.clients[at].session, request) {
+        cluster_only(plane)?;
+    }
     describe_cluster(plane, at, request, topic)
 }
 
 /// Forwards a command to the bus core.
 pub(crate) fn to_bus(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    if request.args[0].eq_ignore_ascii_case(b"cluster") {
-        admit_cluster_command(plane, at, request)?;
+    if request.args[0].eq_ignore_ascii_case(b"cluster")
+        && !is_group_command(&plane.topology, &plane.clients[at].session, request)
+    {
+        cluster_only(plane)?;
     }
     plane.ask_bus(at, request.args)
 }
@@ -173,20 +179,22 @@ fn keyslot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
 }
 
 fn my_id(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    admit_cluster_command(plane, at, request)?;
+    if !is_group_command(&plane.topology, &plane.clients[at].session, request) {
+        cluster_only(plane)?;
+    }
     let id = plane.topology.myself().id;
     plane.respond(at, |reply| reply.bulk(id.as_bytes()))
 }
 
-/// Checks a subcommand of CLUSTER. A group offers those that administer it. Libraries use the others to detect a cluster, so they need
+/// Returns whether this is a group that offers this subcommand of CLUSTER. Libraries use some to detect a cluster, so those need
 /// `CLIENT ROUTE direct`.
-fn admit_cluster_command(plane: &Plane, at: ClientSlot, request: &Request<'_>) -> Result<(), Error> {
-    let is_offered = || match request.admitted().spec.full_name().strip_prefix("cluster|").unwrap_or_default() {
-        "info" | "nodes" | "slots" | "shards" => plane.clients[at].session.is_direct(),
-        "migrateslots" | "migration" | "cancelslotmigrations" => false,
-        _ => true,
-    };
-    if plane.topology.is_group() && is_offered() { Ok(()) } else { cluster_only(plane) }
+fn is_group_command(topology: &Topology, session: &Session, request: &Request<'_>) -> bool {
+    topology.is_group()
+        && match request.admitted().spec.full_name().strip_prefix("cluster|").unwrap_or_default() {
+            "info" | "nodes" | "slots" | "shards" => session.is_direct(),
+            "migrateslots" | "migration" | "cancelslotmigrations" => false,
+            _ => true,
+        }
 }
 
 pub(crate) fn cluster_only(plane: &Plane) -> Result<(), Error> {
