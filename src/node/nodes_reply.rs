@@ -74,6 +74,24 @@ impl Row {
         self.flags().any(|own| own == flag)
     }
 
+    /// Adds a flag to the row of a planned node.
+    #[doc(hidden)]
+    pub fn add_flag(&mut self, flag: &str) {
+        self.flags = format!("{},{flag}", self.flags);
+    }
+
+    /// Returns whether the node is the witness of a group. It is listed as a replica, but has no data.
+    #[doc(hidden)]
+    pub fn is_witness(&self) -> bool {
+        self.is("witness")
+    }
+
+    /// Returns whether a replica can be elected and acknowledge writes. The row must come from the node itself.
+    #[doc(hidden)]
+    pub fn is_electable(&self) -> bool {
+        !self.is("group") || self.is("voter") && !self.is_witness()
+    }
+
     /// Returns whether the node is flagged as failing or has no address.
     pub fn is_down(&self) -> bool {
         self.is("fail") || self.is("fail?") || self.is("noaddr")

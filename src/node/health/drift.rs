@@ -63,7 +63,7 @@ fn setting(nodes: &[&Node], name: &str) -> Option<Finding> {
     let groups = group(nodes, |report| report.settings.get(name).map(|value| shell_quote(value)));
     let (others, usual) = (minority(&groups)?, &groups[0].0);
     let fix = match name {
-        "cluster-databases" => format!("restart the nodes with one value, such as: --{name} {usual}"),
+        "cluster-databases" | "databases" => format!("restart the nodes with one value, such as: --{name} {usual}"),
         _ => format!("use one value everywhere, such as: {}", cli(others[0], &format!("config set {name} {usual}"))),
     };
     Some(Finding::new(Warning, "settings", &others, format!("{name} differs: {}", describe(&groups)), fix))
@@ -78,7 +78,7 @@ fn masterauth(nodes: &[&Node]) -> Option<Finding> {
 /// Reports a replica whose `maxmemory` is too low for its primary's data. Other nodes are not compared:
 /// shards may differ in size.
 fn maxmemory(nodes: &[&Node], replica: &Node) -> Option<Finding> {
-    let primary = nodes.iter().find(|node| Some(&node.id) == replica.primary.as_ref())?;
+    let primary = nodes.iter().find(|node| Some(&node.id) == replica.primary.as_ref() && !replica.is("witness"))?;
     let (own, needed) = (replica.report()?.info.number("maxmemory"), primary.report()?.info.number("maxmemory"));
     is_lower_limit(own, needed).then(|| {
         let problem = format!("replica {replica} has a lower maxmemory than its primary {primary}");

@@ -66,17 +66,25 @@ fn maxmemory(node: &Node, report: &Report) -> Option<Finding> {
         (Warning, format!("{node} {usage}"))
     };
     let raise = cli(node, &format!("config set maxmemory {}mb", (1.5 * used / MIB).ceil()));
-    let fix = format!("delete keys, add a shard, or if the machine has room: {raise}");
+    let add_shard = if report.is_in_group() { "" } else { "add a shard, " };
+    let fix = format!("delete keys, {add_shard}or if the machine has room: {raise}");
     Some(Finding::new(severity, "memory", &[node], problem, fix))
 }
 
-fn resident_memory(node: &Node, Report { info, .. }: &Report) -> Option<Finding> {
+fn resident_memory(node: &Node, report: &Report) -> Option<Finding> {
+    let info = &report.info;
     let limits = ["cgroup_memory_limit", "total_system_memory"].map(|name| info.number(name));
     let limit = limits.into_iter().filter(|limit| *limit > 0.0).reduce(f64::min)?;
     let share = info.number("used_memory_rss") / limit;
     (share >= LOW_HEADROOM).then(|| {
         let problem = format!("{node} occupies {:.0}% of its machine's or container's memory", 100.0 * share);
-        let fix = format!("add memory, or a shard: coreslot cluster add {} NEW --shard", shell_quote(&node.address));
+        let address = shell_quote(&node.address);
+        let fix = match report.is_in_group() {
+            true => {
+                format!("add memory, or move to a larger machine: coreslot cluster replace {address} {address} NEW")
+            }
+            false => format!("add memory, or a shard: coreslot cluster add {address} NEW --shard"),
+        };
         Finding::new(Warning, "memory", &[node], problem, fix)
     })
 }

@@ -35,6 +35,9 @@ const SHARED_SETTINGS: [&str; 23] = [
     "tls-replication",
 ];
 
+/// Those that matter on a node without data.
+const WITNESS_SETTINGS: [&str; 3] = ["cluster-lease-time", "cluster-node-timeout", "tls-cluster"];
+
 /// A node as listed by CLUSTER NODES, together with its own report. For a standalone node, only `address` and `contact` are set.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
@@ -244,7 +247,12 @@ impl Report {
     /// Adds one pair of the reply to CONFIG GET, if a rule needs it.
     #[doc(hidden)]
     pub fn add_setting(&mut self, name: &str, value: &str) {
-        if name == "masterauth" {
+        if !self.has_data() && !WITNESS_SETTINGS.contains(&name) {
+            return;
+        }
+        if name == "databases" && self.is_in_group() {
+            self.settings.insert("databases", value.into());
+        } else if name == "masterauth" {
             self.has_masterauth = Some(!value.is_empty());
         } else if let Some(name) = SHARED_SETTINGS.into_iter().find(|shared| *shared == name) {
             let value = match name {
@@ -284,6 +292,23 @@ impl Report {
     pub fn version(&self) -> String {
         let version = |server| Some(format!("{server} {}", self.info.0.get(&format!("{server}_version"))?));
         ["coreslot", "valkey", "redis"].into_iter().find_map(version).unwrap_or_else(|| "unknown".into())
+    }
+
+    /// Returns whether the node is configured for a group.
+    #[doc(hidden)]
+    pub fn is_in_group(&self) -> bool {
+        !self.info.text("group_name").is_empty()
+    }
+
+    /// Returns whether the node is configured for a cluster or a group.
+    #[doc(hidden)]
+    pub fn has_bus(&self) -> bool {
+        self.info.text("cluster_enabled") == "1" || self.is_in_group()
+    }
+
+    /// Returns false for a witness, and for a node that has yet to join its group.
+    pub(super) fn has_data(&self) -> bool {
+        !["witness", "none"].contains(&self.info.text("group_role"))
     }
 
     /// Returns whether the node is a replica.

@@ -111,9 +111,7 @@ impl Surveyor {
 
 /// Queries `node` and stores the result in `node.contact`. Returns the connection if it can be reused.
 fn visit_peer(connect: &Connect, node: &mut Node, client: Option<SimpleClient>, depth: Depth) -> Option<SimpleClient> {
-    let is_other = |report: &Report| {
-        report.info.text("cluster_enabled") != "1" || report.id.as_ref().is_some_and(|id| *id != node.id)
-    };
+    let is_other = |report: &Report| !report.has_bus() || report.id.as_ref().is_some_and(|id| *id != node.id);
     let (contact, client) = match visit(connect, &node.address, client, depth) {
         Ok(visit) if is_other(&visit.report) => (Contact::Failed("another node has this address".into()), None),
         Ok(visit) => (Contact::Answered(Box::new(visit.report)), Some(visit.client)),
@@ -152,7 +150,11 @@ fn collect(mut client: SimpleClient, depth: Depth) -> io::Result<Visit> {
         refused.extend(matches!(reply, Reply::Error(_)).then_some(command));
         io::Result::Ok(reply)
     };
-    if report.info.text("cluster_enabled") == "1" {
+    if report.is_in_group() {
+        // Otherwise, it answers like a standalone server.
+        ask("CLIENT ROUTE", Some("direct"))?;
+    }
+    if report.has_bus() {
         report.add_info(&ask("CLUSTER INFO", None)?.text());
         view = ask("CLUSTER NODES", None)?.text();
     }
@@ -166,7 +168,9 @@ fn collect(mut client: SimpleClient, depth: Depth) -> io::Result<Visit> {
         ask("ACL LIST", None)?.list().iter().for_each(|line| report.add_user(&line.text()));
         if report.info.text("redis_version").starts_with("6.") {
             report.set_libraries(std::iter::empty());
-        } else if let Reply::List(libraries) = ask("FUNCTION LIST", Some("WITHCODE"))? {
+        } else if report.has_data()
+            && let Reply::List(libraries) = ask("FUNCTION LIST", Some("WITHCODE"))?
+        {
             report.set_libraries(
                 libraries
                     .iter()

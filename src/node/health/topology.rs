@@ -1,5 +1,7 @@
 //! Rules about slots, quorum, redundancy and placement.
 
+mod group;
+
 use super::Severity::{Critical, Warning};
 use super::report::{Fields, Node};
 use super::{Finding, cli, list, shell_quote};
@@ -21,6 +23,9 @@ pub(super) fn assess(nodes: &[&Node], entry: &str) -> Vec<Finding> {
         [primary].into_iter().chain(replicas).copied().collect()
     });
     let cluster = Topology { nodes, shards: shards.collect(), entry };
+    if nodes.iter().any(|node| node.is("group")) {
+        return group::assess(&cluster);
+    }
     let mut findings = Vec::from_iter(cluster.quorum().into_iter().chain(cluster.unassigned()));
     findings.extend(cluster.shards.iter().filter_map(|shard| cluster.redundancy(shard)));
     // If the cause of an outage has a specific fix, that cause is already in `findings`. Suggest the same fix for the outage.

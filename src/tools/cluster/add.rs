@@ -6,7 +6,7 @@ use super::member::{Access, Member, wait_for_membership};
 use super::rebalance::{Rebalance, tuning};
 use super::roles::attach_replicas;
 use super::survey::{Node, Survey, spread};
-use super::{Result, any_node, force, name, option, refuse, switch, value};
+use super::{Result, any_node, force, group, name, option, refuse, switch, value};
 use crate::slot::set::SlotSet;
 use crate::tools::progress::print;
 use clap::{Arg, ArgMatches, Command};
@@ -15,7 +15,7 @@ pub fn command() -> Command {
     Command::new("add")
         .about("Add replicas where they are needed most, or a whole shard")
         .arg(any_node())
-        .arg(Arg::new("NEW").num_args(1..).required(true).help("Empty nodes with cluster-enabled yes, as HOST:PORT"))
+        .arg(Arg::new("NEW").num_args(1..).required(true).help("Empty nodes, as HOST:PORT"))
         .arg(option("replica-of", "NODE", "Add them to the shard of this node"))
         .arg(
             switch("shard", "Make the first a primary and the others its replicas, then rebalance")
@@ -28,8 +28,14 @@ pub fn command() -> Command {
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (entry, new) =
         (access.member(&value::<String>(options, "cluster"))?, copy::access(options, access).members(options, "NEW")?);
+    group::check_same(&Vec::from_iter([&entry].into_iter().chain(&new)))?;
+    if options.get_flag("shard") {
+        group::reject(&entry, "omit --shard to add replicas, or import its data into a cluster")?;
+    }
     let cluster = Survey::take_settled(&entry)?;
-
+    if entry.is_group() {
+        return group::change(options, cluster, &new, Vec::new());
+    }
     new.iter().try_for_each(|member| cluster.check_new_node(member))?;
     let nodes = new.iter().map(Node::of).collect::<Result<Vec<_>>>()?;
     let is_new = |node: &Node| new.iter().any(|member| member.id == node.row.id);

@@ -11,9 +11,10 @@ use super::member::{Access, Member};
 use super::name::{self, Names};
 use super::rebalance::tuning;
 use super::roles::take_over;
-use super::survey::{Node, Survey};
+use super::survey::{Node, PROBE_TIMEOUT, Survey};
 use super::{
-    Result, Subcommand, add, create, force, invoke, lost, option, rebalance, recover, remove, seconds, switch, value,
+    Result, Subcommand, add, create, force, group, invoke, lost, option, rebalance, recover, remove, seconds, switch,
+    value,
 };
 use crate::base::limits::SLOTS;
 use crate::tools::progress::{POLL_INTERVAL, Progress, print, wait_at_most};
@@ -28,9 +29,10 @@ const SETTLED_SECONDS: u64 = 60;
 pub fn command() -> Command {
     let hosts = Arg::new("nodes").value_name("HOST:PORT").num_args(1..).required(true);
     Command::new("apply")
-        .about("Create, repair, grow or shrink a cluster until it has these hosts, shards and replicas")
+        .about("Create, repair, grow or shrink a cluster or group until it has these hosts")
+        .after_help("A cluster needs --shards and --replicas. In a group, every host becomes a voter.")
         .arg(hosts.help("Every node that the cluster is to have. Other members are drained and removed"))
-        .args(arguments())
+        .args(arguments().into_iter().map(|argument| argument.required(false)))
         .args([
             switch("existing", "Never form a new cluster, even if all hosts are empty"),
             switch("add-only", "Only give empty hosts to shards that lack replicas"),
@@ -58,6 +60,10 @@ pub fn host_count(options: &ArgMatches) -> usize {
     shards * size
 }
 
+fn has_shape(options: &ArgMatches) -> bool {
+    options.contains_id("shards") && options.contains_id("replicas")
+}
+
 fn shape(options: &ArgMatches) -> Shape {
     Shape { shards: value::<u16>(options, "shards").into(), size: usize::from(value::<u16>(options, "replicas")) + 1 }
 }
@@ -80,7 +86,9 @@ pub struct Goal {
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let hosts = Vec::from_iter(options.get_many::<String>("nodes").into_iter().flatten().cloned());
-    if hosts.len() != host_count(options) {
+    let probe = access.clone().with_timeout(PROBE_TIMEOUT);
+    let is_group = || hosts.iter().find_map(|host| probe.unidentified(host).ok()).is_some_and(|it| it.is_group());
+    if has_shape(options) && hosts.len() != host_count(options) && !is_group() {
         return Err(format!(
             "--shards and --replicas need {} hosts, but {} are listed",
             host_count(options),
@@ -113,6 +121,7 @@ enum Action {
     Create,
     Discard(Member),
     Change(Member, Layout, Step),
+    ChangeGroup(Box<group::Change>),
     Rebalance(Member),
     Promote(Survey, Box<Node>),
 }
@@ -183,8 +192,17 @@ impl Run<'_> {
 
     /// Fails, without a retry, if the hosts belong to a cluster that the operator does not mean. Returns the members to name.
     fn identify(&mut self, seen: &Observation, cluster: Option<&Survey>) -> Result<Vec<Member>> {
+        let listed = seen.members();
+        group::check_same(&listed)?;
+        if seen.is_group() {
+            if self.goal.may_remove && seen.silent.is_empty() && self.goal.absent.is_empty() {
+                group::check_list(&listed)?;
+            }
+        } else if !listed.is_empty() && !has_shape(self.options) {
+            return Err("these hosts are cluster nodes: give --shards and --replicas".into());
+        }
         let members = cluster.map_or(Vec::new(), Survey::members);
-        let names = Names::check(self.options.get_one("name"), &seen.members(), &members)?;
+        let names = Names::check(self.options.get_one("name"), &listed, &members)?;
         if !self.goal.is_manual {
             return Ok(Vec::new());
         }
@@ -206,6 +224,15 @@ impl Run<'_> {
             let refusal = "all hosts are empty, but a cluster was expected: check their addresses and volumes";
             return silence.or((!self.goal.may_create).then(|| refusal.into())).map_or(Ok(Some(Action::Create)), Err);
         };
+        if seen.is_group() {
+            let group = Survey::take_settled(&entry)?;
+            let change = group::next_change(&group, &seen.members(), silence.is_none() && self.goal.may_remove)?;
+            if let Some(change) = change.filter(|_| is_last || silence.is_none()) {
+                return Ok(Some(Action::ChangeGroup(change.into())));
+            }
+            let syncing = group.nodes().iter().filter(|node| !node.has_data).find_map(|node| node.member.clone());
+            return silence.map_or(Ok(syncing.filter(|_| self.goal.may_remove).map(Action::AwaitSync)), Err);
+        }
         let cluster = match Survey::take_settled(&entry) {
             Err(error) if is_last && silence.is_none() => return self.discard(seen, entry)?.map(Some).ok_or(error),
             result => result?,
@@ -274,7 +301,7 @@ impl Run<'_> {
             Action::AwaitSync(node) => wait_at_most(self.goal.wait, || node.sync_status())
                 .map_err(|error| format!("{node} is not in sync with its primary: {error}")),
             Action::Create => {
-                let replicas = format!("--replicas={}", shape(self.options).size - 1);
+                let replicas = format!("--replicas={}", self.options.get_one::<u16>("replicas").unwrap_or(&0));
                 self.invoke((create::command, create::run), [&[replicas], &self.goal.hosts[..]].concat())
             }
             Action::Discard(entry) => {
@@ -291,6 +318,7 @@ impl Run<'_> {
                 }
                 Ok(())
             }
+            Action::ChangeGroup(change) => change.run(self.options),
             Action::Rebalance(entry) => {
                 self.is_balanced = true;
                 self.invoke((rebalance::command, rebalance::run), vec![entry.to_string()])

@@ -82,7 +82,7 @@ fn survey(options: &ArgMatches, access: Access) -> Result<(Surveyor, Vec<Node>)>
 }
 
 fn standalone(nodes: &[Node]) -> Option<&Report> {
-    nodes.first()?.report().filter(|report| report.info.text("cluster_enabled") != "1")
+    nodes.first()?.report().filter(|report| !report.has_bus())
 }
 
 fn not_checked(nodes: &[Node]) -> Vec<String> {

@@ -7,7 +7,7 @@ use super::member::{Access, Member, wait_for_membership};
 use super::roles::replicate;
 use super::settings::warn_of_changes;
 use super::survey::spread;
-use super::{Result, option, seconds, value};
+use super::{Result, group, option, seconds, value};
 use crate::base::limits::SLOTS;
 use crate::node::placement::{Place, risks};
 use crate::slot::Slot;
@@ -17,15 +17,19 @@ use std::time::{Duration, Instant};
 
 pub fn command() -> Command {
     Command::new("create")
-        .about("Form a cluster from empty nodes. Does nothing if they already are one")
+        .about("Form a cluster or a group from empty nodes. Does nothing if they already are one")
         .arg(
             Arg::new("nodes")
                 .value_name("HOST:PORT")
                 .num_args(1..)
                 .required(true)
-                .help("Nodes with cluster-enabled yes"),
+                .help("Nodes with cluster-enabled yes, or with the same group-name"),
         )
-        .arg(option("replicas", "N", "Replicas per primary").default_value("0").value_parser(value_parser!(u16)))
+        .arg(
+            option("replicas", "N", "Replicas per primary of a cluster")
+                .default_value("0")
+                .value_parser(value_parser!(u16)),
+        )
         .arg(seconds("wait", "0", "How long to wait for nodes that are still starting"))
 }
 
@@ -39,6 +43,9 @@ enum Role {
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let members = connect(options, access)?;
+    if members.iter().any(Member::is_group) {
+        return group::create(options, access, &members);
+    }
     let shard_size = usize::from(value::<u16>(options, "replicas")) + 1;
     let shards = members.len() / shard_size;
     if shards == 0 {

@@ -36,7 +36,7 @@ use live::Live;
 
 pub fn command() -> Command {
     Command::new("import")
-        .about("Copy a live standalone server or cluster into an empty cluster, and follow its writes until you switch")
+        .about("Copy a live standalone server or cluster into an empty cluster or group, and follow its writes")
         .arg(any_node().help("Any node of the new cluster, which receives the data"))
         .arg(option("from", "HOST:PORT", "A standalone primary, or any node of a cluster").required(true))
         .arg(seconds("until-idle", "", "Finish after this long without writes, instead of asking").default_value(None))
@@ -68,7 +68,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let entry = access.server(&value::<String>(options, "cluster"))?;
     if !entry.is_cluster() {
         return Err(format!(
-            "{entry} is not a cluster node: the target needs cluster-enabled yes. {}",
+            "{entry} is not a cluster node: the target needs cluster-enabled yes, or group-name. {}",
             erase::SWAP_HINT
         ));
     }
@@ -109,7 +109,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let remedy = "All data was copied: switch the clients once that is fixed, without importing again";
     import.check_handover().map_err(|error| format!("{error}. {remedy}"))?;
     let keys = checks::keys(&Router::new(&entry)?)?;
-    print(format!("the import is complete, with {keys} keys. Switch the clients to {entry} now"));
+    let address = if entry.is_group() { &import.target.primaries()[0] } else { &entry };
+    print(format!("the import is complete, with {keys} keys. Switch the clients to {address} now"));
     Ok(())
 }
 
@@ -171,7 +172,9 @@ impl Import<'_> {
         if self.options.get_flag("ignore-users") {
             return Vec::new();
         }
-        let lockouts = Lockouts::find(self.source.primaries(), &target.members(), self.options.get_one("from-user"));
+        let copies = target.nodes().iter().filter(|node| !node.row.is_witness());
+        let copies = Vec::from_iter(copies.flat_map(|node| &node.member));
+        let lockouts = Lockouts::find(self.source.primaries(), &copies, self.options.get_one("from-user"));
         lockouts.warnings.iter().for_each(|warning| print(format!("warning: {warning}")));
         lockouts.problems.iter().map(|problem| format!("{problem}, or use --ignore-users")).collect()
     }

@@ -60,7 +60,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let [count, seconds, rate] = ["count", "duration", "rate"].map(|name| value::<u32>(options, name));
     let [hot, large] =
         [("hot", "large"), ("large", "hot")].map(|(own, other)| options.get_flag(own) || !options.get_flag(other));
-    let (mut roster, mut lists) = (Roster::connect(&access.entry(options)?)?, <[Vec<Key>; 3]>::default());
+    let (mut roster, mut lists) =
+        (Roster::connect(&access.entry(options)?)?.without_witness(), <[Vec<Key>; 3]>::default());
     if options.get_flag("dry-run") {
         let plans = [
             (hot, format!("watch each node for {seconds} s")),

@@ -1,4 +1,4 @@
-//! A connection to one node of a Redis, Valkey or coreslot cluster.
+//! A connection to one node of a Redis, Valkey or coreslot cluster, or of a group.
 
 use super::Result;
 use crate::node::simple_client::{Reply, SimpleClient};
@@ -19,14 +19,17 @@ use std::time::{Duration, Instant};
 
 const LOADING_TIMEOUT: Duration = Duration::from_secs(3600);
 const KEYS_PER_SCAN: usize = 200;
+/// Makes a member of a group show it as a cluster of one shard, and keep the connection open when its role changes.
+const SHOW_GROUP: &str = "CLIENT ROUTE direct";
 /// The commands that can destroy a copy of the data. Only [`Member::call_permitted`] sends them.
-const DESTRUCTIVE: [&str; 8] = [
+const DESTRUCTIVE: [&str; 9] = [
     "CLUSTER RESET",
     "CLUSTER FORGET",
     "CLUSTER REPLICATE",
     "CLUSTER FAILOVER",
     "CLUSTER MIGRATESLOTS",
     "CLUSTER DELSLOTS",
+    "CLUSTER VOTERS REMOVE",
     "FLUSH",
     "SHUTDOWN",
 ];
@@ -61,7 +64,10 @@ impl Access {
     pub fn member(&self, address: &str) -> Result<Member> {
         let member = self.server(address)?;
         if !member.is_cluster {
-            return Err(format!("{address} is not a cluster node: start it with cluster-enabled yes"));
+            return Err(format!(
+                "{address} is not a cluster node: start it with cluster-enabled yes. A member of a group needs \
+                 group-name instead, which Redis, Valkey and coreslot 0.4 lack"
+            ));
         }
         Ok(member)
     }
@@ -102,9 +108,17 @@ impl Access {
             address: address.into(),
             access: self.clone(),
             is_cluster: false,
+            is_group: false,
             connection: Mutex::new(Some(Connection { client, db: 0 })),
         };
-        Ok(Member { is_cluster: member.field("INFO cluster", "cluster_enabled")? == "1", ..member })
+        if member.field("INFO cluster", "cluster_enabled")? == "1" {
+            return Ok(Member { is_cluster: true, ..member });
+        }
+        if member.field("INFO replication", "group_name")?.is_empty() {
+            return Ok(member);
+        }
+        member.call(SHOW_GROUP)?;
+        Ok(Member { is_cluster: true, is_group: true, ..member })
     }
 }
 
@@ -177,7 +191,9 @@ pub struct Member {
     port: u16,
     address: String,
     access: Access,
+    /// Also true for a member of a group.
     is_cluster: bool,
+    is_group: bool,
     /// The cached connection. It is `None` after an error, and the next command reconnects.
     connection: Mutex<Option<Connection>>,
 }
@@ -206,6 +222,10 @@ impl Member {
         self.is_cluster
     }
 
+    pub fn is_group(&self) -> bool {
+        self.is_group
+    }
+
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -221,7 +241,11 @@ impl Member {
 
     /// Opens another connection.
     pub fn connect(&self) -> Result<SimpleClient> {
-        self.access.connect(&self.address)
+        let mut client = self.access.connect(&self.address)?;
+        if self.is_group {
+            client.pipeline(&[request(SHOW_GROUP)]).map_err(|error| format!("{self}: {}", describe(error)))?;
+        }
+        Ok(client)
     }
 
     /// Makes the next command log in again.
@@ -241,7 +265,7 @@ impl Member {
         {
             return Err(format!(
                 "{self} has no database {db} ({error}): start it with {} {}",
-                if self.is_cluster { "cluster-databases" } else { "databases" },
+                if self.is_cluster && !self.is_group { "cluster-databases" } else { "databases" },
                 u64::from(db) + 1
             ));
         }
@@ -412,8 +436,8 @@ impl Member {
 
     /// Returns the progress of a replica that does not have its primary's data yet.
     pub fn sync_status(&self) -> Result<Option<String>> {
-        let info = self.info()?;
-        if self.myself()?.primary.is_none() || info.text("master_link_status") == "up" {
+        let (info, own) = (self.info()?, self.myself()?);
+        if own.primary.is_none() || own.is_witness() || info.text("master_link_status") == "up" {
             return Ok(None);
         }
         Ok(Some(match ["master_sync_read_bytes", "loading_loaded_bytes"].map(|name| info.number(name)) {

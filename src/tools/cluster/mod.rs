@@ -14,6 +14,7 @@ mod compatibility;
 mod create;
 mod download;
 mod formats;
+mod group;
 mod import;
 mod keeper;
 mod keys;
@@ -87,7 +88,7 @@ pub fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
     let matches = Command::new("coreslot cluster")
         .bin_name("coreslot cluster")
-        .about("Administer a cluster. After a failure, run the same command again to resume.")
+        .about("Administer a cluster or a group. After a failure, run the same command again to resume.")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .infer_long_args(true)

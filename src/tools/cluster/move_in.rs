@@ -41,6 +41,9 @@ pub fn command() -> Command {
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (entry, new) = (access.member(&value::<String>(options, "cluster"))?, access.members(options, "to")?);
+    for node in [&entry].into_iter().chain(&new) {
+        super::group::reject(node, "use coreslot cluster import to move data, or replace to move a member")?;
+    }
     // Once a new node has taken over, an interrupted run may have begun to remove the old ones, whose views are then outdated.
     let rows = entry.rows()?;
     let has_taken_over = |member: &&Member| rows.iter().any(|row| row.id == member.id && !row.slots.is_empty());

@@ -57,6 +57,7 @@ pub fn tuning() -> [Arg; 6] {
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let entry = access.member(&value::<String>(options, "cluster"))?;
+    super::group::reject(&entry, "there is nothing to rebalance")?;
     let cluster = survey(&entry)?;
     let names = options.get_many::<String>("without").into_iter().flatten();
     let leaving = names.map(|name| cluster.find(name, &entry)).collect::<Result<Vec<_>>>()?;

@@ -7,7 +7,7 @@ use super::rebalance::{Rebalance, tuning};
 use super::roles::{attach_replicas, forget, take_over};
 use super::shard::{self, Staying};
 use super::survey::{Node, Survey};
-use super::{Result, any_node, force, option, refuse, value};
+use super::{Result, any_node, force, group, option, refuse, value};
 use crate::slot::set::SlotSet;
 use crate::tools::progress::{print, wait_until};
 use clap::{Arg, ArgMatches, Command, value_parser};
@@ -48,6 +48,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         } else {
             leaving.push(node);
         }
+    }
+    if entry.is_group() {
+        return group::change(options, cluster, &[], leaving);
     }
     let is_leaving = |node: &Node| leaving.iter().any(|other| other.row.id == node.row.id);
     let (mut plan, mut successors, mut problems) = (cluster.clone(), Vec::new(), Vec::new());

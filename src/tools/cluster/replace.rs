@@ -9,7 +9,7 @@ use super::member::{Access, Member};
 use super::remove::{find_leaving, remove_nodes};
 use super::roles::{attach_replicas, take_over};
 use super::survey::{Node, Survey};
-use super::{Result, any_node, force, refuse, value};
+use super::{Result, any_node, force, group, refuse, value};
 use crate::node::simple_client::Reply;
 use crate::slot::set::SlotSet;
 use crate::tools::progress::print;
@@ -21,7 +21,7 @@ pub fn command() -> Command {
         .about("Replace a live or dead node with an empty one, which gets the data first")
         .arg(any_node())
         .arg(Arg::new("OLD").required(true).help("An address or a node ID. If it is alive, it is reset at the end"))
-        .arg(Arg::new("NEW").required(true).help("An empty node with cluster-enabled yes, as HOST:PORT"))
+        .arg(Arg::new("NEW").required(true).help("An empty node, as HOST:PORT"))
         .args([copy::argument(), force()])
 }
 
@@ -30,6 +30,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         access.member(&value::<String>(options, "cluster"))?,
         copy::access(options, access).member(&value::<String>(options, "NEW"))?,
     );
+    group::check_same(&[&entry, &new])?;
     let (cluster, node) = (Survey::take_settled(&entry)?, Node::of(&new)?);
 
     cluster.check_new_node(&new)?;
@@ -39,6 +40,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         print(format!("nothing was changed: {new} is already a member, and {old} is an empty node"));
         print(format!("to replace {new} instead: coreslot cluster replace {entry} {new} {old}"));
         return Ok(());
+    }
+    if entry.is_group() {
+        return group::change(options, cluster, &[new], vec![old]);
     }
     let mut plan = cluster.clone();
     let primary = choose_primary(&cluster, &old, &node, &entry)?;

@@ -92,7 +92,7 @@ fn survey(options: &ArgMatches, entry: &Member) -> Result<Survey> {
 
 /// Returns why clients would notice the absence of `node`.
 pub fn problems(cluster: &Survey, node: &Node) -> Vec<String> {
-    let Some(primary) = cluster.primary_of(node) else { return Vec::new() };
+    let Some(primary) = cluster.primary_of(node).filter(|_| node.row.is_electable()) else { return Vec::new() };
     let Some(others) = cluster.copies(&primary.row.id).len().checked_sub(1) else {
         return vec![format!(
             "{primary} has no replica in sync: its slots would be unavailable, and unsaved keys lost"
@@ -106,7 +106,8 @@ pub fn problems(cluster: &Survey, node: &Node) -> Vec<String> {
 }
 
 fn choose_heir<'a>(replicas: impl IntoIterator<Item = &'a Member>) -> Option<&'a Member> {
-    replicas.into_iter().min_by_key(|replica| replica.setting("cluster-replica-no-failover").as_deref() == Some("yes"))
+    let electable = replicas.into_iter().filter(|it| !it.is_group() || it.myself().is_ok_and(|row| row.is_electable()));
+    electable.min_by_key(|replica| replica.setting("cluster-replica-no-failover").as_deref() == Some("yes"))
 }
 
 /// Makes a node a replica, once its shard is healthy. Returns it, and whether that took a failover.

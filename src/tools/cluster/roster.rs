@@ -1,7 +1,7 @@
 //! Connections to all nodes, for commands that do what they can and list the nodes that they could not reach.
 
 use super::Result;
-use super::member::Member;
+use super::member::{Member, Row};
 use super::survey::PROBE_TIMEOUT;
 use crate::base::escape;
 use crate::node::health::report::Report;
@@ -9,23 +9,26 @@ use crate::tools::progress::{Progress, in_parallel};
 use serde_json::{Value, json};
 use std::sync::Mutex;
 
+#[derive(Default)]
 pub struct Roster {
     members: Vec<Member>,
     /// The address of each node that was dropped, and why.
     failures: Vec<(String, String)>,
+    witnesses: Vec<Row>,
 }
 
 impl Roster {
     /// Connects to the cluster of `entry`, replicas first, or only to a standalone server.
     pub fn connect(entry: &Member) -> Result<Roster> {
         if !entry.is_cluster() {
-            return Ok(Roster { members: vec![entry.clone()], failures: Vec::new() });
+            return Ok(Roster { members: vec![entry.clone()], ..Roster::default() });
         }
         let mut rows = entry.all_rows()?;
         rows.retain(|row| !row.is("handshake"));
         rows.sort_by_key(|row| (row.primary.is_none(), row.address.clone()));
-        let (mut roster, probe) =
-            (Roster { members: Vec::new(), failures: Vec::new() }, entry.access().clone().with_timeout(PROBE_TIMEOUT));
+        let witnesses = rows.iter().filter(|row| row.is_witness()).cloned().collect();
+        let mut roster = Roster { witnesses, ..Roster::default() };
+        let probe = entry.access().clone().with_timeout(PROBE_TIMEOUT);
         let found = in_parallel(&rows, |row| {
             Ok(match row.is("noaddr") {
                 true => Err("its address is unknown".into()),
@@ -56,6 +59,13 @@ impl Roster {
             }
         }
         Ok(())
+    }
+
+    /// Leaves out the witness of a group, which has no keys or libraries.
+    pub fn without_witness(mut self) -> Roster {
+        self.members.retain(|member| self.witnesses.iter().all(|row| row.id != member.id));
+        self.failures.retain(|(node, _)| self.witnesses.iter().all(|row| row.name() != node));
+        self
     }
 
     pub fn members(&self) -> &[Member] {

@@ -76,6 +76,9 @@ impl Router {
         rows.retain(|row| !row.slots.is_empty());
         rows.sort_by_key(|row| row.slots.iter().next());
         rows.iter().filter(|row| row.is_down()).try_for_each(Row::check)?;
+        if rows.is_empty() && entry.is_group() {
+            return Err(format!("{entry} is in no group: name another node, or use coreslot cluster create"));
+        }
         if let unassigned @ 1.. = SLOTS.saturating_sub(rows.iter().map(|row| row.slots.len()).sum()) {
             let remedy = if rows.is_empty() { "create" } else { "recover" };
             return Err(format!("{entry} reports no owner for {unassigned} slots: use coreslot cluster {remedy}"));
@@ -181,6 +184,7 @@ impl Router {
         match error.split(' ').next() {
             Some("IOERR" | "LOADING" | "BUSY" | "TRYAGAIN" | "CLUSTERDOWN") => true,
             Some("MOVED" | "ASK" | "READONLY") => !self.seeds.is_empty(),
+            Some("MASTERDOWN") => self.primaries[0].is_group(),
             _ => false,
         }
     }

@@ -93,7 +93,13 @@ pub fn may_restart(node: &Member, is_forced: bool) -> Result<Permit> {
         shard.holders.remove(&shard.primary.id);
         let others = shard.without(&[&node.id]);
         // What counts is the setting of the node that accepts the writes meanwhile.
-        let unmet = unmet_acknowledgements(&shard.primary, others.len());
+        let mut acknowledgers = others.len();
+        if node.is_group() {
+            let rows = shard.primary.all_rows()?;
+            let outsiders = rows.iter().filter(|row| !row.is("voter")).map(|row| &*row.id);
+            acknowledgers = shard.without(&Vec::from_iter(outsiders.chain([&*node.id]))).len();
+        }
+        let unmet = unmet_acknowledgements(&shard.primary, acknowledgers);
         Ok(Step::Restart { node: node.to_string(), is_primary: shard.primary.id == node.id, others, unmet })
     })
 }
@@ -149,6 +155,7 @@ impl Look {
         for node in connected.iter().chain(known.iter().copied()) {
             // A node that does not answer holds nothing that can be relied on.
             if let Ok(row) = node.myself()
+                && !row.is_witness()
                 && row.primary.is_some_and(|id| is_in_shard(&id))
                 && let Ok(info) = node.info()
             {

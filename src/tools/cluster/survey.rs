@@ -142,19 +142,21 @@ impl Survey {
         self.nodes.iter().filter(|node| !node.row.slots.is_empty())
     }
 
-    /// Returns the live replicas of a node.
+    /// Returns the live replicas of a node. A witness is none.
     pub fn replicas(&self, id: &str) -> Vec<&Node> {
-        self.nodes.iter().filter(|node| node.member.is_some() && node.row.primary.as_deref() == Some(id)).collect()
+        let copies = self.nodes.iter().filter(|node| node.member.is_some() && !node.row.is_witness());
+        copies.filter(|node| node.row.primary.as_deref() == Some(id)).collect()
     }
 
-    /// Returns the live replicas of a node that are in sync, or will be under the plan.
+    /// Returns the live replicas of a node that can take over: they are in sync, or will be under the plan.
     pub fn copies(&self, id: &str) -> Vec<&Node> {
-        self.replicas(id).into_iter().filter(|node| node.has_data).collect()
+        self.replicas(id).into_iter().filter(|node| node.has_data && node.row.is_electable()).collect()
     }
 
-    /// Returns the live nodes of the shard whose primary is `id`.
+    /// Returns the live nodes of the shard whose primary is `id`, except a witness.
     pub fn shard_members(&self, id: &str) -> Vec<&Member> {
-        self.nodes.iter().filter(|node| node.shard() == id).filter_map(|node| node.member.as_ref()).collect()
+        let nodes = self.nodes.iter().filter(|node| node.shard() == id && !node.row.is_witness());
+        nodes.filter_map(|node| node.member.as_ref()).collect()
     }
 
     pub fn get(&self, id: &str) -> Option<&Node> {
@@ -184,6 +186,9 @@ impl Survey {
     fn check_serving(&self, entry: &Member) -> Result {
         self.primaries().try_for_each(|primary| primary.live().map(drop))?;
         match self.primaries().map(|primary| primary.row.slots.len()).sum() {
+            0 if entry.is_group() => {
+                Err(format!("{entry} is in no group: name another node, or use coreslot cluster create"))
+            }
             0 => Err(format!(
                 "{entry} is not in a cluster with slots: name another node, or use coreslot cluster create"
             )),

@@ -140,15 +140,20 @@ fn cells(sample: &Sample, node: &Node) -> [String; COLUMNS] {
     let empty = Report::default();
     let report = node.report().unwrap_or(&empty);
     let if_reachable = |text: String| if node.report().is_some() { text } else { String::new() };
+    let role = match report.info.text("group_role") {
+        "" if report.is_replica() => "replica",
+        "" => "primary",
+        role => role,
+    };
     let cells = [
         node.address.clone(),
-        if_reachable(if report.is_replica() { "replica" } else { "primary" }.into()),
+        if_reachable(role.into()),
         if_reachable(round(commands)),
         if_reachable(format!("{:.0} %", busy * 100.0)),
         if_reachable(size(report.info.number("used_memory"))),
         if_reachable(round(report.info.sum("db", "keys"))),
         if_reachable(round(report.info.number("connected_clients"))),
-        if report.is_replica() { String::new() } else { node.slots.len().to_string() },
+        if report.is_replica() || report.is_in_group() { String::new() } else { node.slots.len().to_string() },
         if_reachable(round(report.info.number("connected_slaves"))),
         if_reachable(report.version().trim_start_matches("coreslot ").into()),
         node.place().zone,
@@ -165,7 +170,7 @@ fn state(sample: &Sample, node: &Node) -> String {
         return format!("unreachable: {reason}");
     }
     let mut states = Vec::from_iter(node.flags.iter().map(String::as_str));
-    states.retain(|flag| !["myself", "master", "slave", "nofailover"].contains(flag));
+    states.retain(|flag| !["myself", "master", "slave", "nofailover", "group", "voter", "witness"].contains(flag));
     states.extend(findings_of(sample, node).map(|finding| finding.rule));
     states.dedup();
     states.join(",")

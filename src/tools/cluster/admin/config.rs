@@ -30,7 +30,8 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     match (action.as_str(), &arguments[..]) {
         ("diff", []) => report::run(options, access, Listing::Conflicts, |node| {
             let mut settings = model::settings(node, "*")?;
-            settings.retain(|name, _| model::is_shared(name));
+            let is_witness = settings.get("group-witness").is_some_and(|it| it == "yes");
+            settings.retain(|name, _| model::is_shared(name) && (!is_witness || model::affects_witness(name)));
             settings
                 .iter_mut()
                 .filter(|(name, _)| SIZED.contains(&name.as_str()))

@@ -24,12 +24,17 @@ pub fn run(options: &ArgMatches, source: &Member, new: &Member) -> Result {
     if !options.get_flag("copy") || source.row_of(&new.id)?.is_some() {
         return Ok(());
     }
-    let (wanted, mut libraries, mut users) =
-        (model::settings(source, "*")?, source.libraries()?, model::rules(source)?);
+    let (mut wanted, mut users) = (model::settings(source, "*")?, model::rules(source)?);
+    if new.myself()?.is_witness() {
+        wanted.retain(|name, _| model::affects_witness(name));
+    }
+    // A node outside a group refuses writes. It gets the libraries with the keys.
+    let libraries_of = |node: &Member| if node.is_group() { Ok(Default::default()) } else { node.libraries() };
+    let mut libraries = libraries_of(source)?;
     let (settings, [theirs, own]) = (differences(&wanted, new)?, [acl::items(source)?, acl::items(new)?]);
     users.retain(|name, _| name == "default" || theirs.get(name) != own.get(name));
     // An earlier run may have copied settings under which a node without replicas rejects FUNCTION LOAD.
-    let loaded = new.libraries()?;
+    let loaded = libraries_of(new)?;
     libraries.retain(|name, code| loaded.get(name) != Some(code));
     let verb = if options.get_flag("dry-run") { "would copy" } else { "copying" };
     for (kind, names) in [

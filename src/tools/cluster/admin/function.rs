@@ -7,6 +7,7 @@ use crate::data::script::Engine;
 use crate::data::script::functions::Libraries;
 use crate::tools::Result;
 use crate::tools::cluster::member::{Access, Member};
+use crate::tools::cluster::roster::Roster;
 use crate::tools::progress::{print, unix_ms, wait_at_most, wait_until};
 use clap::{ArgMatches, Command};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,14 +27,16 @@ pub fn command() -> Command {
 
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let (action, arguments) = words::action(options);
+    let copies = || Roster::connect(&access.entry(options)?).map(Roster::without_witness);
     let code = match (action.as_str(), &arguments[..]) {
-        ("diff", []) => return report::run(options, access, Listing::Differences, items),
-        ("list", []) => return report::run(options, access, Listing::All, items),
+        ("diff", []) => return report::run_on(copies()?, options, Listing::Differences, items),
+        ("list", []) => return report::run_on(copies()?, options, Listing::All, items),
         ("load", [path]) => Some(words::read(path, MAX_CODE)?),
         ("delete", [_]) => None,
         _ => return Err("expected diff, list, load FILE, or delete NAME".into()),
     };
     let mut rollout = Rollout::begin("function", options, access)?;
+    rollout.roster = rollout.roster.without_witness();
     let (existing, mut name) = (BTreeSet::from_iter(rollout.roster.each(Member::libraries)?), arguments[0].clone());
     match &code {
         Some(code) => name = validate(code, &existing).map_err(|error| format!("{name}: {error}"))?,

@@ -14,7 +14,9 @@ const IDENTITY: &str = "port *-port *-port-base *bind* *-announce-* availability
     aclfile logfile pidfile cluster-config-file replicaof";
 /// Patterns of further settings that can differ between healthy nodes.
 const LOCAL: &str = "*cpu* data-cores io-threads tls-*-file* tls-ca-cert-dir replica-priority cluster-replica-no-failover \
-    daemonize supervised syslog-ident http-allowed-hosts";
+    daemonize supervised syslog-ident http-allowed-hosts group-witness";
+/// Patterns of the settings that matter on a node without data.
+const OF_WITNESS: &str = "group-* sentinel-* tls-* cluster-node-timeout cluster-lease-time requirepass protected-mode";
 
 fn matches(patterns: &str, name: &str) -> bool {
     patterns.split(' ').any(|pattern| glob::matches(pattern.as_bytes(), name.as_bytes(), Case::Insensitive))
@@ -27,6 +29,10 @@ pub fn is_identity(name: &str) -> bool {
 /// Returns whether a setting is normally equal on all nodes.
 pub fn is_shared(name: &str) -> bool {
     !is_identity(name) && !matches(LOCAL, name)
+}
+
+pub fn affects_witness(name: &str) -> bool {
+    matches(OF_WITNESS, name)
 }
 
 pub fn is_secret(name: &str) -> bool {
@@ -108,7 +114,8 @@ impl Model {
             is_cluster: node.is_cluster(),
             used_memory: info.number("used_memory").saturating_sub(info.number("mem_not_counted_for_evict")),
             clients: info.number("connected_clients"),
-            replicas: (info.text("role") == "master").then(|| info.number("connected_slaves")),
+            replicas: (info.text("role") == "master" && info.text("group_role") != "witness")
+                .then(|| info.number("connected_slaves")),
             own_user: node.call("ACL WHOAMI").map_or_else(|_| node.access().user().into(), |name| name.text()),
             replica_users: replica_users(node),
             settings: settings(node, "*")?,

@@ -43,8 +43,17 @@ pub fn run(
     listing: Listing,
     read: impl Fn(&Member) -> Result<BTreeMap<String, Item>> + Sync,
 ) -> Result {
+    run_on(Roster::connect(&access.entry(options)?)?, options, listing, read)
+}
+
+/// Like [`run`], for some of the nodes.
+pub fn run_on(
+    mut roster: Roster,
+    options: &ArgMatches,
+    listing: Listing,
+    read: impl Fn(&Member) -> Result<BTreeMap<String, Item>> + Sync,
+) -> Result {
     Progress::redirect_to_stderr();
-    let mut roster = Roster::connect(&access.entry(options)?)?;
     roster.warn_about_replicas("are not read. Run the command on each")?;
     let all = roster.each(read)?;
     let (nodes, mut secrets, mut items) =

@@ -50,6 +50,10 @@ impl Observation {
         self.answers.iter().map(|answer| &answer.member).collect()
     }
 
+    pub fn is_group(&self) -> bool {
+        self.answers.iter().any(|answer| answer.member.is_group())
+    }
+
     /// Returns the address by which a node is listed.
     pub fn address(&self, id: &str) -> Option<String> {
         self.answer(id).map(|answer| answer.member.to_string())
@@ -63,7 +67,8 @@ impl Observation {
     /// form a cluster among themselves.
     pub fn entry(&self) -> Option<&Member> {
         let is_in_use = |answer: &Answer| {
-            answer.has_keys
+            // The first primary of a group may bring its keys.
+            answer.has_keys && !answer.member.is_group()
                 || answer.rows.iter().any(|row| self.answer(&row.id).is_none())
                 || answer.rows.iter().map(|row| row.slots.len()).sum::<usize>() == SLOTS
         };

@@ -86,7 +86,7 @@ impl Owner {
             let field = |name| info.text(&format!("slave{number}")).split(',').find_map(|it| it.strip_prefix(name));
             Some(format!("{}:{}", field("ip=")?, field("port=")?))
         };
-        let is_own = |row: &Row| row.primary.as_ref() == Some(&self.node.id) && row.is_connected();
+        let is_own = |row: &Row| row.primary.as_ref() == Some(&self.node.id) && row.is_connected() && !row.is_witness();
         let addresses: Vec<String> = match self.node.is_cluster() {
             true => self.node.rows()?.into_iter().filter(is_own).map(|row| row.address).collect(),
             false => (0..).map_while(announced).collect(),

@@ -93,7 +93,7 @@ pub enum Stage {
 
 /// Waits until the replicas have the imported data, which a failover would otherwise lose. Warns of those that do not get it.
 pub fn wait_for_replicas(target: &Survey, stage: Stage) -> Result {
-    let replicas = target.nodes().iter().filter(|node| node.row.primary.is_some());
+    let replicas = target.nodes().iter().filter(|node| node.row.primary.is_some() && !node.row.is_witness());
     let pairs = Vec::from_iter(replicas.filter_map(|node| Some((node, target.primary_of(node)?))));
     let waits = in_parallel(&pairs, |(replica, primary)| {
         let goal = replication(primary.live()?)?.number("master_repl_offset");
