@@ -7,7 +7,7 @@ mod backup;
 mod compare;
 mod concurrent;
 mod files;
-mod fleet;
+pub mod fleet;
 mod full_shard;
 mod guard;
 mod import;
