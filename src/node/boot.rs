@@ -19,6 +19,7 @@ use crate::controller::data_cores::starter::{CoreTemplate, Starter};
 use crate::controller::{ClusterDriver, Controller, Resources};
 use crate::http::HttpServer;
 use crate::resolver::Resolver;
+use crate::sentinel::SentinelServer;
 use crate::start_error::StartError;
 use coreslot_base::heap;
 use coreslot_base::ids::CoreId;
@@ -122,6 +123,7 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let _pid_file = PidFile::write(&mut config);
     let (bus_waker, bus_wake_socket) = wake::waker()?;
     let mut http = HttpServer::open(&config, bus_waker.try_clone()?)?;
+    let sentinel = SentinelServer::open(&config, listeners::PREDECESSOR)?;
     let (cluster, topology) = control_plane(&config, owners.clone(), &mut random, &bus_waker)?;
     let owners = cluster.as_ref().and_then(|driver| driver.cluster.core_owners(cores)).unwrap_or(owners);
     let bind_bus = |_| listeners::bind_bus(&config, cluster_options(&config, owners.clone()).own_bus_port());
@@ -164,13 +166,12 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     let background_purge = config.flag(key!("jemalloc-bg-thread"));
     let _assignment = bus_cpu.and_then(|cpu| pinning::pin("The bus core", cpu));
     http.serve()?;
-    super::recorder::start(resizer.recorder().clone())?;
-    crate::http::history::start_saving(resizer.recorder().downgrade(), &config)?;
+    start_recording(&resizer, &config)?;
     process.attach(bus_waker.try_clone()?, heap.clone())?;
     let resources =
         Resources { heap, cluster, registry, hasher, random, waker, aof_writer, resolver, http, identity, resizer };
     title.show(&config);
-    let controller = Controller::new(config, users, resources, listeners, owners, drain, title);
+    let controller = Controller::new(config, users, resources, listeners, owners, drain, title).serving(sentinel)?;
     let resources = driver::BusResources {
         controller: Box::new(controller),
         group_commit,
@@ -187,6 +188,12 @@ pub fn start(mut config: Config, drain: LogDrain, title: Title, process: impl Pr
     // The allocator's background thread inherits the bus core's CPU affinity.
     driver::run(resources, || heap::give_back_in_background(background_purge))?;
     started.try_iter().try_for_each(|thread| Ok(thread.join().map_err(|_| "a data core died")??))
+}
+
+/// Starts the threads that fill the flight recorder and save its history.
+fn start_recording(resizer: &CoreResizer, config: &Config) -> Result<(), StartError> {
+    super::recorder::start(resizer.recorder().clone())?;
+    Ok(crate::http::history::start_saving(resizer.recorder().downgrade(), config)?)
 }
 
 fn plane_options(

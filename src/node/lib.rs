@@ -27,6 +27,7 @@ mod recorder;
 pub mod resolver;
 mod rollback_files;
 pub mod saver;
+mod sentinel;
 pub mod service;
 pub mod simple_client;
 pub mod snapshot_file;

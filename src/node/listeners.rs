@@ -162,6 +162,32 @@ pub fn bind_http(config: &Config, retry_timeout: Duration) -> Result<Vec<TcpList
     listeners.filter_map(Result::transpose).collect()
 }
 
+/// Binds the listeners of a group's discovery port. Accepted connections inherit their socket options.
+pub(crate) fn bind_sentinel(config: &Config, retry_timeout: Duration) -> Result<Vec<TcpListener>, StartError> {
+    let (port, backlog) = (config.number(key!("sentinel-port")), config.number(key!("tcp-backlog")));
+    bind_long_lived(config, port, backlog, retry_timeout)
+}
+
+/// Binds `port` on every address of `bind`, for connections that send small messages and may idle.
+fn bind_long_lived(
+    config: &Config,
+    port: u16,
+    backlog: i32,
+    retry_timeout: Duration,
+) -> Result<Vec<TcpListener>, StartError> {
+    let mut listeners = Vec::new();
+    for address in config.addresses(key!("bind")) {
+        let address = String::from_utf8_lossy(address);
+        let Some(listener) = bind(&address, port, backlog, retry_timeout)? else { continue };
+        set_options(&listener, config)?;
+        let socket = socket2::SockRef::from(&listener);
+        socket.set_tcp_nodelay(true)?;
+        socket.set_tcp_keepalive(&socket::keepalive())?;
+        listeners.push(listener);
+    }
+    Ok(listeners)
+}
+
 fn bind_all(config: &Config, cores: usize, retry_timeout: Duration) -> Result<Vec<Listener>, StartError> {
     let canonical = [
         (key!("port"), false, false),
@@ -234,7 +260,7 @@ fn bind(address: &str, port: u16, backlog: i32, retry_timeout: Duration) -> Resu
         Err(error) => {
             let hint = match error.kind() {
                 io::ErrorKind::AddrInUse => {
-                    " Free the port, or change port, core-port-base, proxy-port, cluster-port or http-port."
+                    " Free the port, or change port, core-port-base, proxy-port, cluster-port, sentinel-port or http-port."
                 }
                 io::ErrorKind::AddrNotAvailable => " Set bind to addresses of this host.",
                 _ => "",
@@ -270,16 +296,7 @@ fn try_bind(name: &str, port: u16, backlog: i32) -> io::Result<TcpListener> {
 /// If an address cannot be bound. The error names the address.
 pub fn bind_bus(config: &Config, port: u16) -> Result<Vec<TcpListener>, StartError> {
     const BACKLOG: i32 = 511;
-    let mut listeners = Vec::new();
-    for address in config.addresses(key!("bind")) {
-        let address = String::from_utf8_lossy(address);
-        let Some(listener) = bind(&address, port, BACKLOG, PREDECESSOR)? else { continue };
-        set_options(&listener, config)?;
-        let socket = socket2::SockRef::from(&listener);
-        socket.set_tcp_nodelay(true)?;
-        socket.set_tcp_keepalive(&socket::keepalive())?;
-        listeners.push(listener);
-    }
+    let listeners = bind_long_lived(config, port, BACKLOG, PREDECESSOR)?;
     if listeners.is_empty() {
         return Err(format!("Failed listening on port {port} (cluster), aborting.").into());
     }

@@ -16,6 +16,8 @@ pub const RESERVED: u64 = 64;
 const PER_CORE: u64 = 8;
 /// Descriptors of the HTTP endpoint: its client connections, and the connections from its workers to the node.
 const HTTP: u64 = 160;
+/// The most connections to the discovery port of a group.
+const SENTINEL: u64 = 10_000;
 /// Extra descriptors to request if the hard limit allows, for the proxy, MIGRATE and later changes of the configuration.
 const OUTGOING: u64 = 65_536;
 
@@ -24,7 +26,7 @@ static CPUS: LazyLock<usize> = LazyLock::new(|| std::thread::available_paralleli
 
 /// Descriptors for cluster bus links: two per peer at the largest recommended cluster size.
 const BUS_LINKS: u64 = 2 * 1000;
-/// Bus links and HTTP each reserve at most `1 / RESERVE_DIVISOR` of the open file limit. At the usual limit of 1024, that is
+/// Bus links, HTTP and the discovery port each reserve at most `1 / RESERVE_DIVISOR` of the open file limit. At the usual limit of 1024, that is
 /// enough for the bus links of 64 nodes.
 const RESERVE_DIVISOR: u64 = 8;
 
@@ -66,8 +68,15 @@ fn reserved(config: &Config, allowed: u64) -> u64 {
     let listeners = 2 * (core_ports * config.addresses(key!("bind")).len()) as u64;
     let links = if config.has_bus() { BUS_LINKS } else { 0 };
     let http = if config.number::<u16>(key!("http-port")) != 0 { HTTP } else { 0 };
-    let capped = links.min(allowed / RESERVE_DIVISOR) + http.min(allowed / RESERVE_DIVISOR);
+    let sentinel = if config.number::<u16>(key!("sentinel-port")) != 0 { SENTINEL } else { 0 };
+    let capped: u64 = [links, http, sentinel].into_iter().map(|wanted| wanted.min(allowed / RESERVE_DIVISOR)).sum();
     RESERVED + SPARE_DESCRIPTORS + cores * (PER_CORE + listeners) + capped
+}
+
+/// Returns the connection limit of the discovery port.
+pub(crate) fn sentinel_connections() -> usize {
+    let allowed = rlimit::Resource::NOFILE.get().map_or(u64::MAX, |(soft, _)| soft);
+    SENTINEL.min(allowed / RESERVE_DIVISOR) as usize
 }
 
 fn needed(config: &Config) -> u64 {

@@ -28,6 +28,7 @@ mod full_sync;
 mod generated;
 mod group;
 mod group_commit;
+mod group_discovery;
 mod group_tools;
 mod http;
 mod json_and_bloom;

@@ -149,7 +149,7 @@ fn reference_of_commands_is_current() {
 
 const METRICS_HEADER: &str = "# Metric reference
 
-These metrics are served at [`/metrics`](operation.md#monitoring). Cluster, replication and AOF metrics appear when those features are
+These metrics are served at [`/metrics`](operation.md#monitoring). Cluster, group, replication and AOF metrics appear when those features are
 in use. `redis_cluster_stats_messages_TYPE_sent` and `_received` also appear for each bus message type that has occurred.
 
 | metric | type | labels | description |
@@ -165,7 +165,7 @@ fn reference_of_metrics_is_current() {
     eventually("a key is stored", || client.run("SET key text") == "+OK\r\n");
     assert!(client.run("INCR key").starts_with(b"-ERR"));
     let mut rows = BTreeMap::new();
-    for node in &nodes {
+    for node in [&crate::group::start_copy(&[])].into_iter().chain(&nodes) {
         node.connect().run(&format!("CONFIG SET http-port {}", node.spare_port(0)));
         for metric in get(node.spare_port(0), "/metrics").split("# HELP ").skip(1) {
             let lines: Vec<&str> = metric.lines().collect();

@@ -35,6 +35,7 @@ impl Config {
     /// Returns whether any listener or link uses TLS, and so needs certificates.
     pub fn uses_tls(&self) -> bool {
         [key!("tls-port"), key!("proxy-tls-port")].into_iter().any(|key| self.number::<u16>(key) != 0)
+            || self.flag(key!("sentinel-tls"))
             || self.flag(key!("tls-cluster"))
             || self.flag(key!("tls-replication"))
     }

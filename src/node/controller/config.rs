@@ -106,6 +106,9 @@ impl Controller {
         {
             log::warn!("CONFIG SET failed, and the previous listeners could not be restored: {error}");
         }
+        if let Err(error) = self.rebind_sentinel() {
+            log::warn!("CONFIG SET failed, and the discovery port could not be restored: {error}");
+        }
     }
 
     /// Applies the changes that can fail. On an error, the caller must call `undo_changes`.
@@ -153,6 +156,9 @@ impl Controller {
         } else if changes.contains(key!("bind")) {
             self.rebind(outgoing).map_err(logged("bind", "Failed to bind to specified addresses."))?;
             rebound.clients = true;
+        }
+        if changes.contains(key!("bind")) {
+            self.rebind_sentinel().map_err(logged("bind", "Failed to bind to specified addresses."))?;
         }
         if let Some(name) = changes.first_of(&[key!("http-port").untyped(), key!("http-bind").untyped()]) {
             let failed = logged(name, "Unable to bind the HTTP listener. Check server logs.");
@@ -233,6 +239,7 @@ impl Controller {
     /// Replaces the ACL users on the bus core and the data cores. `by` is the client that changed them, if any.
     pub(super) fn set_users(&mut self, users: Users, by: Option<ClientId>, then: Then, outgoing: &mut Outgoing) {
         self.users = Arc::new(users);
+        self.sentinel.invalidate();
         self.close_streams(&self.connections.of_deleted_users(&self.users), outgoing);
         self.cores.ask_all(&Query::AdoptUsers(self.users.clone(), by), then, outgoing);
     }

@@ -49,6 +49,7 @@ impl Controller {
 
     pub(super) fn invalidate_replies(&mut self) {
         self.revealed = Revealed::default();
+        self.sentinel.invalidate();
         self.resizer.shared().versions.topology.take();
     }
 }

@@ -1,10 +1,11 @@
 //! Builds the bus core's part of INFO, and serves requests from the [HTTP endpoint](crate::http).
 
-use super::{Controller, Then, now, watchdog};
+use super::{ClusterDriver, Controller, Holder, Then, now, watchdog};
 use crate::config::{Config, key};
 use crate::http::{Health, Metrics, Scrape, Topology, WorkerRequest};
 use coreslot_base::ids::DbContext;
 use coreslot_cluster::command::Facts;
+use coreslot_cluster::group::GroupRole;
 use coreslot_command::acl::{User, Users};
 use coreslot_command::spec;
 use coreslot_cores::bus::driver::Outgoing;
@@ -40,7 +41,9 @@ impl Controller {
         Health {
             stuck: stuck.map(|hold| watchdog::describe(&hold, true)),
             readiness: self.readiness(),
-            is_in_shard: self.replication.is_replica() || self.cluster().is_none_or(|it| it.is_voting_primary()),
+            leadership: self.leadership(),
+            is_in_shard: self.replication.is_replica()
+                || self.cluster().is_none_or(|it| it.is_group() || it.is_voting_primary()),
             needs_login: !self.users.default_user().is_open(),
         }
     }
@@ -54,8 +57,37 @@ impl Controller {
             Err("The node is loading its data.")
         } else if self.replication.upstream().is_some_and(|upstream| !upstream.is_up()) {
             Err("The replica is not in sync with its primary: see INFO replication.")
+        } else if let Some(group) = self.cluster().and_then(|cluster| cluster.group(false, now())) {
+            let has_joined = self.cluster().is_some_and(|it| it.is_replica() || it.group_role() == GroupRole::Primary);
+            match group.primary {
+                _ if !has_joined => Err("The node has not joined its group yet: see INFO replication."),
+                None => Err("The node is not in contact with a majority of its group: see INFO replication."),
+                Some(_) => Ok(()),
+            }
         } else if self.cluster().is_some_and(|cluster| cluster.is_down()) {
             Err("The cluster is down or not created yet: see CLUSTER INFO.")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks whether the node accepts writes as a primary, and returns the reason if not.
+    fn leadership(&self) -> Result<(), &'static str> {
+        if self.cluster().is_some_and(|cluster| cluster.is_group() && cluster.group_role() == GroupRole::Witness) {
+            return Err("The node is a witness.");
+        }
+        if self.replication.is_replica() || self.is_cluster_replica() {
+            return Err("The node is a replica.");
+        }
+        self.readiness()?;
+        if self.cluster().is_some_and(|cluster| !cluster.is_voting_primary()) {
+            Err("The node has no slots.")
+        } else if self.pause.is_held_by(Holder::Failover)
+            || self.cluster.as_ref().is_some_and(ClusterDriver::has_unsaved_gain)
+        {
+            Err("The node is changing its role.")
+        } else if self.disk_error().is_some() {
+            Err("The node refuses writes after a disk error: see INFO persistence.")
         } else {
             Ok(())
         }

@@ -8,7 +8,7 @@
 //! - Commands: `requester`, `config`, `acl`, `discovery`, `failover`, `connections`, `shutdown`.
 //! - Other nodes: `cluster`, `slot_migration`, `replication`, `apply_errors`.
 //! - Persistence: `rdb`, `chunks`, `aof`, `loading`, `rollback`.
-//! - The process: `data_cores`, `memory`, `oom_score`, `endpoint`, `watchdog`.
+//! - The process: `data_cores`, `memory`, `oom_score`, `endpoint`, `sentinel`, `watchdog`.
 
 mod acl;
 mod aof;
@@ -34,6 +34,7 @@ mod rdb;
 mod replication;
 mod requester;
 mod rollback;
+mod sentinel;
 mod shutdown;
 mod slot_migration;
 mod tls_reload;
@@ -148,6 +149,7 @@ pub struct Controller {
     loading: LoadState,
     resolver: Resolver,
     http: HttpServer,
+    sentinel: sentinel::SentinelPort,
     migrations: SlotMigrations,
     identity: Identity,
     tls_reloader: tls_reload::TlsReloader,
@@ -211,6 +213,7 @@ impl Controller {
             aof: AofState::new(resources.aof_writer, log),
             resolver: resources.resolver,
             http: resources.http,
+            sentinel: Default::default(),
             migrations: SlotMigrations::default(),
             identity: resources.identity,
             tls_reloader: Default::default(),
@@ -399,6 +402,7 @@ impl ControlPlane for Controller {
         self.annotate_aof();
         self.poll_aof(outgoing);
         self.serve_endpoint(outgoing);
+        self.serve_sentinel(outgoing);
         self.migrations.imports.request_pauses(self.cluster.as_ref(), outgoing);
         outgoing.messages.extend(std::iter::from_fn(|| self.resolver.next_answer()));
         self.run_cluster_actions(outgoing);
@@ -412,6 +416,7 @@ impl ControlPlane for Controller {
         self.replication.log().wake_bus_at(self.cores.awaited_position());
         self.resizer.note_sent(outgoing);
         self.check_revealed();
+        self.publish_group();
         self.log_drain.drain();
     }
 

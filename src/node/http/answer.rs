@@ -63,7 +63,7 @@ pub(super) fn page(
         request.user.clone().map(|(name, password)| (if name.is_empty() { "default".into() } else { name }, password));
     // Skip the `Host` check on monitoring routes: scrapers and probes use arbitrary service names, and these
     // routes expose no keys or values.
-    let is_monitoring = matches!(request.path.as_str(), "/metrics" | "/healthz" | "/readyz");
+    let is_monitoring = matches!(request.path.as_str(), "/metrics" | "/healthz" | "/readyz" | "/primary");
     let host = if is_monitoring { Host::default() } else { request.host.clone() };
     let scrape = || connector.scrape(peer, host.clone(), user.clone(), request.path == "/findings");
     let connect =
@@ -82,9 +82,10 @@ pub(super) fn page(
         },
         // Report a stuck node as live: killing it would lose the acknowledged writes that wait for the disk.
         "/livez" => return connector.health().map(|_| (PLAIN, "ok\n".into())).map_err(unavailable),
-        "/healthz" | "/readyz" => match connector.health().map_err(unavailable)? {
+        "/healthz" | "/readyz" | "/primary" => match connector.health().map_err(unavailable)? {
             Health { stuck: Some(reason), .. } => return Err(Refusal::of(&reason)),
             Health { readiness: Err(reason), .. } if request.path == "/readyz" => return Err(Refusal::of(reason)),
+            Health { leadership: Err(reason), .. } if request.path == "/primary" => return Err(Refusal::of(reason)),
             Health { is_in_shard: false, .. } if request.path == "/readyz" && request.query == "shard" => {
                 return Err(Refusal::of("The node has no slots, and is not a replica."));
             }
@@ -101,7 +102,7 @@ pub(super) fn page(
         "/metrics" | "/info" | "/findings" | "/history" => {
             Err(node.ask(&["INFO", "everything"]).err().unwrap_or(Refusal::PASSWORD))
         }
-        "/nodes" => Ok((PLAIN, node.ask(&["CLUSTER", "NODES"])?.text())),
+        "/nodes" => Ok((PLAIN, node.nodes(connector.is_group)?)),
         "/slowlog" => Ok((PLAIN, node.slow_commands()?)),
         "/events" => Ok((PLAIN, node.events()?)),
         "/latency" => Ok((PLAIN, metrics::latency_buckets(&node.ask(&["LATENCY", "HISTOGRAM"])?))),
@@ -157,6 +158,14 @@ impl Node {
             Err(refusal) if refusal.status != Refusal::PASSWORD.status => Err(refusal),
             _ => Ok((PLAIN, "ok\n".into())),
         }
+    }
+
+    fn nodes(&mut self, is_group: bool) -> Result<String, Refusal> {
+        // A member of a group shows its nodes only to a direct connection.
+        if is_group {
+            self.ask(&["CLIENT", "ROUTE", "direct"])?;
+        }
+        Ok(self.ask(&["CLUSTER", "NODES"])?.text())
     }
 
     /// Returns recent cluster and replication log records, one per line: the Unix time in ms, a tab, and the text. No command

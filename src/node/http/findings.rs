@@ -47,7 +47,7 @@ pub(super) fn document(
     report.add_info(info);
     report.add_info(cluster_info);
     report.add_view(&view);
-    if report.info.text("cluster_enabled") == "1" {
+    if report.info.text("cluster_enabled") == "1" || !report.info.text("group_name").is_empty() {
         report.refused.extend(cluster_info.is_empty().then_some("CLUSTER INFO"));
         report.refused.extend(view.is_empty().then_some("CLUSTER NODES"));
     }

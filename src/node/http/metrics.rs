@@ -94,6 +94,7 @@ pub(super) fn page(info: &str, cluster: &str, slow_logs: Option<&StatsReport>) -
     let fields: IndexMap<&str, &str> = info.lines().filter_map(|line| line.trim_end().split_once(':')).collect();
     let get = |name: &str| fields.get(name).copied().unwrap_or_default();
     add_identity(&mut metrics, &get);
+    add_group(&mut metrics, &get);
     add_holds(&mut metrics, &get);
     add_certificates(&mut metrics, &get);
     for (field, value) in &fields {
@@ -210,6 +211,13 @@ fn add_identity<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
                 metrics.add(name, *kind, help, &primary, value);
             }
         }
+    }
+}
+
+fn add_group<'i>(metrics: &mut Metrics, get: &impl Fn(&str) -> &'i str) {
+    if !get("group_name").is_empty() {
+        let labels = [("name", get("group_name")), ("role", get("group_role")), ("primary", get("group_primary"))];
+        metrics.add("coreslot_group_info", Gauge, "The node's group, its role in it, and the primary.", &labels, 1);
     }
 }
 

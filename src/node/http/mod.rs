@@ -55,6 +55,8 @@ pub(crate) struct Health {
     /// Why the node is stuck, if it is.
     pub stuck: Option<String>,
     pub readiness: Result<(), &'static str>,
+    /// Whether the node accepts writes as a primary, and the reason if not.
+    pub leadership: Result<(), &'static str>,
     /// False for a cluster node that has no slots, and is not a replica.
     pub is_in_shard: bool,
     /// Whether a new connection must authenticate.
@@ -91,6 +93,7 @@ pub(crate) struct Topology {
 struct Connector {
     requests: Sender<WorkerRequest>,
     waker: Waker,
+    is_group: bool,
 }
 
 impl HttpServer {
@@ -100,8 +103,14 @@ impl HttpServer {
     /// If an address cannot be bound. The error names the address.
     pub fn open(config: &Config, waker: Waker) -> Result<HttpServer, StartError> {
         let (sender, requests) = channel();
+        let is_group = config.group_name().is_some();
         let listeners = listeners::bind_http(config, listeners::PREDECESSOR)?;
-        Ok(HttpServer { listeners, connector: Connector { requests: sender, waker }, requests, running: None })
+        Ok(HttpServer {
+            listeners,
+            connector: Connector { requests: sender, waker, is_group },
+            requests,
+            running: None,
+        })
     }
 
     /// Starts the threads on the caller's CPU.
@@ -142,7 +151,7 @@ impl HttpServer {
 
 impl Connector {
     fn try_clone(&self) -> io::Result<Connector> {
-        Ok(Connector { requests: self.requests.clone(), waker: self.waker.try_clone()? })
+        Ok(Connector { requests: self.requests.clone(), waker: self.waker.try_clone()?, is_group: self.is_group })
     }
 
     /// Opens a connection to the node for a request that came from `peer`.

@@ -61,6 +61,11 @@ impl Node {
         Node::spawn(&Node::newer_path(program), Ports::reserve(), args).ready()
     }
 
+    /// Starts Redis Sentinel 8.8 with the configuration file `path`.
+    pub fn sentinel(path: &str) -> Node {
+        Node::spawn_with(&Node::newer_path("redis-server"), &[path, "--sentinel"], Ports::reserve(), &[]).ready()
+    }
+
     fn newer_path(program: &str) -> String {
         let target = std::path::Path::new(env!("CARGO_BIN_EXE_coreslot")).ancestors().nth(2).expect("target");
         let program = target.join("newer-servers/bin").join(program);

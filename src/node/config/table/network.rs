@@ -45,7 +45,7 @@ pub(super) const ROWS: &[Directive] = &[
         0,
         PORT,
         "0",
-        "The port of the status page (/), the metrics for Prometheus (/metrics) and the health checks (/healthz, /livez, /readyz); 0 means none.",
+        "The port of the status page (/), the metrics for Prometheus (/metrics) and the health checks (/healthz, /livez, /readyz, /primary); 0 means none.",
     ),
     special("http-bind", Kind::Bind, "127.0.0.1 -::1", "Addresses to listen on for http-port."),
     special(

@@ -225,6 +225,11 @@ impl ClusterDriver {
         self.promotion = None;
     }
 
+    /// Returns whether this node has gained a role or slots that the data cores cannot use until nodes.conf is saved.
+    pub(crate) fn has_unsaved_gain(&self) -> bool {
+        self.lists.iter().any(|list| list.has_gain)
+    }
+
     /// Returns whether the deletion of lost slots waits for nodes.conf.
     pub(crate) fn has_deletions(&self) -> bool {
         self.lists.iter().flat_map(|list| &list.actions).any(|action| matches!(action, Action::DropSlots(_)))

@@ -218,6 +218,10 @@ pub(super) const OWN_FIELDS: &[Field] = &[
     gauge("longest_turn_usec", "Longest event loop iteration, in microseconds.").named("coreslot_longest_turn_usec"),
     gauge("longest_upkeep_usec", "Longest step of background work, in microseconds.")
         .named("coreslot_longest_upkeep_usec"),
+    gauge("group_state", "1 if this node has a majority of its group, and the primary is up.")
+        .named("coreslot_group_state"),
+    gauge("group_voters", "Voters of the group.").named("coreslot_group_voters"),
+    gauge("group_is_voter", "1 if this node is a voter of its group.").named("coreslot_group_is_voter"),
     gauge("stuck", "1 if a hold has lasted for stuck-hold-threshold.").named("coreslot_stuck"),
     gauge("active_holds", "Holds that are delaying commands.").named("coreslot_active_holds"),
     gauge("replica_diverged", "1 if this replica failed to apply a write and may differ from its primary.")

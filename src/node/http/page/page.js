@@ -256,10 +256,12 @@ function describeMigrations({ moves }) {
   return [out && `${out} slots migrating`, all - out && `${all - out} slots importing`].filter(Boolean).join(", ");
 }
 
-/** @param {Peer[]} nodes @param {Health} health */
-function showCluster(nodes, health) {
+/** @param {Peer[]} nodes @param {Health} health @param {string | undefined} group */
+function showCluster(nodes, health, group) {
   const zones = new Map(health.nodes.map(({ id, zone }) => [id, zone]));
   element("cluster").hidden = nodes.length === 0;
+  element("cluster-title").textContent = group ? `Group ${group}` : "Cluster";
+  element("slots").style.display = group ? "none" : "";
   const primaries = nodes.filter((node) => node.slots.length).sort((a, b) => a.slots[0][0] - b.slots[0][0]);
   const colors = new Map(primaries.map((node, place) => [node.id, `hsl(${(210 + place * 67) % 360} 50% 55%)`]));
   const ranges = primaries.flatMap((node) => node.slots.map(([first, last]) => ({ node, first, last }))).sort((a, b) => a.first - b.first);
@@ -277,19 +279,20 @@ function showCluster(nodes, health) {
   const order = new Map(primaries.map((node, place) => [node.id, place]));
   const place = (/** @type {Peer} */ node) => order.get(shard(node)) ?? primaries.length;
   const rows = [...nodes].sort((a, b) => place(a) - place(b) || a.primary.length - b.primary.length).map((node) => {
-    const flags = node.flags.filter((flag) => !["myself", "master", "slave", "nofailover"].includes(flag));
+    const flags = node.flags.filter((flag) => !["myself", "master", "slave", "nofailover", "group", "voter", "witness"].includes(flag));
     const healthy = flags.length === 0 && (node.linked || node.flags.includes("myself"));
     const slots = node.slots.reduce((sum, [first, last]) => sum + last + 1 - first, 0);
+    const copy = node.primary !== "-" ? "replica" : group && !slots ? "none" : "primary";
     return [
       { text: node.address + (node.flags.includes("myself") ? " (this node)" : ""), color: colors.get(shard(node)) },
-      { text: node.primary === "-" ? "primary" : "replica" },
+      { text: node.flags.includes("witness") ? "witness" : copy },
       { text: zones.get(node.id) ?? "–" },
       { text: healthy ? "ok" : flags.join(", ") || "not connected", kind: healthy ? "good" : "bad" },
-      { text: node.primary === "-" ? count(slots) : "", kind: "number" },
+      group ? { text: node.flags.includes("voter") ? "yes" : "no" } : { text: node.primary === "-" ? count(slots) : "", kind: "number" },
       { text: describeMigrations(node) },
     ];
   });
-  fillTable("nodes", ["node", "role", "zone", "state", "slots", ""], rows, "");
+  fillTable("nodes", ["node", "role", "zone", "state", group ? "voter" : "slots", ""], rows, "");
 }
 
 /** @param {Fields} info */
@@ -383,7 +386,8 @@ function showSummary(info, nodes, { status, findings, not_checked }) {
   const zone = info.get("availability_zone");
   element("identity").textContent = `version ${info.get("coreslot_version")}${zone ? `, zone ${zone}` : ""}`;
   document.title = status === "critical" ? `! ${title}` : title;
-  const role = info.get("role") === "slave" ? "Replica" : "Primary";
+  const outside = { witness: "Witness", none: "Not in a group yet" }[info.get("group_role") ?? ""];
+  const role = outside ?? (info.get("role") === "slave" ? "Replica" : "Primary");
   const summary = element("summary");
   const more = findings.length > 1 ? ` (and ${findings.length - 1} more below)` : "";
   const verdict = findings.length ? `${role}: ${findings[0].problem}${more}.` : `${role}, healthy.`;
@@ -397,7 +401,7 @@ async function show() {
     const at = performance.now();
     const [health, nodes, slow, events] = await Promise.all([
       fetchText("findings").then(JSON.parse),
-      info.get("cluster_enabled") === "1" ? fetchText("nodes").then(readNodes) : [],
+      info.get("cluster_enabled") === "1" || info.has("group_name") ? fetchText("nodes").then(readNodes) : [],
       // Ignore failures here, so that a user with permission only for INFO still sees the rest of the page.
       fetchText("slowlog").catch(() => ""),
       fetchText("events").catch(() => ""),
@@ -407,7 +411,7 @@ async function show() {
     showFindings([...health.findings, ...health.advice]);
     showFigures(info);
     showCores(info, at);
-    showCluster(nodes, health);
+    showCluster(nodes, health, info.get("group_name"));
     showReplication(info);
     showCommands(info);
     showSlow(slow);
