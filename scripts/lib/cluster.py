@@ -37,6 +37,21 @@ def fields(text: str) -> dict[str, str]:
     return {name: value for name, colon, value in (line.partition(":") for line in text.split("\r\n")) if colon}
 
 
+def form_group(nodes: Sequence[Node]) -> None:
+    """Makes nodes with `group-name` the voters of a new group, whose primary is the first."""
+    primary = nodes[0]
+    primary.call("CLUSTER", "VOTERS", "CREATE")
+    name = primary.call("CLUSTER", "MYID")
+
+    def add(node: Node) -> None:
+        primary.call("CLUSTER", "MEET", "127.0.0.1", node.port)
+        wait_until("the node to discover its primary", lambda: node.call("CLUSTER", "REPLICATE", name) == "OK")
+        wait_until("a new voter", lambda: primary.call("CLUSTER", "VOTERS", "ADD", node.call("CLUSTER", "MYID")) == "OK")
+
+    for node in nodes[1:]:
+        add(node)
+
+
 class Cluster:
     """A cluster whose first nodes are the primaries. The rest are assigned to them round-robin as replicas."""
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from statistics import median
 
 from lib import partition
-from lib.cluster import Cluster, fields, slot_of, wait_until
+from lib.cluster import Cluster, fields, form_group, slot_of, wait_until
 from lib.node import SLOTS, Connection, Node
 
 VALUES_PER_PIPELINE = 4
@@ -67,11 +67,14 @@ def read_and_write(connection: Connection, port: int, account: Account, name: st
 
 
 class Trial:
-    """A cluster under load."""
+    """A cluster or a group under load."""
 
-    def __init__(self, nodes: list[Node], primaries: int, pause: float) -> None:
-        self.nodes, self.primaries, self.written = nodes, primaries, 0
-        Cluster(nodes, primaries)
+    def __init__(self, nodes: list[Node], primaries: int, pause: float, is_group: bool = False) -> None:
+        self.nodes, self.primaries, self.written, self.is_group = nodes, primaries, 0, is_group
+        if is_group:
+            form_group(nodes)
+        else:
+            Cluster(nodes, primaries)
         tags = {slot_of(str(number)) * primaries // SLOTS: str(number) for number in range(200)}
         self.accounts = [Account(tag) for tag in tags.values()]
         self.lost: dict[str, list[int]] = defaultdict(list)
@@ -83,6 +86,12 @@ class Trial:
     def owner(self, account: Account) -> Node:
         return max(self.nodes, key=lambda node: account.written_at.get(node.port, 0))
 
+    def rows(self, node: Node) -> str:
+        """Returns CLUSTER NODES, which a group shows only on request."""
+        route = [("CLIENT", "ROUTE", "direct")] if self.is_group else []
+        with closing(Connection(node.port)) as connection:
+            return str(connection.pipeline([*route, ("CLUSTER", "NODES")])[-1])
+
     def settle(self) -> None:
         """Waits until no node is flagged as failing, all replicas are online, and writes succeed for every hash tag."""
 
@@ -90,7 +99,7 @@ class Trial:
             infos = [fields(node.call("INFO", "replication")) for node in self.nodes]
             linked = sum("state=online" in text for info in infos if info["role"] == "master" for text in info.values())
             is_linked = linked == len(self.nodes) - self.primaries
-            return is_linked and not any("fail" in node.call("CLUSTER", "NODES") for node in self.nodes)
+            return is_linked and not any("fail" in self.rows(node) for node in self.nodes)
 
         wait_until("a healthy cluster", is_healthy)
         since = time.monotonic() + 0.1

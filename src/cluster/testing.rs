@@ -93,6 +93,44 @@ impl Network {
         network
     }
 
+    /// Creates a group of `copies`, of which the first is the primary, and then of `witnesses`.
+    pub fn group(copies: usize, witnesses: usize, options: Options) -> Network {
+        let mut network = Network::of(copies + witnesses, options);
+        for (number, member) in network.members.iter_mut().enumerate() {
+            member.cluster.enter_group(number >= copies, 26379).unwrap();
+        }
+        assert_eq!(network.reply_to(0, "CLUSTER VOTERS CREATE"), "+OK|");
+        for member in 1..copies + witnesses {
+            network.attach(member, 0);
+            assert_eq!(network.change_voters(0, "ADD", member), "+OK|");
+        }
+        network.run(10_000);
+        network
+    }
+
+    /// Makes a node of a group follow its primary, and gives a copy its data.
+    pub fn attach(&mut self, member: usize, primary: usize) {
+        self.meet(primary, member);
+        self.run(100);
+        assert_eq!(self.reply_to(member, &format!("CLUSTER REPLICATE {}", self.id(primary))), "+OK|");
+        let cluster = &mut self.members[member].cluster;
+        if cluster.primary_address().is_some() {
+            cluster.replication(Replication { link_up: true, primary_silent_ms: Some(0), ..Replication::default() });
+        }
+    }
+
+    /// Runs CLUSTER VOTERS, and repeats it for up to 5 s while it replies TRYAGAIN.
+    pub fn change_voters(&mut self, primary: usize, action: &str, member: usize) -> String {
+        let line = format!("CLUSTER VOTERS {action} {}", self.id(member));
+        for _ in 0..50 {
+            if !self.reply_to(primary, &line).starts_with("-TRYAGAIN") {
+                break;
+            }
+            self.run(100);
+        }
+        self.reply_to(primary, &line)
+    }
+
     /// Adds a node with no peers.
     pub fn add(&mut self) {
         self.seed += 1;

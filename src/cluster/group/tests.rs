@@ -1,1 +1,171 @@
 //! Groups on the in-memory network.
+
+use super::*;
+use crate::options::Options;
+use crate::testing::{Machine, Network};
+use rand_xoshiro::Xoshiro256PlusPlus;
+use rand_xoshiro::rand_core::SeedableRng;
+
+const TIMEOUT_MS: u64 = 15_000;
+
+fn group(copies: usize, witnesses: usize) -> Network {
+    Network::group(copies, witnesses, Options::default())
+}
+
+fn serves(network: &Network, member: usize) -> bool {
+    let cluster = &network.members[member].cluster;
+    cluster.group_role() == GroupRole::Primary && !cluster.is_down()
+}
+
+fn named_primary(network: &Network, member: usize) -> Option<NodeId> {
+    let status = network.members[member].cluster.group(false, network.now).unwrap();
+    status.primary.map(|index| status.nodes[index].id)
+}
+
+fn voters(network: &Network, member: usize) -> usize {
+    network.members[member].cluster.group_voters().map_or(0, <[NodeId]>::len)
+}
+
+fn assert_keeps_serving(network: &mut Network, member: usize) {
+    for _ in 0..3 * TIMEOUT_MS / 100 {
+        network.run(100);
+        assert!(serves(network, member));
+    }
+}
+
+#[test]
+fn a_crashed_primary_is_replaced_within_a_second() {
+    for (copies, witnesses) in [(2, 1), (3, 0), (4, 1)] {
+        let mut network = group(copies, witnesses);
+        network.set(0, Machine::Dead);
+        network.run_until(1000, |network| (1..copies).any(|member| serves(network, member)));
+        network.run(TIMEOUT_MS);
+        assert_eq!((1..copies).filter(|member| serves(&network, *member)).count(), 1);
+    }
+}
+
+#[test]
+fn the_loss_of_one_other_voter_causes_no_outage() {
+    for (witnesses, lost) in [(1, 1), (1, 2), (0, 1)] {
+        for machine in [Machine::Dead, Machine::Isolated] {
+            let mut network = group(2, witnesses);
+            network.set(lost, machine);
+            assert_keeps_serving(&mut network, 0);
+        }
+    }
+}
+
+#[test]
+fn an_isolated_primary_stops_and_names_no_primary() {
+    let mut network = group(2, 1);
+    network.set(0, Machine::Isolated);
+    network.run_until(2 * TIMEOUT_MS, |network| serves(network, 1) && !serves(network, 0));
+    network.run(100);
+    assert_eq!(
+        [0, 1, 2].map(|member| named_primary(&network, member)),
+        [None, Some(network.id(1)), Some(network.id(1))]
+    );
+    network.set(0, Machine::Up);
+    network.run_until(2 * TIMEOUT_MS, |network| network.members[0].cluster.group_role() == GroupRole::Replica);
+}
+
+#[test]
+fn a_lost_majority_needs_a_takeover() {
+    for (witnesses, survivor) in [(1, 0), (1, 1), (0, 1)] {
+        let mut network = group(2, witnesses);
+        for member in (0..2 + witnesses).filter(|member| *member != survivor) {
+            network.set(member, Machine::Dead);
+        }
+        network.run(4 * TIMEOUT_MS);
+        assert!(!serves(&network, survivor) && named_primary(&network, survivor).is_none());
+        assert!(network.reply_to(survivor, "CLUSTER VOTERS CREATE").contains("already knows a group"));
+        assert_eq!(network.reply_to(survivor, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
+        network.run_until(1000, |network| serves(network, survivor));
+        assert_eq!(voters(&network, survivor), 1);
+
+        let former = 1 - survivor;
+        network.set(former, Machine::Up);
+        network.run(5000);
+        assert_eq!(named_primary(&network, former), Some(network.id(survivor)));
+        assert_eq!(network.change_voters(survivor, "ADD", former), "+OK|");
+    }
+}
+
+#[test]
+fn a_change_that_no_majority_has_saved_is_the_last() {
+    let mut network = group(2, 1);
+    // The lease outlasts the connections.
+    assert!(network.reply_to(0, &format!("CLUSTER VOTERS REMOVE {}", network.id(2))).starts_with("-TRYAGAIN"));
+    network.run(200);
+    network.set(0, Machine::Isolated);
+    assert_eq!(network.change_voters(0, "REMOVE", 2), "+OK|");
+    assert!(network.change_voters(0, "REMOVE", 1).starts_with("-TRYAGAIN"));
+    // The others still have three voters, so the primary of two must not go on alone.
+    network.run_until(2 * TIMEOUT_MS, |network| serves(network, 1) && !serves(network, 0));
+    network.set(0, Machine::Up);
+    network.run(2 * TIMEOUT_MS);
+    assert_eq!([0, 1, 2].map(|member| voters(&network, member)), [3; 3]);
+}
+
+#[test]
+fn a_removed_replica_is_not_elected_even_if_it_does_not_know() {
+    let mut network = group(2, 1);
+    network.set(1, Machine::Isolated);
+    network.run(5000);
+    assert_eq!(network.change_voters(0, "REMOVE", 1), "+OK|");
+    network.run(100);
+    network.set(0, Machine::Dead);
+    network.set(1, Machine::Up);
+    assert_eq!(network.reply_to(1, "CLUSTER FAILOVER FORCE"), "+OK|");
+    network.run(4 * TIMEOUT_MS);
+    assert!(!serves(&network, 1));
+    assert_eq!(voters(&network, 1), 2);
+}
+
+#[test]
+fn a_change_must_leave_a_majority_up() {
+    let mut network = group(2, 1);
+    network.set(1, Machine::Dead);
+    network.run(2000);
+    assert!(network.change_voters(0, "REMOVE", 2).contains("Remove those that are down first"));
+    assert!(network.change_voters(0, "REMOVE", 0).contains("can't remove itself"));
+    assert!(network.change_voters(2, "REMOVE", 1).contains("Only the group's primary"));
+    assert_eq!(network.change_voters(0, "REMOVE", 1), "+OK|");
+}
+
+#[test]
+fn two_groups_of_one_name_do_not_merge() {
+    let mut network = Network::of(2, Options::default());
+    for member in 0..2 {
+        network.members[member].cluster.enter_group(false, 0).unwrap();
+        assert_eq!(network.reply_to(member, "CLUSTER VOTERS CREATE"), "+OK|");
+    }
+    assert_eq!(network.reply_to(1, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
+    network.meet(0, 1);
+    network.run(3000);
+    assert_keeps_serving(&mut network, 0);
+    assert!(network.view(0, 1).is_none() && network.view(1, 0).is_none());
+}
+
+/// A replica's nodes.conf, as 0.5 writes it.
+const SAMPLE: &str = "\
+aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 10.0.0.1:7000@17000 master - 0 0 3 disconnected 0-16383
+bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb 10.0.0.2:7000@17000 myself,slave,group aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 0 0 3 connected
+cccccccccccccccccccccccccccccccccccccccc 10.0.0.3:7000@17000 slave,nofailover,witness aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa 0 0 3 disconnected
+vars currentEpoch 3 lastVoteEpoch 3 voters aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa,3,4,aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa,\
+bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb,cccccccccccccccccccccccccccccccccccccccc
+";
+
+#[test]
+fn a_members_file_loads_and_needs_its_voters() {
+    let options = || Options { port: 7000, ..Options::default() };
+    let load = |text: &str| Cluster::load(options(), Xoshiro256PlusPlus::seed_from_u64(1), text, Now::default());
+    for text in [SAMPLE.to_owned(), SAMPLE.replace('\n', "\r\n")] {
+        let cluster = load(&text).unwrap();
+        assert_eq!(cluster.nodes_conf(), SAMPLE);
+        assert_eq!(cluster.group(false, Now::default()).unwrap().primary, None, "it has heard from nobody");
+    }
+    assert!(load(SAMPLE.split_once(" voters").unwrap().0).is_err());
+    assert!(load(&SAMPLE.replace(",group", "")).is_err());
+    assert!(load(&SAMPLE.replace(",3,4,", ",3,")).is_err());
+}

@@ -1,4 +1,4 @@
-//! Checks that a node has saved its votes and its configuration epoch before it sends them on the cluster bus.
+//! Checks that a node has saved its votes, its configuration epoch and its list of voters before it sends them on the cluster bus.
 
 use super::files;
 use crate::kernel::HostId;
@@ -7,6 +7,28 @@ use crate::kernel::disk::View;
 const FAILOVER_AUTH_ACK: u64 = 6;
 /// The offset in a packet of the ID of the sender's primary, which is all zeroes if it has none.
 const PRIMARY_ID: usize = 2128;
+
+/// The offset of the slot bitmap. In a group, it holds a text that ends with the list.
+const SLOTS: usize = 80;
+/// The size of the tag that follows each packet of a group.
+const TAG: usize = 32;
+
+/// Returns the epoch and the version in `GROUP,EPOCH,VERSION,VOTER...`.
+fn stamp_of(list: &str) -> Option<(u64, u64)> {
+    let mut numbers = list.split(',').skip(1).map(|number| number.parse().ok());
+    numbers.next()?.zip(numbers.next()?)
+}
+
+/// Checks that the list in a packet is durable.
+fn check_list(host: HostId, packet: &[u8]) {
+    let text = packet[SLOTS..].split(|byte| *byte == 0).next().and_then(|text| str::from_utf8(text).ok());
+    let Some(sent) = text.and_then(|text| stamp_of(text.split(' ').nth(3)?)) else { return };
+    let files =
+        ["nodes.conf", "nodes.conf.new"].into_iter().filter_map(|name| files::read(host, View::Durable, name, 0));
+    let saved =
+        files.filter_map(|(_, bytes)| stamp_of(String::from_utf8_lossy(&bytes).split_once(" voters ")?.1)).max();
+    assert!(saved >= Some(sent), "the list {sent:?} is sent before it is durable");
+}
 
 /// Returns the highest number that `find` gets from a line of nodes.conf, or of its unfinished replacement.
 fn saved(host: HostId, view: View, find: impl Fn(&str) -> Option<&str>) -> u64 {
@@ -29,6 +51,10 @@ pub fn check(host: HostId, mut bytes: &[u8], checked: &mut u64) {
             *checked = saved(host, View::Cached, |line| line.split(' ').nth(6).filter(|_| line.contains("myself")));
             assert!(*checked >= config_epoch, "configuration epoch {config_epoch} is announced before it is saved");
         }
+        check_list(host, bytes);
         bytes = bytes.get(length as usize..).unwrap_or_default();
+        if !bytes.starts_with(b"RCmb") {
+            bytes = bytes.get(TAG..).unwrap_or_default();
+        }
     }
 }

@@ -8,7 +8,7 @@ use super::ledger::{Custody, Fate, Incident, Ledger, Mandate, Origin, Stop, Take
 use super::setup::{
     NEIGHBOR, NODE_TIMEOUT, Persistence, Policy, REPLICA, SHORT_LEASE, SLOW_FSYNC, SLOW_KEY_LOAD, Tag, deployment,
 };
-use super::{claims, lag};
+use super::{claims, lag, voters};
 use crate::kernel::disk::Health;
 use crate::kernel::{MS, SECOND};
 use crate::nodes::fleet::Node;
@@ -48,6 +48,12 @@ const RECONNECT: u64 = 1300 * MS;
 pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>, String> {
     let loss = Loss { ledger, write, shard };
     let mut copies: Vec<_> = deployment().nodes().filter_map(|node| Some((node, write.copies[node]?))).collect();
+    // An election ignores a replica that is no voter, so its copy does not count.
+    let was_ignored = |node: Node| {
+        let ignores = |it: &Takeover| it.mandate != Mandate::Forced && voters::was_unlisted(node, it.decided);
+        node != write.node && ledger.takeovers.iter().any(|it| write.sent < it.time && loss.lacks(it) && ignores(it))
+    };
+    copies.retain(|(node, _)| !was_ignored(*node));
     if loss.is_confirmed() && copies.len() < 2 {
         return Err("no replica kept it".into());
     }
@@ -151,7 +157,7 @@ impl Loss<'_> {
                 && covers(it, self.write.sent)
                 && self.ledger.takeovers.iter().any(is_hidden)
         };
-        deployment().setup.is_single_shard && self.incidents_of(self.write.node).any(hides_promotion)
+        deployment().setup.has_one_voter() && self.incidents_of(self.write.node).any(hides_promotion)
     }
 
     /// Returns whether a copy that no client was told of arrived only when a node without it was already leading.
@@ -280,7 +286,7 @@ impl Loss<'_> {
         // The only voter of a single shard is a majority by itself, and cannot tell who is cut off.
         let hides_node = |it: &&Incident| {
             it.node == node && is_silencing(it)
-                || setup.is_single_shard && it.node == takeover.node && it.trouble == Trouble::Partitioned
+                || setup.has_one_voter() && it.node == takeover.node && it.trouble == Trouble::Partitioned
         };
         let outages = || self.ledger.incidents.iter().filter(hides_node);
         // A primary that went on serving was not down. A hung disk silences it only at its next save, and it must then stop
@@ -304,7 +310,11 @@ impl Loss<'_> {
             self.incidents_of(voter).any(|it| is_away(it) && it.start + TICK < due && time < it.end)
         };
         let mut others = deployment().nodes().filter(|it| !self.shard.contains(it));
-        let has_majority = setup.is_single_shard || !was_absent(takeover.node) && others.any(|it| !was_absent(it));
+        let has_second_voter = match setup.is_group {
+            true => deployment().nodes().any(|it| it != node && it != takeover.node && !was_absent(it)),
+            false => others.any(|it| !was_absent(it)),
+        };
+        let has_majority = setup.has_one_voter() || !was_absent(takeover.node) && has_second_voter;
         let row = if outage.was_replica || takeover.mandate == Mandate::Resumed { GIVEN_UP } else { STAYS_DOWN };
         (time >= due && has_majority).then_some(row)
     }

@@ -2,7 +2,7 @@
 //!
 //! A primary *knows of its replacement* once it has read another primary's claim to its slot with a higher epoch.
 
-use super::setup::{MAX_NODES, Tag};
+use super::setup::{MAX_NODES, Tag, deployment};
 use crate::kernel::{self, Io};
 use crate::nodes::fleet::Node;
 use std::sync::Mutex;
@@ -17,13 +17,15 @@ impl<'a> Header<'a> {
     const PRIMARY_ID: usize = 2128;
     const FLAGS: usize = 2250;
     const LENGTH: usize = 2256;
+    /// In a group, the size of the tag after each packet, and of each message of the handshake.
+    pub const TAG: usize = 32;
 
     /// Returns the headers of the packets at the start of `bytes`.
     pub fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = Header<'a>> {
         std::iter::from_fn(move || {
             let header = Header(bytes.get(..Self::LENGTH).filter(|it| it.starts_with(b"RCmb"))?);
             let length = header.number(4, 4) as usize;
-            bytes = bytes.get(length..).unwrap_or_default();
+            bytes = bytes.get(length + if deployment().setup.is_group { Self::TAG } else { 0 }..).unwrap_or_default();
             (length >= Self::LENGTH).then_some(header)
         })
     }
@@ -54,6 +56,9 @@ impl<'a> Header<'a> {
 
     /// Returns whether the sender's shard has the tag's slot.
     fn has(self, tag: Tag) -> bool {
+        if deployment().setup.is_group {
+            return self.0[Self::SLOTS] == b'1';
+        }
         self.0[Self::SLOTS + tag.slot() / 8] >> (tag.slot() % 8) & 1 == 1
     }
 }

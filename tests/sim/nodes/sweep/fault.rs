@@ -99,14 +99,18 @@ pub fn inject(fault: &'static Fault, node: Node) {
 
 impl Fault {
     pub fn applies_to(&self, node: Node, step: &Step) -> bool {
-        let is_replica = claims::role(node).is_replica;
+        let (is_replica, setup) = (claims::role(node).is_replica, deployment().setup);
         match self.action {
             _ if !machines::is_up(node) => false,
             // The end of the first such fault would end the second too.
             Action::Pause if ledger::lock().troubles(node).any(|it| it == Trouble::Paused) => false,
             Action::Disk(_) if ledger::lock().troubles(node).any(|it| matches!(it, Trouble::Disk(_))) => false,
-            Action::Replicate | Action::Cut(Links::PeerBus) if deployment().setup.is_single_shard => false,
+            Action::Replicate if setup.is_single_shard => false,
+            Action::Cut(Links::PeerBus) if setup.is_single_shard && !setup.has_witness() => false,
             Action::Stop(Stop::Power) | Action::Pause if step.node == node => true,
+            // A witness saves lists and votes, so every fault of its process, its disk and its bus matters.
+            Action::Stop(_) | Action::Pause | Action::Disk(_) | Action::Reset if setup.is_group => true,
+            Action::Cut(Links::Bus) | Action::Delay(Links::Bus) if setup.is_group => true,
             _ if !deployment().takes_part(node) => false,
             Action::Failover | Action::Replicate => is_replica,
             Action::Shutdown(_) => !is_replica,

@@ -2,13 +2,14 @@
 //!
 //! A key has the kind of policy, how alive the primaries and the replicas are, whether a replica is behind, the step, the fault and
 //! its target's role. It names no scenario, setup or node, because many of them go through the same situations. A seed chooses the
-//! case that represents a key, so runs with other seeds vary what the key leaves out, such as the persistence.
+//! case that represents a key, so runs with other seeds vary what the key leaves out, such as the persistence. In a group, a key also
+//! has the number of voters.
 
 use super::fault::Fault;
 use super::ledger::{self, Ledger, Trouble, Write};
 use super::setup::{MAX_NODES, Tag, deployment};
 use super::steps::{Medium, Step};
-use super::{claims, machines};
+use super::{claims, machines, voters};
 use crate::kernel::{self, MS};
 use crate::nodes::fleet::Node;
 use std::hash::{Hash, Hasher};
@@ -65,6 +66,10 @@ impl Situation {
     pub fn key(&self, step: &Step, fault: &Fault, target: Node) -> u64 {
         let mut hasher = Xxh3::new();
         deployment().setup.waits_for_replica().hash(&mut hasher);
+        if deployment().setup.is_group {
+            (deployment().setup.has_witness(), voters::listed(kernel::now()).len(), deployment().nodes().count())
+                .hash(&mut hasher);
+        }
         (self.primaries, self.has_absent_replica, self.roles.contains(&Role::Laggard)).hash(&mut hasher);
         (fault.name, self.roles[target]).hash(&mut hasher);
         // A fault commutes with a step that it does not touch.

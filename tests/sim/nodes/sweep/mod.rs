@@ -28,6 +28,7 @@ mod scenario;
 mod setup;
 mod steps;
 mod verdict;
+mod voters;
 mod writers;
 
 use super::{hooks, oracle};

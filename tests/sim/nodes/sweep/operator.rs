@@ -50,19 +50,23 @@ pub fn recover() {
     halt([PRIMARY, NEIGHBOR], Stop::Kill);
     linger("the majority is lost");
     ledger::lock().is_forcing = true;
-    let entry = machines::address(REPLICA).to_string();
-    let arguments = ["cluster", "recover", &entry, "--yes"].map(OsString::from);
-    let tool = kernel::with(|kernel| {
-        kernel.spawn(host_of(SPARE), 1024, || _ = coreslot::tools::cluster::main(arguments.into_iter()))
-    });
-    machines::wait_until(2 * LONG, || kernel::with(|kernel| kernel.status(tool)).is_some());
-    kernel::with(|kernel| kernel.kill(tool));
+    run_recover(REPLICA);
     let has_successor = |tag: Tag| claims::owner(tag) != Some(tag.first_owner());
     expect("replicas take over", SECOND, || Tag::ALL.into_iter().all(has_successor));
     linger("the successors serve");
     release([PRIMARY, NEIGHBOR]);
     recovery::wait();
     ledger::lock().is_forcing = false;
+}
+
+pub fn run_recover(node: Node) {
+    let entry = machines::address(node).to_string();
+    let arguments = ["cluster", "recover", &entry, "--yes"].map(OsString::from);
+    let tool = kernel::with(|kernel| {
+        kernel.spawn(host_of(SPARE), 1024, || _ = coreslot::tools::cluster::main(arguments.into_iter()))
+    });
+    machines::wait_until(2 * LONG, || kernel::with(|kernel| kernel.status(tool)).is_some());
+    kernel::with(|kernel| kernel.kill(tool));
 }
 
 fn copy_disk(node: Node) -> Disk {
@@ -107,7 +111,8 @@ pub fn clone_folder() {
 
 /// Returns the snapshot of a standalone server that has run these commands.
 fn standalone_snapshot(commands: &[String]) -> Vec<u8> {
-    let config = deployment().config(SPARE) + "cluster-enabled no\nack-policy memory\nread-policy local\n";
+    let config =
+        deployment().config(SPARE) + "cluster-enabled no\ngroup-name \"\"\nack-policy memory\nread-policy local\n";
     let server = machines::serve(SPARE, config);
     for command in commands.iter().map(String::as_str).chain(["SAVE"]) {
         run_until_ok(SPARE, command);

@@ -4,7 +4,7 @@
 use super::ledger::{self, Ledger, Stop, Trouble};
 use super::setup::{ACK_TIMEOUT, MAX_NODES, NODE_TIMEOUT, Tag, VOTER, deployment};
 use super::verdict::{self, seconds};
-use super::{claims, machines, recovery, writers};
+use super::{claims, machines, recovery, voters, writers};
 use crate::kernel::{self, MS, SECOND};
 use crate::nodes::client::Client;
 use crate::nodes::fleet::Node;
@@ -115,6 +115,9 @@ fn can_serve(ledger: &Ledger) -> bool {
     });
     let mut voters: Vec<_> = SHARDS.into_iter().filter_map(claims::owner).collect();
     voters.dedup();
+    if deployment().setup.is_group {
+        voters = voters::listed(kernel::now());
+    }
     let has_voter = !deployment().setup.is_single_shard;
     voters.extend(has_voter.then_some(VOTER));
     is_stable
@@ -126,7 +129,8 @@ fn can_serve(ledger: &Ledger) -> bool {
 
 /// Returns whether a shard has a healthy node with its data, or else has no other node to wait for.
 fn has_candidate(ledger: &Ledger, tag: Tag) -> bool {
-    let members = recovery::shard(tag);
+    let mut members = recovery::shard(tag);
+    members.retain(|node| !voters::was_unlisted(*node, kernel::now()));
     let has_data =
         |node| ledger.writes.iter().find(|it| it.tag == tag && it.is_old).is_some_and(|it| it.is_held_by(node));
     members.iter().any(|node| is_healthy(ledger, *node) && has_data(*node))

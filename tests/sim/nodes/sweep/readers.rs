@@ -49,6 +49,10 @@ pub fn start(node: Node, tag: Tag) {
 /// Does not wait for replies, so that a paused node wakes up to reads that are later than its successor's writes.
 fn keep_reading(node: Node, tag: Tag) -> Result<(), Lost> {
     let mut client = Client::connect(machines::address(node))?.quiet();
+    if deployment().setup.is_group {
+        // A standalone replica would otherwise answer. Sentinel's clients check the role instead.
+        client.run("CLIENT CAPA redirect")?;
+    }
     let mut unanswered = VecDeque::new();
     while writers::are_running() && (claims::role(node).owns(tag) || !unanswered.is_empty()) {
         let sent = kernel::now();

@@ -1,7 +1,7 @@
 //! The end of a case: the cluster must recover without an operator, and then have the acknowledged writes.
 
 use super::ledger::{self, Fate, Write};
-use super::setup::{NODE_TIMEOUT, Tag, deployment};
+use super::setup::{NODE_TIMEOUT, Tag, VOTER, deployment};
 use super::verdict::seconds;
 use super::{allowance, claims, fault, machines, readers, verdict, writers};
 use crate::kernel::{self, MS, SECOND};
@@ -54,7 +54,12 @@ fn connect(node: Node) -> Result<Client, Lost> {
 }
 
 pub fn shard(tag: Tag) -> Vec<Node> {
-    deployment().nodes().filter(|node| claims::role(*node).is_in_shard_of(tag)).collect()
+    copies().filter(|node| claims::role(*node).is_in_shard_of(tag)).collect()
+}
+
+/// Returns the nodes other than a witness.
+fn copies() -> impl Iterator<Item = Node> {
+    deployment().nodes().filter(|node| !(deployment().setup.has_witness() && *node == VOTER))
 }
 
 fn sole_owner(tag: Tag) -> Result<Node, Obstacle> {
@@ -72,7 +77,7 @@ pub fn is_linked(replica: Node) -> bool {
 pub fn wait() {
     within_bound(|| {
         let owners = Tag::ALL.into_iter().map(sole_owner).collect::<Result<Vec<_>, _>>()?;
-        for node in deployment().nodes().filter(|node| claims::role(*node).is_replica) {
+        for node in copies().filter(|node| claims::role(*node).is_replica) {
             require(is_linked(node), "a replica does not synchronize", || format!("node{node}"))?;
         }
         for node in deployment().nodes() {
@@ -82,10 +87,13 @@ pub fn wait() {
                 let reply = match is_owner {
                     true if shard(tag).len() == 1 && deployment().setup.waits_for_replica() => continue,
                     true => writers::write(&mut client, node, tag, None)?,
+                    false if deployment().setup.is_group => client.run("INFO replication")?,
                     false => client.run(&format!("GET {}", writers::key(tag, 0)))?,
                 };
                 let details = || format!("node{node} replies {reply:?} for {tag:?}, which node{owner} owns");
-                let is_redirect = reply.text().ends_with(&machines::address(*owner).to_string());
+                let address = machines::address(*owner).to_string();
+                let is_redirect =
+                    reply.text().ends_with(&address) || reply.text().contains(&format!("group_primary:{address}"));
                 require(if is_owner { !reply.is_error() } else { is_redirect }, "a slot is not served", details)?;
             }
         }

@@ -6,7 +6,7 @@ use super::fault::{self, LONG, Links, QUICK, SHORT};
 use super::ledger::{self, Stop, Trouble};
 use super::machines::{self, id, run, run_until_ok};
 use super::setup::{NEIGHBOR, PRIMARY, Persistence, REPLICA, Setup, Shape, Tag, VOTER, deployment, host_of};
-use super::{claims, explorer, lag, operator, outage, recovery, verdict, writers};
+use super::{claims, explorer, lag, operator, outage, recovery, verdict, voters, writers};
 use crate::kernel::{self, MS, SECOND};
 use crate::nodes::client::Client;
 use crate::nodes::fleet::{Node, PORT, eventually};
@@ -32,11 +32,17 @@ impl Scenario {
 
     pub fn runs_in(&self, setup: &Setup) -> bool {
         let needs_neighbor = matches!(self.shape, Shape::TwoShards | Shape::TwoSites | Shape::SpareReplica);
-        (self.requires)(setup) && (has_voters(setup) || !needs_neighbor)
+        (self.requires)(setup)
+            && (!setup.is_single_shard || !needs_neighbor)
+            && (setup.is_group || self.shape != Shape::Apprentice)
     }
 }
 
 fn has_voters(setup: &Setup) -> bool {
+    !setup.has_one_voter()
+}
+
+fn has_shards(setup: &Setup) -> bool {
     !setup.is_single_shard
 }
 
@@ -47,7 +53,7 @@ pub static SCENARIOS: &[Scenario] = &[
     scenario("partition", Shape::OneShard, || fault::cut(PRIMARY, Links::All, || await_successor(LONG)))
         .only_if(has_voters),
     scenario("shutdown-failover", Shape::OneShard, shutdown_failover),
-    scenario("join", Shape::Newcomer, || join(REPLICA)),
+    scenario("join", Shape::Newcomer, || join(REPLICA)).only_if(|it| !it.is_group),
     scenario("resync", Shape::OneShard, resync),
     scenario("change-shard", Shape::TwoShards, || join(deployment().neighbor_replicas.start)),
     scenario("adopt-orphan", Shape::SpareReplica, adopt_orphan),
@@ -63,8 +69,8 @@ pub static SCENARIOS: &[Scenario] = &[
     scenario("move-keys", Shape::TwoShards, move_keys),
     scenario("empty-shard", Shape::TwoShards, || move_slots(&[Tag::Main, Tag::Resident])),
     scenario("rewrite", Shape::OneShard, rewrite),
-    scenario("failover-amid-epochs", Shape::OneShard, || while_epochs_rise(replace_and_rejoin)).only_if(has_voters),
-    scenario("return-amid-epochs", Shape::OneShard, || while_epochs_rise(rejoin_without_replicas)).only_if(has_voters),
+    scenario("failover-amid-epochs", Shape::OneShard, || while_epochs_rise(replace_and_rejoin)).only_if(has_shards),
+    scenario("return-amid-epochs", Shape::OneShard, || while_epochs_rise(rejoin_without_replicas)).only_if(has_shards),
     // The letters give the order in which the primary, its replicas and the other voters start.
     scenario("cold-start-prv", Shape::OneShard, || cold_start("prv")).only_if(has_voters),
     scenario("cold-start-pvr", Shape::OneShard, || cold_start("pvr")).only_if(has_voters),
@@ -81,6 +87,12 @@ pub static SCENARIOS: &[Scenario] = &[
     scenario("foreign-file", Shape::OneShard, operator::plant_foreign_file).only_if(|it| !it.has_aof()),
     scenario("seed-file", Shape::Unused, operator::seed)
         .only_if(|it| it.persistence == Persistence::Snapshots && !it.is_strict()),
+    scenario("replace-replica", Shape::Apprentice, || voters::replace(REPLICA)),
+    scenario("replace-primary", Shape::Apprentice, || voters::replace(PRIMARY)),
+    scenario("replace-dead-replica", Shape::Apprentice, voters::replace_dead_replica),
+    scenario("reseat-witness", Shape::OneShard, voters::reseat_witness).only_if(Setup::has_witness),
+    scenario("recover-replica", Shape::OneShard, || voters::recover_from(REPLICA)).only_if(|it| it.is_group),
+    scenario("recover-primary", Shape::OneShard, || voters::recover_from(PRIMARY)).only_if(|it| it.is_group),
 ];
 
 /// Forms the cluster, gives it data that is as safe as the setup can make it, and starts the clients.
@@ -135,6 +147,10 @@ pub fn start_clients() {
 
 fn form_cluster() {
     let deployment = deployment();
+    if deployment.setup.is_group {
+        voters::form_group();
+        return kernel::sleep(2 * SECOND);
+    }
     let [main, resident, neighbor] = Tag::ALL.map(Tag::slot);
     let rest = [0, resident - 1, resident + 1, main - 1, main + 1, neighbor - 1, neighbor + 1, 16383];
     if deployment.setup.is_single_shard {

@@ -1,5 +1,6 @@
 //! The clusters that the sweep runs on. Each has three shards: the *home* shard, in which the scenario plays, a *neighbor* that
-//! exchanges replicas and slots with it, and a lone primary that only votes. One setup has the home shard alone.
+//! exchanges replicas and slots with it, and a lone primary that only votes. One setup has the home shard alone, and others
+//! make it a group, whose third voter is a witness or a second replica.
 
 use crate::kernel::{HostId, MS, SECOND, US};
 use crate::nodes::fleet::Node;
@@ -89,8 +90,9 @@ pub struct Setup {
     /// Whether [`REPLICA`] loads slowly.
     pub has_slow_load: bool,
     pub has_short_lease: bool,
-    /// Whether the home shard has all slots, so that its primary is the only voter.
+    /// Whether the home shard has all slots. Outside a group, its primary is then the only voter.
     pub is_single_shard: bool,
+    pub is_group: bool,
     /// An explicit `cluster-startup-wait`.
     pub startup_wait: Option<u64>,
     directives: &'static str,
@@ -107,14 +109,19 @@ const fn setup(name: &'static str, persistence: Persistence, replicas: usize, po
         has_slow_load: false,
         has_short_lease: false,
         is_single_shard: false,
+        is_group: false,
         startup_wait: None,
         directives: "",
     }
 }
 
+const fn group(name: &'static str, persistence: Persistence, replicas: usize, policy: Policy) -> Setup {
+    Setup { is_single_shard: true, is_group: true, ..setup(name, persistence, replicas, policy, PRIMARY) }
+}
+
 /// In the first eight, any two values of persistence, replicas, policy and offsets occur together. The others each have a standing
 /// condition, without which some bugs take several faults to show.
-pub static SETUPS: [Setup; 16] = {
+pub static SETUPS: [Setup; 20] = {
     use Persistence::{Always, EverySecond, Snapshots};
     use Policy::{Disk, Memory, Replicas, ReplicasDisk};
     [
@@ -148,12 +155,25 @@ pub static SETUPS: [Setup; 16] = {
         Setup { has_short_lease: true, ..setup("none-2-strict-lease", Persistence::None, 2, Replicas, NEIGHBOR) },
         Setup { has_short_lease: true, ..setup("everysec-1-disk-lease", EverySecond, 1, Disk, PRIMARY) },
         Setup { is_single_shard: true, ..setup("snapshots-2-single", Snapshots, 2, Memory, PRIMARY) },
+        Setup { directives: "data-cores 2", ..group("group-snapshots-1", Snapshots, 1, Memory) },
+        group("group-everysec-1-strict", EverySecond, 1, Replicas),
+        Setup { lag: Some(Lag::Latency(REPLICA + 1)), ..group("group-always-2-strict-lag", Always, 2, Replicas) },
+        Setup { has_short_lease: true, ..group("group-none-2-strict-lease", Persistence::None, 2, Replicas) },
     ]
 };
 
 impl Setup {
     pub fn is_strict(&self) -> bool {
         self.policy != Policy::Memory
+    }
+
+    pub fn has_one_voter(&self) -> bool {
+        self.is_single_shard && !self.is_group
+    }
+
+    /// Returns whether [`VOTER`] is a group's witness.
+    pub fn has_witness(&self) -> bool {
+        self.is_group && self.replicas == 1
     }
 
     pub fn waits_for_replica(&self) -> bool {
@@ -180,6 +200,8 @@ pub enum Shape {
     TwoSites,
     /// The home shard has one replica and the neighbor two, whatever the setup.
     SpareReplica,
+    /// A group has one more replica, which does not vote at first.
+    Apprentice,
 }
 
 pub struct Deployment {
@@ -201,6 +223,7 @@ impl Deployment {
             Shape::OneShard | Shape::Newcomer | Shape::Unused => (setup.replicas, 0),
             Shape::TwoShards | Shape::TwoSites => (setup.replicas, 1),
             Shape::SpareReplica => (1, 2),
+            Shape::Apprentice => (setup.replicas + 1, 0),
         };
         let home_replicas = REPLICA..REPLICA + home;
         let neighbor_replicas = home_replicas.end..home_replicas.end + neighbor;
@@ -209,7 +232,7 @@ impl Deployment {
 
     pub fn nodes(&self) -> impl Iterator<Item = Node> + Clone + use<> {
         let voters = if self.setup.is_single_shard { PRIMARY + 1 } else { REPLICA };
-        (PRIMARY..voters).chain(REPLICA..self.neighbor_replicas.end)
+        (PRIMARY..voters).chain(self.setup.has_witness().then_some(VOTER)).chain(REPLICA..self.neighbor_replicas.end)
     }
 
     pub fn home(&self) -> Vec<Node> {
@@ -257,6 +280,12 @@ impl Deployment {
         }
         if setup.has_short_lease {
             config += &format!("cluster-lease-time {}\n", SHORT_LEASE / MS);
+        }
+        if setup.is_group {
+            config += "cluster-enabled no\ngroup-name home\ngroup-secret hush\n";
+        }
+        if setup.is_group && node == VOTER {
+            config += "group-witness yes\n";
         }
         if self.shape == Shape::TwoSites {
             config += "cluster-require-full-coverage no\n";

@@ -60,7 +60,7 @@ pub fn recognize(node: Node, io: Io<'_>) -> Option<Step> {
     let activity = activities.entry(node).or_default();
     let (medium, label) = match io {
         Io::Send(to, bytes) => activity.send(node, node_of(to?)?, bytes)?,
-        _ if !deployment().takes_part(node) => return None,
+        _ if !deployment().takes_part(node) && !deployment().setup.is_group => return None,
         _ => activity.modify(io)?,
     };
     let repeats = activity.repeats.entry(label.clone()).or_default();
@@ -72,7 +72,8 @@ impl Activity {
     fn send(&mut self, node: Node, to: Node, bytes: &[u8]) -> Option<(Medium, String)> {
         let Some(last) = Header::all(bytes).last() else {
             let text = words(bytes);
-            let is_heartbeat = bytes.len() < 2 || text == "PING" || text.starts_with("REPLCONF ACK");
+            let is_handshake = deployment().setup.is_group && bytes.len() == Header::TAG;
+            let is_heartbeat = is_handshake || bytes.len() < 2 || text == "PING" || text.starts_with("REPLCONF ACK");
             let is_routine = is_heartbeat || text.starts_with("REPLCONF GETACK") || is_client_traffic(bytes);
             return (!is_routine).then(|| (Medium::Stream(to), format!("sends node{to} '{text}'")));
         };
@@ -80,7 +81,8 @@ impl Activity {
             self.repeats.clear();
         }
         let is_news = std::mem::replace(&mut self.announced[to], self.state) != self.state;
-        let [from_participant, to_participant] = [node, to].map(|it| deployment().takes_part(it));
+        let [from_participant, to_participant] =
+            [node, to].map(|it| deployment().takes_part(it) || deployment().setup.is_group);
         let message = Header::all(bytes).find_map(Header::message).filter(|_| from_participant || to_participant);
         let message = message.or((is_news && from_participant).then_some("its new state"))?;
         Some((Medium::Bus(to), format!("sends node{to} {message}")))
