@@ -1,6 +1,6 @@
 //! Tests of `coreslot cluster` and `coreslot top` on a group.
 
-use crate::cluster_tool::fleet::{fails, kill, outcome, plain, prints};
+use crate::cluster_tool::fleet::{Fleet, at, fails, kill, outcome, plain, prints};
 use crate::common::{Node, eventually, program};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -169,6 +169,42 @@ fn apply_moves_a_group_to_other_hosts() {
 }
 
 #[test]
+fn apply_only_adds_while_a_host_is_silent_and_readmits_a_forgotten_member() {
+    let [a, mut b, witness] = group();
+    let c = start(&[]);
+    kill(&mut b);
+    await_down(&a, 1);
+    fails(run("apply --wait 0", [&a, &b, &c]), "Start that host");
+    assert_leads(&a, 4);
+    prints(run("apply", [&a, &c, &witness]), "is dead, and is forgotten");
+    b.restart(COPY);
+    prints(run("apply", [&a, &b, &witness]), &format!("{} is forgotten and reset", plain(&b)));
+    assert_leads(&a, 3);
+    assert_eq!([b.info("group_is_voter"), b.info("db3")], ["1".into(), a.info("db3")]);
+}
+
+#[test]
+fn replacing_the_primary_over_tls_loses_no_write() {
+    let fleet = Fleet::new();
+    let start = |more: &[&str]| fleet.start(&[&["--cluster-enabled no"], COPY, more].concat());
+    let [a, b, witness, c] = [start(&[]), start(&[]), start(WITNESS), start(&[])];
+    prints(fleet.run(&format!("create {} {} {}", at(&a), at(&b), at(&witness))), "the group is ready");
+    let mut replace = fleet.command(&format!("replace {} {} {}", at(&witness), at(&a), at(&c))).spawn().unwrap();
+    let mut acknowledged = Vec::new();
+    for key in (0_u32..).map(|key| key.to_string()).take_while(|_| replace.try_wait().unwrap().is_none()) {
+        if [&a, &c].iter().any(|node| node.connect().try_call(&["SET", &key, "v"]).is_ok_and(|it| it == "+OK\r\n")) {
+            acknowledged.push(key);
+        }
+        std::thread::sleep(std::time::Duration::from_millis(2));
+    }
+    assert!(replace.wait().unwrap().success());
+    assert_eq!(c.info("group_role"), "primary");
+    let count = c.connect().call(&[&["EXISTS".into()], &acknowledged[..]].concat()).int();
+    assert_eq!(count as usize, acknowledged.len());
+    prints(fleet.run(&format!("check {}", at(&b))), "no problems found on 3 nodes");
+}
+
+#[test]
 fn members_are_added_removed_and_replaced() {
     let [a, b, witness] = group();
     let [c, mut d] = [start(&["--group-secret hush-other"]), start(&[])];
@@ -257,6 +293,10 @@ fn settings_users_and_functions_reach_every_member() {
     let top = outcome(Command::new(program()).args(["top", &witness])).unwrap();
     let roles = Vec::from_iter(top.lines().skip(2).map(|line| line.split_whitespace().nth(1).unwrap()));
     assert_eq!(roles, ["primary", "replica", "witness"], "{top}");
+    for copy in &nodes[..2] {
+        copy.connect().run_all("CONFIG SET appendonly yes");
+    }
+    prints(admin("config", "--dry-run --no-persist set ack-policy disk"), "would change");
     let set = ["--no-persist", "set", "ack-policy", "replicas 1"];
     prints(outcome(command(&format!("config {witness}")).args(set)), "on 3 nodes");
     fails(admin("check", ""), "needs all 2 copies");

@@ -156,6 +156,32 @@ fn settings_and_users_are_compared_without_their_secrets() {
 }
 
 #[test]
+fn a_group_is_judged_by_its_voters() {
+    let group = |zones: &str, state: &str| {
+        let view = "a h:0@1 myself,master,group,voter - 0 0 1 connected 0-16383\n\
+                    b h:1@1 slave,voter a 0 0 1 connected\n\
+                    w h:2@1 slave,nofailover,witness,voter a 0 0 1 connected";
+        let mut nodes = Node::parse_all(view, "h:0");
+        for (node, zone) in nodes.iter_mut().zip(zones.chars()) {
+            let mut report = Report::default();
+            report.add_info(&format!("group_name:g\ngroup_state:{state}\navailability_zone:{zone}"));
+            node.contact = Contact::Answered(Box::new(report));
+        }
+        nodes
+    };
+    expect(&group("xyz", "ok"), "", "");
+    expect(&group("xyx", "ok"), "placement", "losing zone x would lose the majority of the voters");
+    expect(&group("xxy", "ok"), "placement", "losing zone x would lose every copy");
+    expect(&group("xyz", "fail"), "cluster-down!", "no majority has confirmed its primary h:0");
+    for (down, rules) in [(0, "coverage! node-down"), (1, "node-down no-replica"), (2, "node-down")] {
+        let mut nodes = group("xyz", "ok");
+        nodes[down].flags.push("fail".into());
+        nodes[down].contact = Contact::None;
+        expect(&nodes, rules, &format!("voter h:{down} is down"));
+    }
+}
+
+#[test]
 fn the_manual_lists_every_rule() {
     for rule in ALL_RULES {
         assert!(include_str!("../../../docs/health.md").contains(&format!("| `{rule}` |")), "{rule}");

@@ -63,7 +63,8 @@ impl Group<'_> {
         }
         is_refusing.then(|| {
             let problem = format!("the group is down: no majority has confirmed its primary {primary}");
-            let fix = format!("check the bus ports and the group-secret: {}", cli(primary, "cluster links"));
+            let fix =
+                format!("check the bus ports, and the log for failed handshakes: {}", cli(primary, "cluster links"));
             Finding::new(Critical, "cluster-down", &[primary], problem, fix)
         })
     }

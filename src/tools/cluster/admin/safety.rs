@@ -188,6 +188,7 @@ fn setting_problems(node: &Model) -> Vec<String> {
     let rules = [
         (
             policies.iter().any(|it| it.contains("disk"))
+                && node.text("group-witness") != "yes"
                 && [node.text("appendonly"), node.text("appendfsync")].contains(&"no"),
             "writes would fail, because an ack-policy needs appendonly and appendfsync",
         ),

@@ -81,14 +81,14 @@ fn choose_heir(group: &Survey, entry: &Member) -> Result<Option<(Member, Info)>>
             best = Some((member.clone(), info));
         }
     }
-    let remedy = "start one with its data. If that is gone for good, create a new group, and restore a backup";
+    let remedy = "start one with its data. If that is gone for good, run CLUSTER RESET on the witness, create a new \
+                  group, and restore a backup";
     best.map(Some).ok_or_else(|| format!("the group has no live copy: {remedy}"))
 }
 
 /// A restarted primary also reports `loading` after it has read its files, until it has compared them with the other copies.
 fn is_reading_data(info: &Info) -> bool {
-    info.number("loading") == 1
-        && (info.text("role") != "master" || info.number("loading_loaded_bytes") < info.number("loading_total_bytes"))
+    info.number("loading") == 1 && (info.text("role") != "master" || !info.text("loading_start_time").is_empty())
 }
 
 fn take_over(permit: &Permit, heir: &Member, info: &Info) -> Result {
