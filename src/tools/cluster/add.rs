@@ -2,11 +2,12 @@
 
 use super::admin::copy;
 use super::compatibility::replica_problems;
-use super::member::{Access, Member, wait_for_membership};
+use super::member::{Access, Member};
+use super::membership::join;
 use super::rebalance::{Rebalance, tuning};
 use super::roles::attach_replicas;
 use super::survey::{Node, Survey, spread};
-use super::{Result, any_node, force, group, name, option, refuse, switch, value};
+use super::{Result, any_node, force, group, option, refuse, switch, value};
 use crate::slot::set::SlotSet;
 use crate::tools::progress::print;
 use clap::{Arg, ArgMatches, Command};
@@ -69,15 +70,6 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     rebalance.map_or(Ok(()), |rebalance| rebalance.run())?;
     print(format!("{} nodes were added", new.len()));
     Ok(())
-}
-
-/// Joins the `new` nodes to the cluster with CLUSTER MEET, and waits until all nodes know each other.
-pub fn join(cluster: &Survey, new: &[Member]) -> Result {
-    let mut all = cluster.members();
-    name::pass_on(&all, new)?;
-    new.iter().try_for_each(|member| all[0].meet(member))?;
-    all.extend(new);
-    wait_for_membership(&all)
 }
 
 fn plan_shard(cluster: &Survey, nodes: Vec<Node>) -> Result<Survey> {

@@ -341,7 +341,7 @@ impl Run<'_> {
                 outcome.perform(step);
                 let size =
                     outcome.shards.iter().map(|shard| shard.hosts.len()).fold(shape(self.options).size, usize::min);
-                let size = format!("--{}={size}", remove::DECLARED_SIZE);
+                let size = format!("--{}={size}", super::membership::DECLARED_SIZE);
                 ((remove::command, remove::run), [nodes, &[size][..]].concat())
             }
         };

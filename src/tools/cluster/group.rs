@@ -2,15 +2,13 @@
 //!
 //! Invariants: a node gets a vote only once it is in sync, and every list of voters on the way has a live majority.
 
-pub mod recover;
 mod voters;
 
-use super::add;
 use super::admin::copy;
 use super::compatibility::{login_problem, replica_problems};
 use super::lock::Lock;
 use super::member::{Access, Member};
-use super::remove::remove_nodes;
+use super::membership::{self, remove_nodes};
 use super::roles::{replicate, take_over};
 use super::settings::warn_of_changes;
 use super::shard::{self, Staying};
@@ -67,7 +65,7 @@ pub fn check_list(nodes: &[&Member]) -> Result {
 }
 
 /// Returns the node with the newest knowledge of a group, if any of them knows one.
-fn find_entry<'a>(nodes: &'a [Member]) -> Result<Option<&'a Member>> {
+fn find_entry(nodes: &[Member]) -> Result<Option<&Member>> {
     let mut found = Vec::new();
     for node in nodes {
         let rows = node.all_rows()?;
@@ -407,7 +405,7 @@ impl Change {
             })?;
             replicate(member, &primary.id, is_forced)?;
         }
-        add::join(&self.group, &new)?;
+        membership::join(&self.group, &new)?;
         for member in &new {
             member.wait_for_sync()?;
             wait_until(&format!("{primary} knows that {member} follows it"), || {

@@ -22,6 +22,7 @@ mod lock;
 mod lost;
 mod mark;
 mod member;
+mod membership;
 mod move_in;
 mod name;
 mod rebalance;

@@ -1,12 +1,12 @@
 //! `coreslot cluster move-in`: moves a live cluster to new nodes through replication and failover.
 
-use super::add::join;
 use super::capacity::{Watch, memory_shortfall};
 use super::compare::compare;
 use super::compatibility::{login_problem, replica_problems};
 use super::formats::check_promotions;
 use super::member::{Access, Member};
-use super::remove::{find_leaving, remove_nodes};
+use super::membership::{join, remove_nodes};
+use super::remove::find_leaving;
 use super::roles::{attach_replicas, take_over};
 use super::survey::{Node, Survey, spread};
 use super::{Result, any_node, force, option, refuse, seconds, switch, value};

@@ -1,9 +1,11 @@
 //! `coreslot cluster recover`: restores service after the loss of a majority of primaries or of a whole shard.
 
+mod group;
+
 use super::member::{Access, Info, Member, request};
 use super::roles::{forget, wait_for_ownership};
 use super::survey::{Node, Survey};
-use super::{Result, any_node, group, lost, switch, value};
+use super::{Result, any_node, lost, switch, value};
 use crate::cluster::succession::Position;
 use crate::slot::Slot;
 use crate::slot::set::SlotSet;
@@ -34,7 +36,7 @@ struct Plan {
 pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let entry = access.member(&value::<String>(options, "cluster"))?;
     if entry.is_group() {
-        return group::recover::run(options, &entry);
+        return group::run(options, &entry);
     }
     let cluster = Survey::take(&entry)?;
     let (plan, consequences) = make_plan(&cluster)?;
@@ -152,7 +154,7 @@ fn make_plan(cluster: &Survey) -> Result<(Plan, Vec<String>)> {
 }
 
 /// Returns whether one replica is a better successor than another, by the rule of an election.
-pub fn is_better(one: &Info, other: &Info) -> bool {
+fn is_better(one: &Info, other: &Info) -> bool {
     let reported = |info: &Info| Position::parse(info.text("shard_position"));
     // Redis, Valkey and earlier releases report only the stream. Without its keys, a replica can still show their offset.
     let in_stream = |info: &Info| Position::of_stream(info.text("master_replid"), info.number("slave_repl_offset"));

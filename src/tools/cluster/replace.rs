@@ -1,12 +1,12 @@
 //! `coreslot cluster replace`: replaces a live or dead node with an empty one.
 
-use super::add::join;
 use super::admin::copy;
 use super::capacity::memory_shortfall;
 use super::compatibility::replica_problems;
 use super::formats::check_promotions;
 use super::member::{Access, Member};
-use super::remove::{find_leaving, remove_nodes};
+use super::membership::{join, remove_nodes};
+use super::remove::find_leaving;
 use super::roles::{attach_replicas, take_over};
 use super::survey::{Node, Survey};
 use super::{Result, any_node, force, group, refuse, value};

@@ -1,9 +1,9 @@
 //! `coreslot cluster recover` for a group: the newest live copy takes over, and the dead voters lose their votes.
 
+use super::{confirm, is_better};
 use crate::tools::Result;
 use crate::tools::cluster::lost;
 use crate::tools::cluster::member::{Info, Member};
-use crate::tools::cluster::recover::{confirm, is_better};
 use crate::tools::cluster::roles::wait_for_ownership;
 use crate::tools::cluster::survey::{Node, Survey};
 use crate::tools::guard::Permit;
