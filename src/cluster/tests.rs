@@ -373,7 +373,7 @@ fn reply_formats_match_redis() {
     assert_eq!(node.reply_to("CLUSTER COUNT-FAILURE-REPORTS x".replace('x', &id).as_str()), ":0|");
     assert_eq!(node.reply_to("CLUSTER KEYSLOT a"), ":15495|");
     assert!(node.reply_in("CLUSTER NODES", Proto::Resp3).starts_with("="));
-    assert!(node.reply_to("CLUSTER HELP").starts_with("*66|+CLUSTER <subcommand> [<arg> [value] [opt] ...]."));
+    assert!(node.reply_to("CLUSTER HELP").starts_with("*68|+CLUSTER <subcommand> [<arg> [value] [opt] ...]."));
 }
 
 #[test]

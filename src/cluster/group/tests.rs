@@ -94,9 +94,7 @@ fn a_lost_majority_needs_a_takeover() {
 #[test]
 fn a_change_that_no_majority_has_saved_is_the_last() {
     let mut network = group(2, 1);
-    // The lease outlasts the connections.
-    assert!(network.reply_to(0, &format!("CLUSTER VOTERS REMOVE {}", network.id(2))).starts_with("-TRYAGAIN"));
-    network.run(200);
+    // It still has the lease of the last change.
     network.set(0, Machine::Isolated);
     assert_eq!(network.change_voters(0, "REMOVE", 2), "+OK|");
     assert!(network.change_voters(0, "REMOVE", 1).starts_with("-TRYAGAIN"));

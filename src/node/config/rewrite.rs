@@ -197,7 +197,7 @@ fn write_synced(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Caller;
+    use crate::config::{Caller, key};
     use coreslot_base::text_file;
     use proptest::prelude::*;
 

@@ -10,7 +10,7 @@ fn a_ban_from_before_a_restart_does_not_remove_a_live_slot_owner() {
     let rows = [(false, ""), (true, "@uptime=40000, @left=58, 1:empty, 1:failed, 1:suspected")];
     check("@uptime=100 @left=20", &rows, |view, bus, facts| {
         view.state = State::starting();
-        view.state.evaluate(&view.nodes, &view.slots, &Default::default(), true, ago(facts.get("@uptime")));
+        view.state.evaluate(&view.nodes, &view.slots, None, &Default::default(), true, ago(facts.get("@uptime")));
         bus.apply_ban(view, NodeIx(2), view.nodes[NodeIx(1)].id, facts.get("@left"), NOW).is_some()
     });
 }

@@ -116,7 +116,9 @@ fn can_serve(ledger: &Ledger) -> bool {
     let mut voters: Vec<_> = SHARDS.into_iter().filter_map(claims::owner).collect();
     voters.dedup();
     if deployment().setup.is_group {
-        voters = voters::listed(kernel::now());
+        // During a change, each list that may be in force needs its majority.
+        let counts = |node: &Node| !voters::was_unlisted(*node, kernel::now()) || !is_healthy(ledger, *node);
+        voters = deployment().nodes().filter(counts).collect();
     }
     let has_voter = !deployment().setup.is_single_shard;
     voters.extend(has_voter.then_some(VOTER));
