@@ -122,7 +122,8 @@ class Trial:
                 minimum = account.count
                 connection.socket.sendall(f"GET {account.tag}\r\n".encode())
                 node.process.send_signal(signal.SIGCONT)
-                account.record_read(connection.exchange(b"", 1)[0], minimum)
+                with suppress(*[ConnectionError] * self.is_group):  # a group's former primary closes its clients
+                    account.record_read(connection.exchange(b"", 1)[0], minimum)
         else:
             partition.cut(self.nodes.index(node), is_cut=False)
 
