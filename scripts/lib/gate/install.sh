@@ -79,7 +79,7 @@ install_for() {
       ;;
     fuzz) cargo fuzz --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-fuzz ;;
     interrupt*) apt_install iproute2 openssl ;;
-    clients)
+    clients | group-clients)
       install_pip
       install_npm
       apt_install openssl
