@@ -165,13 +165,13 @@ class Writer(threading.Thread):
         self.acknowledged: list[tuple[float, int]] = []
         self.start()
 
+    def connect(self) -> Any:
+        return redis.RedisCluster(self.service, **self.release.options())
+
     def run(self) -> None:
         numbers = itertools.count()
         while True:
-            with (
-                suppress(redis.RedisError, redis.exceptions.RedisClusterException),
-                redis.RedisCluster(self.service, **self.release.options()) as client,
-            ):
+            with suppress(redis.RedisError, redis.exceptions.RedisClusterException), self.connect() as client:
                 for number in numbers:
                     client.rpush(self.key, number)
                     self.acknowledged.append((time.monotonic(), number))

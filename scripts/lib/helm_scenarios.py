@@ -8,15 +8,15 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from lib.gate.results import record
 from lib.helm_release import CHART, TIMEOUT, Authority, Release, Writer, get, put_secret, redis, run
 from lib.node import ROOT, SLOTS
 
-MAX_PLANNED_PAUSE = 2
 WRITERS = 6
 FILLERS = 2000
 # The commit of 0.4.0.
@@ -49,6 +49,9 @@ def evict(pod: str) -> None:
 
 
 class Scenarios:
+    title = "kubernetes"
+    max_planned_pause = 2
+
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.authorities = [Authority(folder, name) for name in ("old", "new")]
@@ -67,19 +70,22 @@ class Scenarios:
         return [fails(self.release.node(pod, **options).ping, redis.RedisError) for pod in self.release.pods().values()]
 
     def await_whole(self, shards: int = 3) -> None:
-        wait_until(f"{shards} shards are whole", lambda: self.release.is_whole(shards))
+        wait_until(f"{self.release.name} is whole", lambda: self.release.is_whole(shards))
 
     def another(self, name: str) -> Release:
         """Returns a release that shares the Secrets of the main one, and is not installed yet."""
-        release = Release(name, self.release.authority, self.release.trusted)
+        release = type(self.release)(name, self.release.authority, self.release.trusted)
         release.password = self.release.password
         return release
 
-    def install(self) -> None:
+    def prepare_namespace(self) -> None:
         run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
-        run("kubectl", "create", "--filename=-", text=CLAIM)
+        run("kubectl", "apply", "--filename=-", text=CLAIM)
         put_secret("logins", {"password": self.release.password, "users.acl": "user app on >app ~* +@read +ping\n"})
         self.put_certificate(self.authorities[0], self.authorities[0].ca)
+
+    def install(self) -> None:
+        self.prepare_namespace()
         self.release.upgrade({})
         assert self.release.is_whole(3) and self.all_accept(username="app", password="app")
         assert self.release.settings("cluster-name") == {"default/cache"}
@@ -238,7 +244,7 @@ class Scenarios:
     def delete_all_pods(self) -> None:
         before = self.release.uids()
         # kubectl can wait forever for a pod that is recreated under the same name.
-        run("kubectl", "delete", "pods", "--selector=app.kubernetes.io/instance=cache", "--wait=false")
+        run("kubectl", "delete", "pods", f"--selector=app.kubernetes.io/instance={self.release.name}", "--wait=false")
         wait_until("the pods have stopped", lambda: not before.items() & self.release.uids().items())
 
     def back_up_and_restore(self) -> None:
@@ -334,7 +340,7 @@ class Scenarios:
         wait_until("the pod has rejoined", lambda: get("statefulset", "coreslot")["status"].get("readyReplicas") == 6)
         run("kubectl", "delete", "--filename=-", "--ignore-not-found", text=manifest)
 
-    def play(self, scenario: Callable[["Scenarios"], None]) -> None:
+    def play(self, scenario: Callable[[Any], None]) -> None:
         name = scenario.__name__
         print(f"{name} ...", flush=True)
         start = time.monotonic()
@@ -346,8 +352,8 @@ class Scenarios:
         lost = sum(len(writer.lost(self.release, end)) for writer in self.writers)
         total = sum(len(writer.acknowledged) for writer in self.writers)
         print(f"  took {end - start:.0f} s, longest pause {pause:.2f} s, {lost} of {total} writes lost", flush=True)
-        assert lost == 0 and (pause <= MAX_PLANNED_PAUSE or scenario in OUTAGES)
-        record("passed", f"kubernetes {name}")
+        assert lost == 0 and (pause <= self.max_planned_pause or name in OUTAGES)
+        record("passed", f"{self.title} {name}")
 
 
 SCENARIOS = [
@@ -377,24 +383,25 @@ SCENARIOS = [
     Scenarios.plain_manifest_repairs_a_lost_volume,
 ]
 # The scenarios in which clients cannot be served.
-OUTAGES = [Scenarios.install, Scenarios.undo_a_setting_that_locks_out_clients, Scenarios.delete_all_pods]
+OUTAGES = ["install", "undo_a_setting_that_locks_out_clients", "delete_all_pods"]
 
 
-def main() -> None:
-    known = {scenario.__name__: scenario for scenario in SCENARIOS}
+def main(kind: type[Scenarios], choices: Sequence[Callable[[Any], None]]) -> None:
+    known = {scenario.__name__: scenario for scenario in choices}
     if not set(sys.argv[1:]) <= set(known):
         sys.exit(f"choose from: {' '.join(known)}")
     with tempfile.TemporaryDirectory() as folder:
-        scenarios = Scenarios(Path(folder))
+        scenarios = kind(Path(folder))
         try:
-            for scenario in [Scenarios.install, *(known[name] for name in sys.argv[1:] or known)]:
+            for scenario in [kind.install, *(known[name] for name in sys.argv[1:] or known)]:
                 scenarios.play(scenario)
         except Exception:
             print(run("kubectl", "get", "pods", "--output=wide"), flush=True)
             for name in run("helm", "list", "--short").split():
                 print(f"the keeper of {name}:", scenarios.another(name).keeper_log(), sep="\n", flush=True)
             raise
+        scenarios.release.uninstall()
 
 
 if __name__ == "__main__":
-    main()
+    main(Scenarios, SCENARIOS)

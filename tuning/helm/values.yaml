@@ -11,12 +11,24 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The release has shards * (replicas + 1) nodes. The minimum is 3 shards with 1 replica each.
+# `cluster`, or `group`: one primary with replicas, which clients see as a standalone server. It cannot change later.
+mode: cluster
+
+# A cluster has shards * (replicas + 1) nodes. The minimum is 3 shards with 1 replica each.
+# A group ignores `shards`, and has replicas + 1 copies, at most 7. If that number is even, it also has a witness.
 shards: 3
 replicas: 1
 
+group:
+  # The master name for Sentinel clients. By default, the name of the objects. It cannot change later.
+  name: ""
+  # Of the witness, and of the container that points the Service at the primary.
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+  witnessVolumeSize: 1Gi
+
 auth:
-  # Required. A Secret with the key `password`, and optionally `previous-password` and `users.acl`.
+  # Required. A Secret with the key `password`, and optionally `previous-password`, `users.acl` and a group's `sentinel-password`.
   secret: ""
 
 tls:

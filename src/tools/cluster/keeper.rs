@@ -4,6 +4,8 @@
 //! StatefulSet shrinks only after the cluster consists of the pods that stay.
 
 mod api;
+mod group_secrets;
+mod labeler;
 mod logins;
 mod restoring;
 mod rollout;
@@ -14,8 +16,9 @@ use super::survey::PROBE_TIMEOUT;
 use super::{Result, compatibility, option, switch, value};
 use crate::tools::guard::{self, Permit, Step};
 use crate::tools::progress::{in_parallel, print};
-use api::{Api, SecretData, StatefulSet};
+use api::{Api, SecretData, StatefulSet, WITNESS};
 use clap::{Arg, ArgMatches, Command};
+use group_secrets::GroupSecrets;
 use logins::Logins;
 use restoring::Restoring;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +40,13 @@ pub fn command() -> Command {
             option("values", "DIGEST", "Not ready until the StatefulSet has this annotation checksum/values"),
             option("ready-file", "FILE", "Exists while there is nothing to do").required(true),
             switch("own-size", "Only become an owner of the StatefulSet's size, for the chart's hook").hide(true),
+            switch(
+                "group",
+                "The pods form a group. With an even number of copies, it includes the StatefulSet NAME-witness",
+            ),
+            option("label", "POD", "Only label this pod while it has the group's primary, for the chart's sidecar")
+                .conflicts_with_all(["secret", "ready-file", "shards", "replicas"])
+                .hide(true),
         ])
         .args(apply::arguments())
 }
@@ -48,6 +58,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let keeper = Keeper { api: Api::in_pod()?, name: value(options, "NAME"), options, access };
     if options.get_flag("own-size") {
         return keeper.api.own_size(&keeper.name);
+    }
+    if let Some(pod) = options.get_one::<String>("label") {
+        labeler::run(&keeper.api, &keeper.name, pod, access);
     }
     compatibility::accept_declared_settings();
     let mut restoring = Restoring::new(&keeper.api, keeper.state_name(), options);
@@ -84,8 +97,13 @@ impl Keeper<'_> {
         let state = self.api.secret(&self.state_name())?;
         let logins = self.logins(&state, pending)?;
         let access = self.access.clone().with_passwords(logins.passwords());
-        let set = self.api.stateful_set(&self.name)?;
+        let is_group = self.options.get_flag("group");
+        let secrets = is_group.then(|| self.group_secrets(&state)).transpose()?;
+        let mut set = self.api.stateful_set(&self.name)?;
         let wanted = apply::host_count(self.options);
+        if is_group && wanted.is_multiple_of(2) {
+            set.add_witness(self.api.stateful_set(&format!("{}-witness", self.name))?);
+        }
         let (members, absent) = self.connect(&set, &access)?;
         // The volumes may be from a release with more pods, whose slots have to be moved.
         let needed = wanted.max(self.known_pods(&members)?);
@@ -94,10 +112,12 @@ impl Keeper<'_> {
             return self.api.grow(&self.name, &set, needed);
         }
         pending.extend(logins.apply(&Vec::from_iter(members.values())).err());
+        pending.extend(secrets.and_then(|secrets| secrets.apply(&Vec::from_iter(members.values())).err()));
         let outdated = rollout::outdated(&set).len();
+        let staying = Vec::from_iter(members.range(..wanted).map(|(_, member)| member).chain(members.get(&WITNESS)));
         let goal = Goal {
-            hosts: members.range(..wanted).map(|(_, member)| member.to_string()).collect(),
-            absent: absent.range(..wanted).map(|(_, reason)| reason.clone()).collect(),
+            hosts: staying.iter().map(|member| member.to_string()).collect(),
+            absent: absent.range(..wanted).map(|(_, reason)| reason).chain(absent.get(&WITNESS)).cloned().collect(),
             may_create: !restoring::is_formed(&state),
             may_remove: true,
             // A rollout moves the primaries itself.
@@ -115,7 +135,6 @@ impl Keeper<'_> {
         match form() {
             Ok(_) if set.replicas > wanted => {
                 pending.push(format!("shrinking to {wanted} pods"));
-                let staying = Vec::from_iter(members.range(..wanted).map(|(_, member)| member));
                 return self.api.shrink(may_shrink(&staying)?, &self.name, wanted);
             }
             Ok(0) => {}
@@ -127,7 +146,7 @@ impl Keeper<'_> {
             pending.push(format!("{outdated} pods are outdated"));
             return rollout::advance(&self.api, &set, &members, self.options);
         }
-        if set.revision.is_none() || self.options.get_one::<String>("values").is_some_and(|it| *it != set.values) {
+        if !set.is_seen || self.options.get_one::<String>("values").is_some_and(|it| *it != set.values) {
             pending.push("the StatefulSet has not been updated yet".into());
         }
         pending.extend(set.pods.values().find(|pod| !pod.is_ready).map(|pod| format!("{} is not ready", pod.name)));
@@ -147,10 +166,7 @@ impl Keeper<'_> {
         });
         match (declared, stored) {
             (Ok(logins), _) => {
-                let keys = logins.to_state();
-                if keys.iter().any(|(key, value)| state.get(key) != Some(value)) {
-                    self.api.update_secret(&self.state_name(), &keys)?;
-                }
+                self.store(state, &logins.to_state())?;
                 Ok(logins)
             }
             (Err(error), Some(stored)) => {
@@ -161,6 +177,22 @@ impl Keeper<'_> {
         }
     }
 
+    /// Returns a group's secrets, after storing them.
+    fn group_secrets(&self, state: &SecretData) -> Result<GroupSecrets> {
+        // `logins` reports a Secret that cannot be read.
+        let declared = self.api.secret(&value::<String>(self.options, "secret")).ok();
+        let secrets = GroupSecrets::new(state, declared.as_ref())?;
+        self.store(state, &secrets.to_state())?;
+        Ok(secrets)
+    }
+
+    fn store(&self, state: &SecretData, keys: &SecretData) -> Result {
+        if keys.iter().any(|(key, value)| state.get(key) != Some(value)) {
+            self.api.update_secret(&self.state_name(), keys)?;
+        }
+        Ok(())
+    }
+
     /// Returns the nodes that answer, and why the others do not, by ordinal. It uses IP addresses, because DNS may be cached.
     fn connect(
         &self,
@@ -169,7 +201,10 @@ impl Keeper<'_> {
     ) -> Result<(BTreeMap<usize, Member>, BTreeMap<usize, String>)> {
         let probe = access.clone().with_timeout(PROBE_TIMEOUT);
         let connect = |ordinal: &usize| {
-            let name = format!("{}-{ordinal}", self.name);
+            let name = match *ordinal {
+                WITNESS => format!("{}-witness-0", self.name),
+                _ => format!("{}-{ordinal}", self.name),
+            };
             let ip = set.pods.get(ordinal).filter(|pod| !pod.is_terminating).and_then(|pod| pod.ip.as_ref());
             let ip = ip.ok_or_else(|| format!("{name} is not running"))?;
             let member =
@@ -181,9 +216,7 @@ impl Keeper<'_> {
         };
         let mut members = BTreeMap::new();
         let mut absent = BTreeMap::new();
-        for (ordinal, result) in
-            in_parallel(&Vec::from_iter(0..set.replicas), |it| Ok(connect(it)))?.into_iter().enumerate()
-        {
+        for (ordinal, result) in in_parallel(&Vec::from_iter(set.ordinals()), |it| Ok((*it, connect(it))))? {
             match result {
                 Ok(member) => _ = members.insert(ordinal, member),
                 Err(reason) => _ = absent.insert(ordinal, reason),

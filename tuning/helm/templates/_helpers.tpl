@@ -28,6 +28,16 @@ A dependency without `enabled` may be from 0.4.0, which rejected that value, and
 {{- end }}
 {{- end }}
 
+{{/* The group's name. It is empty for a cluster. */}}
+{{- define "coreslot.group" -}}
+{{- if eq (toString .Values.mode) "group" }}{{ .Values.group.name | default (include "coreslot.name" .) }}{{ end }}
+{{- end }}
+
+{{/* Not empty if the release has a witness, which makes the number of voters odd. */}}
+{{- define "coreslot.hasWitness" -}}
+{{- if and (include "coreslot.group" .) (eq (mod .Values.replicas 2) 1) }}yes{{ end }}
+{{- end }}
+
 {{/* Takes the value of a setting. */}}
 {{- define "coreslot.text" -}}
 {{ if kindIs "bool" . }}{{ ternary "yes" "no" . }}{{ else if kindIs "string" . }}{{ . }}{{ else }}{{ toJson . }}{{ end }}
@@ -44,7 +54,9 @@ client: 6379
 {{- end }}
 
 {{- define "coreslot.checksum" -}}
-{{ list (omit .Values "global") .Chart.Version | toJson | sha256sum | trunc 10 }}
+{{- $values := omit .Values "global" }}
+{{- if not (include "coreslot.group" .) }}{{ $values = omit $values "mode" "group" }}{{ end -}}
+{{ list $values .Chart.Version | toJson | sha256sum | trunc 10 }}
 {{- end }}
 
 {{/* Takes the root and a component. */}}
@@ -106,7 +118,13 @@ securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
 
 {{/* The directives of a node, except for its logins and settings. */}}
 {{- define "coreslot.directives" -}}
+{{- with include "coreslot.group" . -}}
+- --group-name={{ . }}
+- --sentinel-port=26379
+- --sentinel-tls={{ empty $.Values.tls.secret | ternary "no" "yes" }}
+{{- else -}}
 - --cluster-enabled=yes
+{{- end }}
 - --cluster-announce-hostname=$(POD).{{ include "coreslot.name" . }}-nodes.{{ .Release.Namespace }}.svc
 - --cluster-announce-machine=$(MACHINE)
 - --availability-zone=$(ZONE)
@@ -131,7 +149,7 @@ securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
 - {{ include "coreslot.literal" (print "--cluster-name=" .) }}
 {{- end }}
 {{- range $name, $value := omit (.Values.settings | default dict) "cluster-name" }}
-{{- if regexMatch "^(port|bind|dir|include|user|aclfile|requirepass|daemonize|(master|primary)(auth|user)|(replica|slave)of|shutdown-on-sigterm|availability-zone|http-(port|bind)|cluster-(enabled|port|config-file|announce-.*|preferred-endpoint-type)|tls-(port|cluster|replication|auth-clients|.*-file))$" $name }}
+{{- if regexMatch "^(port|bind|dir|include|user|aclfile|requirepass|daemonize|(master|primary)(auth|user)|(replica|slave)of|shutdown-on-sigterm|availability-zone|http-(port|bind)|group-.*|sentinel-(port|tls|password|announce-port)|cluster-(enabled|port|config-file|announce-.*|preferred-endpoint-type)|tls-(port|cluster|replication|auth-clients|.*-file))$" $name }}
 {{- fail (printf "Remove settings.%s: the chart sets it, or depends on its default." $name) }}
 {{- end }}
 - {{ include "coreslot.literal" (printf "--%s=%s" $name (include "coreslot.text" $value)) }}
@@ -151,6 +169,9 @@ securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
   {{- include "coreslot.container" . | nindent 2 }}
   args:
     - --check-config
+    {{- if include "coreslot.group" . }}
+    - --group-secret=the-keeper-generates-the-real-secret
+    {{- end }}
     {{- include "coreslot.directives" . | nindent 4 }}
     {{- include "coreslot.settings" . | indent 4 }}
   env:
@@ -184,7 +205,12 @@ securityContext: {readOnlyRootFilesystem: true, allowPrivilegeEscalation: false,
 - cluster
 - keep
 - {{ include "coreslot.name" . | quote }}
+{{- if include "coreslot.group" . }}
+- --shards=1
+- --group
+{{- else }}
 - --shards={{ .Values.shards }}
+{{- end }}
 - --replicas={{ .Values.replicas }}
 - --secret={{ .Values.auth.secret }}
 - --ready-file=/tmp/ready

@@ -1,18 +1,29 @@
 {{/* What Kubernetes or the nodes cannot change in place. */}}
 {{- define "coreslot.fixed" -}}
 {{ printf "tls=%t,volume=%s,%s" (ne .Values.tls.secret "") .Values.volume.size .Values.volume.storageClass }}
+{{- with include "coreslot.group" . }},group={{ . }}{{ end }}
 {{- end }}
 
+{{/* Takes the root, and whether this is the StatefulSet of a group's witness. */}}
 {{- define "coreslot.statefulSet" -}}
+{{- $isWitness := last . }}
+{{- with first . }}
 {{- $name := include "coreslot.name" . }}
-{{- $labels := include "coreslot.labels" (list . "node") -}}
+{{- $group := include "coreslot.group" . }}
+{{- $hasLabeler := and $group (not $isWitness) }}
+{{- $labels := include "coreslot.labels" (list . "node") }}
+{{- /* A group's StatefulSets share the Services, the disruption budget and the rules for placement, which select $labels. */}}
+{{- $own := $labels }}
+{{- if $group }}{{ $own = set (fromJson $labels) "coreslot/member" (ternary "witness" "copy" $isWitness) | toJson }}{{ end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "coreslot.metadata" (list . "" "node") | nindent 2 }}
+  {{- include "coreslot.metadata" (list . (ternary "-witness" "" $isWitness) "node") | nindent 2 }}
   annotations:
     checksum/values: {{ include "coreslot.checksum" . | quote }}
+    {{- if not $isWitness }}
     coreslot/fixed: {{ include "coreslot.fixed" . | quote }}
+    {{- end }}
     coreslot/chart: {{ quote .Chart.Name }}
 spec:
   # The keeper sets `replicas`, and replaces outdated pods, because both depend on where the data is. A revision that had
@@ -20,13 +31,16 @@ spec:
   updateStrategy: {type: OnDelete}
   podManagementPolicy: Parallel
   serviceName: {{ $name }}-nodes
-  selector: {matchLabels: {{ $labels }}}
+  selector: {matchLabels: {{ $own }}}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ $own }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "coreslot.pod" . | nindent 6 }}
+      {{- if $hasLabeler }}
+      serviceAccountName: {{ $name }}-labeler
+      {{- end }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       topologySpreadConstraints:
@@ -49,6 +63,10 @@ spec:
             - {{ include "coreslot.literal" (.Files.Get "start-node.sh") }}
             - start-node.sh
             {{- include "coreslot.directives" . | nindent 12 }}
+            {{- if $group }}
+            - --include=/etc/coreslot/group.conf
+            - --group-witness={{ ternary "yes" "no" $isWitness }}
+            {{- end }}
             - --
             {{- include "coreslot.settings" . | indent 12 }}
           env:
@@ -63,9 +81,12 @@ spec:
             {{- end }}
             - {name: bus, containerPort: 16379}
             - {name: http, containerPort: 9121}
-          resources: {{ toJson .Values.resources }}
+            {{- if $group }}
+            - {name: sentinel, containerPort: 26379}
+            {{- end }}
+          resources: {{ if $isWitness }}{{ toJson .Values.group.resources }}{{ else }}{{ toJson .Values.resources }}{{ end }}
           livenessProbe: {httpGet: {path: /livez, port: http}, timeoutSeconds: 5, failureThreshold: 6}
-          # The disruption budget relies on this: a pod is ready only while it has a copy of a shard.
+          # The disruption budget relies on this: a pod is ready only while it has a copy of a shard{{ if $group }}, or is a witness, and has a vote{{ end }}.
           readinessProbe:
             httpGet: {path: "/readyz?shard", port: http}
             initialDelaySeconds: {{ eq .Values.endpoints "hostname" | ternary .Values.dnsCacheSeconds 0 }}
@@ -76,20 +97,56 @@ spec:
             - {name: data, mountPath: /data}
             - {name: logins, mountPath: /etc/coreslot, readOnly: true}
             {{- include "coreslot.tlsMount" . | nindent 12 }}
+        {{- if $hasLabeler }}
+        {{- include "coreslot.labeler" . | nindent 8 }}
+        {{- end }}
       volumes:
         # A pod waits until the keeper has written these keys.
         - name: logins
           secret:
             secretName: {{ $name }}-state
             defaultMode: 288
-            items: [{key: node.conf, path: node.conf}, {key: password, path: password}]
+            items: [{key: node.conf, path: node.conf}, {key: password, path: password}{{ if $group }}, {key: group.conf, path: group.conf}{{ end }}]
+        {{- if $hasLabeler }}
+        # Only the labeler gets the service account's token.
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
+        {{- end }}
         {{- include "coreslot.tlsVolume" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
-        resources: {requests: {storage: {{ quote .Values.volume.size }}}}
+        resources: {requests: {storage: {{ if $isWitness }}{{ quote .Values.group.witnessVolumeSize }}{{ else }}{{ quote .Values.volume.size }}{{ end }}}}
         {{- with .Values.volume.storageClass }}
         storageClassName: {{ quote . }}
         {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The container that labels its pod while that has the group's primary. */}}
+{{- define "coreslot.labeler" -}}
+- name: labeler
+  {{- include "coreslot.container" . | nindent 2 }}
+  args:
+    # A container's first process ignores signals for which it has no handler.
+    - bash
+    - -c
+    - trap exit TERM; coreslot "$@" & wait $!
+    - labeler
+    - cluster
+    - keep
+    - {{ include "coreslot.name" . | quote }}
+    - --label=$(POD)
+    {{- include "coreslot.tlsOptions" . | nindent 4 }}
+  env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
+  resources: {{ toJson .Values.group.resources }}
+  volumeMounts:
+    - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+    - {name: logins, mountPath: /etc/coreslot, readOnly: true}
+    {{- include "coreslot.tlsMount" . | nindent 4 }}
 {{- end }}

@@ -13,11 +13,15 @@ field and share it with the keeper, so that it is in no revision's manifest.
 {{- if ne (has "--tls-cluster=yes" (first .spec.containers).args) (ne $.Values.tls.secret "") }}
 {{- fail "TLS cannot be turned on or off. Restore a backup into a new release." }}
 {{- end }}
+{{- $group := include "coreslot.group" $ }}
+{{- if not (has (empty $group | ternary "--cluster-enabled=yes" (print "--group-name=" $group)) (first .spec.containers).args) }}
+{{- fail "mode and group.name cannot change. Restore a backup into a new release." }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
 {{- if $size }}
-{{- $set := include "coreslot.statefulSet" . | fromYaml }}
+{{- $set := include "coreslot.statefulSet" (list . false) | fromYaml }}
 {{- $_ := set $set.spec "replicas" $size }}
 {{- $_ := set $set.metadata.labels "app.kubernetes.io/managed-by" .Release.Service }}
 {{- $owner := dict "meta.helm.sh/release-name" .Release.Name "meta.helm.sh/release-namespace" .Release.Namespace }}

@@ -21,7 +21,7 @@ kind: Role
 metadata:
   {{- include "coreslot.metadata" (list . "-keeper" "keeper") | nindent 2 }}
 rules:
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}], verbs: [get]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $name }}{{ if include "coreslot.hasWitness" . }}, {{ $name }}-witness{{ end }}], verbs: [get]}
   - {apiGroups: [apps], resources: [statefulsets/scale], resourceNames: [{{ quote $name }}], verbs: [patch]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}

@@ -18,5 +18,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata: {{ $metadata }}
 spec:
-  {{- .Files.Get "alerts.yaml" | replace "NAMESPACE" .Release.Namespace | replace "RELEASE" $name | nindent 2 }}
+  {{- $rules := .Files.Get "alerts.yaml" }}
+  {{- if include "coreslot.group" . }}{{ $rules = replace "redis_cluster_state" "coreslot_group_state" $rules }}{{ end }}
+  {{- $rules | replace "NAMESPACE" .Release.Namespace | replace "RELEASE" $name | nindent 2 }}
 {{- end }}

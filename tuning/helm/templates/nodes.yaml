@@ -1,9 +1,10 @@
 {{- $name := include "coreslot.name" . }}
 {{- $labels := include "coreslot.labels" (list . "node") }}
 {{- $ports := include "coreslot.clientPorts" . | fromYaml }}
+{{- $group := include "coreslot.group" . }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if ne (dig "metadata" "annotations" "coreslot/fixed" "" .) (include "coreslot.fixed" $) }}
-{{- fail "TLS cannot be turned on or off, and volume cannot change in place. See docs/kubernetes.md to enlarge volumes, or restore a backup into a new release." }}
+{{- fail "TLS cannot be turned on or off, and mode, group.name and volume cannot change in place. See docs/kubernetes.md to enlarge volumes, or restore a backup into a new release." }}
 {{- end }}
 {{- else }}{{ if .Release.IsUpgrade }}
 {{- /* Under a new name, Helm would replace the cluster with an empty one. A parent chart may have several, under aliases. */}}
@@ -16,10 +17,10 @@
 {{- end }}
 {{- end }}
 {{- end }}{{ end }}
-{{- if gt (mul .Values.shards (add1 .Values.replicas)) 1000 }}
+{{- if and (not $group) (gt (mul .Values.shards (add1 .Values.replicas)) 1000) }}
 {{- fail "A cluster has at most 1000 nodes: lower shards or replicas." }}
 {{- end -}}
-{{ include "coreslot.statefulSet" . }}
+{{ include "coreslot.statefulSet" (list . false) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -34,7 +35,7 @@ kind: Service
 metadata:
   {{- include "coreslot.serviceMetadata" . | nindent 2 }}
 spec:
-  selector: {{ $labels }}
+  selector: {{ if $group }}{{ set (fromJson $labels) "coreslot/primary-of" $name | toJson }}{{ else }}{{ $labels }}{{ end }}
   ports:
     {{- range $name, $port := $ports }}
     {{- /* By name, so that clients reach only the pods that already have a new port. */}}
@@ -61,5 +62,5 @@ spec:
   podSelector: {matchLabels: {{ $labels }}}
   ingress:
     - from: [{podSelector: {matchLabels: {{ $labels }}}}]
-    - ports: [{{ range $ports }}{port: {{ . }}}, {{ end }}{port: 9121}]
+    - ports: [{{ range $ports }}{port: {{ . }}}, {{ end }}{{ if $group }}{port: 26379}, {{ end }}{port: 9121}]
 {{- end }}

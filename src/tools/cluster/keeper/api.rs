@@ -14,6 +14,9 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// The pod list of 1000 nodes fits.
 const MAX_RESPONSE: u64 = 64 << 20;
 
+/// The ordinal under which a group's witness is listed with the other pods.
+pub const WITNESS: usize = usize::MAX;
+
 pub type SecretData = BTreeMap<String, Vec<u8>>;
 
 pub struct Api {
@@ -25,8 +28,9 @@ pub struct Api {
 /// What the keeper needs to know of its StatefulSet.
 pub struct StatefulSet {
     pub replicas: usize,
-    /// The revision of its pod template, once its controller has seen the latest change.
-    pub revision: Option<String>,
+    has_witness: bool,
+    /// Whether its controller has seen the latest change.
+    pub is_seen: bool,
     /// The digest of the values from which it was rendered.
     pub values: String,
     /// In the order of their ordinals. Some may be missing.
@@ -36,7 +40,8 @@ pub struct StatefulSet {
 pub struct Pod {
     pub name: String,
     uid: String,
-    pub revision: String,
+    /// Whether it is known to have an earlier template than its StatefulSet.
+    pub is_outdated: bool,
     /// Its IP address, while its container runs.
     pub ip: Option<String>,
     pub is_ready: bool,
@@ -107,12 +112,26 @@ impl Api {
         let pods = self.request("GET", &format!("pods?labelSelector={selector}"), &Value::Null)?;
         let numbered = |pod: Pod| Some((pod.name.strip_prefix(name)?.strip_prefix('-')?.parse().ok()?, pod));
         let is_seen = set["status"]["observedGeneration"] == set["metadata"]["generation"];
+        let revision = is_seen.then(|| &set["status"]["updateRevision"]);
+        let pods = pods["items"].as_array().into_iter().flatten().map(|pod| Pod::parse(pod, revision));
         Ok(StatefulSet {
             replicas: set["spec"]["replicas"].as_u64().unwrap_or(0) as usize,
-            revision: is_seen.then(|| text(&set["status"]["updateRevision"])),
+            has_witness: false,
+            is_seen,
             values: text(&set["metadata"]["annotations"]["checksum/values"]),
-            pods: pods["items"].as_array().into_iter().flatten().map(Pod::parse).filter_map(numbered).collect(),
+            pods: pods.filter_map(numbered).collect(),
         })
+    }
+
+    /// Returns the names of the pods that have this label.
+    pub fn labeled_pods(&self, key: &str, value: &str) -> Result<Vec<String>> {
+        let pods = self.request("GET", &format!("pods?labelSelector={key}%3D{value}"), &Value::Null)?;
+        Ok(pods["items"].as_array().into_iter().flatten().map(|pod| text(&pod["metadata"]["name"])).collect())
+    }
+
+    /// Sets or removes a label.
+    pub fn label(&self, pod: &str, key: &str, value: Option<&str>) -> Result {
+        self.request("PATCH", &format!("pods/{pod}"), &json!({ "metadata": { "labels": { key: value } } })).map(drop)
     }
 
     pub fn grow(&self, name: &str, set: &StatefulSet, replicas: usize) -> Result {
@@ -154,8 +173,22 @@ impl Api {
     }
 }
 
+impl StatefulSet {
+    /// Includes the pod of the witness's StatefulSet.
+    pub fn add_witness(&mut self, mut witness: StatefulSet) {
+        self.has_witness = true;
+        self.is_seen &= witness.is_seen && witness.values == self.values;
+        self.pods.extend(witness.pods.remove(&0).map(|pod| (WITNESS, pod)));
+    }
+
+    /// Returns the ordinals of the pods that should exist.
+    pub fn ordinals(&self) -> impl Iterator<Item = usize> {
+        (0..self.replicas).chain(self.has_witness.then_some(WITNESS))
+    }
+}
+
 impl Pod {
-    fn parse(pod: &Value) -> Pod {
+    fn parse(pod: &Value, revision: Option<&Value>) -> Pod {
         let metadata = &pod["metadata"];
         let status = &pod["status"];
         let any =
@@ -164,7 +197,7 @@ impl Pod {
         Pod {
             name: text(&metadata["name"]),
             uid: text(&metadata["uid"]),
-            revision: text(&metadata["labels"]["controller-revision-hash"]),
+            is_outdated: revision.is_some_and(|it| text(it) != text(&metadata["labels"]["controller-revision-hash"])),
             ip: status["podIP"].as_str().filter(|_| is_running).map(String::from),
             is_ready: any("conditions", |it| it["type"] == "Ready" && it["status"] == "True"),
             is_terminating: !metadata["deletionTimestamp"].is_null(),

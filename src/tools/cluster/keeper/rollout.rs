@@ -3,7 +3,7 @@
 //! Invariant: a running pod is stopped only as a replica or outside the cluster, and a ready one only if all pods of all
 //! shards are ready.
 
-use super::api::{Api, Pod, StatefulSet};
+use super::api::{Api, Pod, StatefulSet, WITNESS};
 use crate::tools::Result;
 use crate::tools::cluster::capacity::lost_capacity;
 use crate::tools::cluster::lock::Lock;
@@ -20,8 +20,8 @@ use std::time::Duration;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn outdated(set: &StatefulSet) -> Vec<(usize, &Pod)> {
-    let pods = set.pods.range(..set.replicas).map(|(ordinal, pod)| (*ordinal, pod));
-    pods.filter(|(_, pod)| set.revision.as_ref().is_some_and(|revision| pod.revision != *revision)).collect()
+    let pods = set.ordinals().filter_map(|ordinal| Some((ordinal, set.pods.get(&ordinal)?)));
+    pods.filter(|(_, pod)| pod.is_outdated).collect()
 }
 
 /// Takes one step of a rollout. `members` has the nodes that answer, by ordinal.
@@ -52,7 +52,8 @@ pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, 
     let cluster = Survey::take_settled(member)?;
     let node = cluster.get(&member.id).ok_or_else(|| format!("{} is not a member of the cluster", pod.name))?;
     let mut problems = restart::problems(&cluster, node);
-    for (_, updated) in members.iter().filter(|(ordinal, _)| outdated.iter().all(|(old, _)| old != *ordinal)) {
+    for (_, updated) in members.range(..WITNESS).filter(|(ordinal, _)| outdated.iter().all(|(old, _)| old != *ordinal))
+    {
         if let Some(primary) = cluster.get(&updated.id).and_then(|node| cluster.primary_of(node)) {
             problems.extend(lost_capacity(&primary.live()?.info()?, updated)?);
             // Stop now if the primary could not restart in the end.
@@ -79,8 +80,11 @@ pub fn advance(api: &Api, set: &StatefulSet, members: &BTreeMap<usize, Member>, 
 /// because the settings that the rollout replaces may be what keeps it from joining.
 fn await_shards(set: &StatefulSet, members: &BTreeMap<usize, Member>) -> Result<bool> {
     let mut has_spare_pods = false;
-    for ordinal in 0..set.replicas {
-        let unready = || format!("pod {ordinal} is not ready");
+    for ordinal in set.ordinals() {
+        let unready = || match ordinal {
+            WITNESS => "the witness is not ready".into(),
+            _ => format!("pod {ordinal} is not ready"),
+        };
         let member = members.get(&ordinal).ok_or_else(unready)?;
         if !set.pods[&ordinal].is_ready {
             let row = member.myself()?;
