@@ -3,7 +3,7 @@
 use crate::common::client::{Client, Raw};
 use crate::common::secure::Certificates;
 use crate::common::{Node, Ports, eventually};
-use crate::group::{NAME, await_primary, form, member_args, start_copy, start_witness};
+use crate::group::{NAME, await_primary, change_voters, form, member_args, start_copy, start_witness};
 use crate::http::{get, metric};
 use crate::status_page::render;
 use std::collections::BTreeMap;
@@ -341,6 +341,15 @@ fn the_primary_route_follows_a_switch() {
     assert_eq!(second.node.connect().run("SET a 1"), OK);
     second.configure("CONFIG SET requirepass secret");
     assert!(second.serves("/primary") && !first.serves("/primary"));
+}
+
+#[test]
+fn only_voters_count_for_a_disruption_budget() {
+    let [primary, _replica, witness] = &start_group(&[]);
+    eventually("the voter counts", || witness.serves("/readyz?shard"));
+    assert_eq!(change_voters(&primary.node, &format!("REMOVE {}", witness.node.id())), OK);
+    eventually("it no longer counts", || !witness.serves("/readyz?shard"));
+    assert!(witness.serves("/readyz"));
 }
 
 #[test]

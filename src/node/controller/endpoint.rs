@@ -38,12 +38,16 @@ impl Controller {
 
     fn health(&self) -> Health {
         let stuck = self.active_holds().into_iter().find(|hold| watchdog::is_stuck(hold, &self.config));
+        let is_in_shard = match self.cluster().and_then(|cluster| cluster.group(false, now())) {
+            // A disruption budget that counted other members could leave the group without a majority.
+            Some(group) => group.nodes.iter().any(|node| node.is_myself && node.is_voter),
+            None => self.replication.is_replica() || self.cluster().is_none_or(|it| it.is_voting_primary()),
+        };
         Health {
             stuck: stuck.map(|hold| watchdog::describe(&hold, true)),
             readiness: self.readiness(),
             leadership: self.leadership(),
-            is_in_shard: self.replication.is_replica()
-                || self.cluster().is_none_or(|it| it.is_group() || it.is_voting_primary()),
+            is_in_shard,
             needs_login: !self.users.default_user().is_open(),
         }
     }

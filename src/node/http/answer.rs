@@ -87,7 +87,9 @@ pub(super) fn page(
             Health { readiness: Err(reason), .. } if request.path == "/readyz" => return Err(Refusal::of(reason)),
             Health { leadership: Err(reason), .. } if request.path == "/primary" => return Err(Refusal::of(reason)),
             Health { is_in_shard: false, .. } if request.path == "/readyz" && request.query == "shard" => {
-                return Err(Refusal::of("The node has no slots, and is not a replica."));
+                return Err(Refusal::of(
+                    "The node has no slots, and is not a replica; or it has no vote in its group.",
+                ));
             }
             Health { needs_login, .. } => return connect()?.health(needs_login),
         },

@@ -57,7 +57,7 @@ pub(crate) struct Health {
     pub readiness: Result<(), &'static str>,
     /// Whether the node accepts writes as a primary, and the reason if not.
     pub leadership: Result<(), &'static str>,
-    /// False for a cluster node that has no slots, and is not a replica.
+    /// False for a cluster node that has no slots, and is not a replica, and for a group's member without a vote.
     pub is_in_shard: bool,
     /// Whether a new connection must authenticate.
     pub needs_login: bool,
