@@ -326,3 +326,38 @@ impl Session {
         reply.int(count as i64);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sentinel::view::Access;
+    use coreslot_cluster::group::GroupStatus;
+    use coreslot_command::acl::Users;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    #[test]
+    fn protected_mode_refuses_remote_clients_only_without_any_password() {
+        let cases = [
+            ("192.0.2.1:1", true, "", "", "-DENIED"),
+            ("[::ffff:127.0.0.1]:1", true, "", "", "+PONG"),
+            ("192.0.2.1:1", false, "", "", "+PONG"),
+            ("192.0.2.1:1", true, "secret", "", "+PONG"),
+            ("192.0.2.1:1", true, "", "secret", "-NOAUTH"),
+        ];
+        for (peer, protected_mode, requirepass, password, expected) in cases {
+            let users = Arc::new(Users::new(requirepass.as_bytes()));
+            let view = View {
+                name: "orders".into(),
+                status: GroupStatus { epoch: 0, quorum: 1, has_majority: false, primary: None, nodes: Vec::new() },
+                node_timeout: Duration::ZERO,
+                access: Access { password: password.into(), users, protected_mode },
+            };
+            let mut session = Session::new(1, peer.parse().unwrap(), "192.0.2.2:1".parse().unwrap(), &view);
+            session.input.extend(b"PING\r\n");
+            session.process(&view);
+            let output = String::from_utf8_lossy(&session.output);
+            assert!(output.starts_with(expected) && output.lines().count() == 1, "{peer}: {output}");
+        }
+    }
+}
