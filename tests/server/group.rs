@@ -103,14 +103,16 @@ fn clients_see_a_standalone_server() {
 
 #[test]
 fn a_node_without_a_mandate_serves_no_data_and_closes_the_client() {
-    let [_primary, _replica, witness] = start_group(&[]);
-    for node in [&start_copy(&[]), &witness] {
+    let args = ["--cluster-allow-reads-when-down", "yes"];
+    let [_primary, _replica, witness] = start_group(&args);
+    for node in [&start_copy(&args), &witness] {
         for (line, code) in [
             ("SET a 1", "-READONLY"),
             ("FLUSHALL", "-READONLY"),
             ("EVAL return(redis.call('set','a',1)) 0", "-READONLY"),
             ("PUBLISH news 1", "-READONLY"),
             ("GET a", "-MASTERDOWN"),
+            ("SUBSCRIBE news", "-MASTERDOWN"),
         ] {
             let mut client = node.connect();
             client.begin(line);
@@ -119,6 +121,29 @@ fn a_node_without_a_mandate_serves_no_data_and_closes_the_client() {
         }
         assert!(node.connect().run("PSYNC ? -1").starts_with(b"-NOMASTERLINK"));
     }
+}
+
+#[test]
+fn a_primary_that_loses_its_majority_closes_idle_and_blocked_clients() {
+    let [primary, mut replica, mut witness] = start_group(&["--cluster-node-timeout", "3000"]);
+    let (idle, mut blocked, mut subscriber) = (primary.connect(), primary.connect(), primary.connect());
+    blocked.begin("BLPOP jobs 0");
+    subscriber.run("SUBSCRIBE news");
+    eventually("the client blocks", || primary.info("blocked_clients") == "1");
+    kill(&mut replica);
+    kill(&mut witness);
+    assert!(blocked.read_to_end().starts_with(b"-UNBLOCKED"));
+    assert_eq!(idle.read_to_end(), "");
+    assert_eq!(subscriber.read_to_end(), "");
+    assert!(primary.connect().run("SET a 1").starts_with(b"-READONLY"));
+}
+
+#[test]
+fn a_replica_with_priority_0_is_not_chosen() {
+    let [primary, replica, _witness] = start_group(&[]);
+    assert_eq!(replica.connect().run("CONFIG SET replica-priority 0"), OK);
+    eventually("the primary knows", || direct(&primary).run("CLUSTER NODES").text().matches("nofailover").count() == 2);
+    assert!(primary.connect().run("FAILOVER").starts_with(b"-NOGOODSLAVE"));
 }
 
 #[test]

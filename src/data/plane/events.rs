@@ -182,7 +182,7 @@ impl Plane {
         }
         let was_replica = self.topology.myself().is_replica();
         let was_cut_off = self.topology.down.is_some() && self.topology.owners.contains(&self.topology.me);
-        let has_led_group = self.topology.is_group() && self.topology.owners[0] == self.topology.me;
+        let mandate_before = self.role.group_mandate();
         if let Some(topology) = topology {
             self.with_relay(|relay| relay.reroute(&topology));
             if changes_ports_silently(&self.topology, &topology) {
@@ -199,10 +199,12 @@ impl Plane {
             if was_cut_off {
                 self.abandon_replies();
             }
-            if has_led_group {
-                for client in Vec::from_iter(self.clients.iter().map(|client| client.reference.index)) {
-                    self.send_to_primary(client);
-                }
+        }
+        if self.role.group_mandate() < mandate_before {
+            // This primary was replaced, or has lost its majority. Idle and blocked clients would never notice.
+            self.unblock_all();
+            for client in Vec::from_iter(self.clients.iter().map(|client| client.reference.index)) {
+                self.send_to_primary(client);
             }
         }
         self.stats.retain_slots(|slot| has_slot(&self.settings, &self.topology, slot));

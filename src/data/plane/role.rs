@@ -53,6 +53,8 @@ pub struct Role {
     was_replaced: bool,
     /// Whether this node is in a group that does not let it serve as the primary.
     lacks_mandate: bool,
+    /// Whether it is that group's primary nevertheless, as far as it knows.
+    owns_slots: bool,
 }
 
 impl Role {
@@ -63,7 +65,13 @@ impl Role {
 
     /// Installs a new topology.
     pub(crate) fn set_topology(&mut self, topology: &Topology) {
-        self.lacks_mandate = topology.is_group() && !(topology.cluster_ok() && topology.owners[0] == topology.me);
+        self.owns_slots = topology.is_group() && topology.owners[0] == topology.me;
+        self.lacks_mandate = topology.is_group() && !(self.owns_slots && topology.cluster_ok());
+    }
+
+    /// Returns whether this node is a group's primary, and whether it may serve as such.
+    pub(crate) fn group_mandate(&self) -> (bool, bool) {
+        (self.owns_slots, self.owns_slots && !self.lacks_mandate)
     }
 
     /// Returns whether this member of a group must not serve data, although it is no replica.
@@ -77,7 +85,8 @@ impl Role {
         let code = match flags {
             _ if !self.is_fenced() => return None,
             _ if flags & (flag::WRITE | flag::MAY_REPLICATE) != 0 && flags & flag::READONLY == 0 => "READONLY",
-            _ if flags & flag::READONLY != 0 && !self.settings.cluster_allow_reads_when_down => "MASTERDOWN",
+            _ if self.owns_slots && self.settings.cluster_allow_reads_when_down => return None,
+            _ if flags & (flag::READONLY | flag::PUBSUB) != 0 => "MASTERDOWN",
             _ => return None,
         };
         Some(Error::new(format!("{code} {FENCED}")))
@@ -344,7 +353,7 @@ mod tests {
 
     /// Returns the error codes for GET and SET.
     fn codes(state: NodeState, settings: Settings) -> [String; 2] {
-        let role = Role { state: state.into(), settings: settings.into(), caught_up_at_ms: 0, was_replaced: false };
+        let role = Role { state: state.into(), settings: settings.into(), caught_up_at_ms: 0, ..Role::default() };
         let (registry, session) = (Registry::new(), Session::new(ClientId(1), 0, User::superuser()));
         [b"get", b"set"].map(|name| {
             let result = role.admit(&session, registry.find(&[name]).unwrap(), false, Now::default());

@@ -45,7 +45,8 @@ pub fn cluster_options(config: &Config, cores: OwnerMap) -> Options {
         zone: text(key!("availability-zone")).map_or(0, |zone| (xxh3_64(zone.as_bytes()) as u32).max(1)),
         require_full_coverage: config.flag(key!("cluster-require-full-coverage")),
         allow_replica_migration: config.flag(key!("cluster-allow-replica-migration")),
-        replica_no_failover: config.flag(key!("cluster-replica-no-failover")),
+        replica_no_failover: config.flag(key!("cluster-replica-no-failover"))
+            || config.group_name().is_some() && config.number::<u64>(key!("replica-priority")) == 0,
         fast_failure_detection: config.flag(key!("cluster-fast-failure-detection")),
         replica_validity_factor: config.number(key!("cluster-replica-validity-factor")),
         repl_ping_period_ms: config.number::<u64>(key!("repl-ping-replica-period")).saturating_mul(1000),
