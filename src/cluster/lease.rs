@@ -159,7 +159,8 @@ impl Lease {
     pub fn tick(&mut self, view: &mut View, now: Now) -> bool {
         let leads = view.leads(view.me());
         let may_be_replaced = view.state.has_lapsed || eligible_replicas(view).any(|node| !node.has_failed());
-        let lapses = leads && view.may_use_short_lease() && may_be_replaced;
+        let lapses =
+            leads && view.may_use_short_lease() && may_be_replaced && !view.state.is_irreplaceable(view.roster());
         let is_down = view.state.has_lapsed || is_rejoining(view, now);
         self.voter_since = view.is_voter(view.me()).then(|| self.voter_since.unwrap_or(now.mono_ms));
         // Announce a switch to or from a short lease, because peers apply the previous failure timeout until they learn of it.

@@ -47,6 +47,10 @@ impl Cluster {
     /// Passes a packet to the subsystem that handles it. Returns `None` if the packet is ignored.
     fn dispatch(&mut self, incoming: &Incoming<'_>, member: Option<&Member>, body: Body) -> Option<()> {
         let Incoming { link, header, now, .. } = *incoming;
+        // All the voters that this node knows may have been replaced while it was down. A node without a group trusts only its peers.
+        if let Some(member) = member.filter(|_| self.view.roster().is_some()) {
+            self.adopt_roster(member);
+        }
         let sender = self.bus.sender(&mut self.view, incoming)?;
         if let Some(sender) = sender {
             self.view.report_received(sender, header, &body);
@@ -112,12 +116,20 @@ impl Cluster {
         }
     }
 
-    /// Applies the header fields common to all packets.
-    fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>, member: Option<&Member>) {
-        if member.is_some_and(|member| self.view.member_received(sender, member)) {
+    fn adopt_roster(&mut self, member: &Member) {
+        if self.view.adopt_roster(member) {
             self.failover.roster_changed(&mut self.view);
         }
+    }
+
+    /// Applies the header fields common to all packets.
+    fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>, member: Option<&Member>) {
+        if let Some(member) = member {
+            self.view.member_received(sender, member);
+            self.adopt_roster(member);
+        }
         self.bus.header_received(&mut self.view, sender, incoming);
+        self.view.recall_epoch(incoming.header);
         in_sync::header_received(&mut self.view, sender, incoming.link, incoming.header);
         self.failover.manual.header_received(&self.view, incoming.header);
     }

@@ -108,6 +108,11 @@ impl State {
         self.is_unconfirmed
     }
 
+    /// Returns whether no election can do without this primary, because its group has two voters, and both have saved that roster.
+    pub fn is_irreplaceable(&self, roster: Option<&Roster>) -> bool {
+        roster.is_some_and(|roster| roster.ids().len() == 2) && !self.is_unconfirmed
+    }
+
     /// Ends the absence. Returns whether there was one.
     pub fn confirm(&mut self) -> bool {
         std::mem::take(&mut self.is_unconfirmed)
@@ -161,8 +166,7 @@ impl State {
             owners.chain(roster.into_iter().flat_map(|roster| nodes.listed(roster))).map(|voter| &nodes[voter])
         };
         self.size = voters().count();
-        // Once both of a group's two voters have saved that roster, no election can do without the primary.
-        let is_irreplaceable = roster.is_some() && self.size == 2 && am_primary && !self.is_unconfirmed;
+        let is_irreplaceable = am_primary && self.is_irreplaceable(roster);
         let minority = voters().filter(|node| !node.has_timed_out()).count() <= self.size / 2 && !is_irreplaceable;
         self.resumed.take_if(|at| voters().filter(|node| has_replied_since(node, *at)).count() > self.size / 2);
         if minority || self.resumed.is_some() {

@@ -380,6 +380,10 @@ impl Failover {
                 if sender == view.me() {
                     return self.election.record_vote(view, sender, view.epochs().current());
                 }
+                if view.is_group() && view.leads(view.me()) {
+                    // Its own vote may have replaced it, so even the primary of two voters needs a majority again.
+                    view.state.record_absence();
+                }
                 bus.send_to(view, sender, Body::AuthAck);
                 log::warn!("Failover auth granted to {candidate} for epoch {}", view.epochs().current());
             }

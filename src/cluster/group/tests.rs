@@ -47,8 +47,10 @@ fn a_crashed_primary_is_replaced_within_a_second() {
 #[test]
 fn the_loss_of_one_other_voter_causes_no_outage() {
     for (witnesses, lost) in [(1, 1), (1, 2), (0, 1)] {
-        for machine in [Machine::Dead, Machine::Isolated] {
-            let mut network = group(2, witnesses);
+        for (machine, lease_time_ms) in
+            [(Machine::Dead, 0), (Machine::Isolated, 0), (Machine::Dead, 3000), (Machine::Isolated, 3000)]
+        {
+            let mut network = Network::group(2, witnesses, Options { lease_time_ms, ..Options::default() });
             network.set(lost, machine);
             assert_keeps_serving(&mut network, 0);
         }
@@ -129,6 +131,52 @@ fn a_change_must_leave_a_majority_up() {
     assert!(network.change_voters(0, "REMOVE", 0).contains("can't remove itself"));
     assert!(network.change_voters(2, "REMOVE", 1).contains("Only the group's primary"));
     assert_eq!(network.change_voters(0, "REMOVE", 1), "+OK|");
+}
+
+#[test]
+fn a_primary_of_two_that_has_voted_needs_a_majority_again() {
+    let mut network = group(2, 0);
+    assert_eq!(network.reply_to(1, "CLUSTER FAILOVER FORCE"), "+OK|");
+    network.run_until(1000, |network| network.members[0].saved.contains(" vote "));
+    network.cut = Some([0, 1]);
+    network.run_until(2 * TIMEOUT_MS, |network| serves(network, 1) && !serves(network, 0));
+}
+
+#[test]
+fn a_primary_whose_file_is_from_before_its_last_election_resumes() {
+    let mut network = group(2, 1);
+    let old = network.members[0].saved.clone();
+    assert_eq!(network.reply_to(0, "CLUSTER FAILOVER TAKEOVER"), "+OK|");
+    network.run(1000);
+    network.set(0, Machine::Dead);
+    network.members[0].saved = old;
+    network.set(0, Machine::Up);
+    network.run_until(TIMEOUT_MS, |network| serves(network, 0));
+}
+
+/// Adds a copy, and gives it the seat of `old`, which then stops.
+fn replace(network: &mut Network, primary: usize, old: usize) {
+    network.add();
+    let new = network.members.len() - 1;
+    network.members[new].cluster.enter_group(false, 0).unwrap();
+    network.attach(new, primary);
+    assert_eq!(network.change_voters(primary, "ADD", new), "+OK|");
+    assert_eq!(network.change_voters(primary, "REMOVE", old), "+OK|");
+    network.run(200);
+    network.set(old, Machine::Dead);
+}
+
+#[test]
+fn a_voter_that_was_down_meets_the_members_that_have_joined_since() {
+    let mut network = group(2, 1);
+    network.set(2, Machine::Dead);
+    network.run(2000);
+    replace(&mut network, 0, 1);
+    network.run(3000);
+    network.set(0, Machine::Dead);
+    network.set(2, Machine::Up);
+    network.run_until(4 * TIMEOUT_MS, |network| serves(network, 3));
+    network.run_until(5000, |network| named_primary(network, 2) == Some(network.id(3)));
 }
 
 #[test]

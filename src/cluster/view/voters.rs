@@ -5,7 +5,8 @@
 use crate::nodes::{Node, NodeIx};
 use crate::roster::Roster;
 use crate::view::View;
-use crate::wire::member::Member;
+use crate::wire::Header;
+use crate::wire::member::{Contact, Member};
 use coreslot_contract::topology::NodeFlags;
 
 impl View {
@@ -45,7 +46,7 @@ impl View {
         self.roster.as_ref().map_or_else(|| self.shard_members().next().is_some(), |roster| roster.ids().len() > 1)
     }
 
-    /// Installs and saves a roster. Gossip brings the addresses of voters that are not known yet.
+    /// Installs and saves a roster. Voters that are not known yet get an entry without an address.
     pub fn set_roster(&mut self, roster: Option<Roster>) {
         for id in roster.iter().flat_map(Roster::ids) {
             if self.nodes.find(*id).is_none()
@@ -61,26 +62,60 @@ impl View {
     /// Returns what this node's packets say about it, if it is in group mode.
     pub fn as_member(&self) -> Option<Member> {
         let myself = self.myself();
+        let contact = |voter: NodeIx| {
+            let node = &self.nodes[voter];
+            Contact { ip: node.ip.clone(), port: node.port, bus_port: node.bus_port, is_witness: node.is_witness() }
+        };
         self.is_group().then(|| Member {
             is_witness: myself.is_witness(),
             discovery_port: myself.discovery_port,
             roster: self.roster.clone(),
+            contacts: self.voters().map(contact).collect(),
         })
     }
 
-    /// Applies what a packet says about its sender. Returns whether that has changed the roster.
-    pub fn member_received(&mut self, sender: NodeIx, member: &Member) -> bool {
-        let stamp = member.roster.as_ref().map(Roster::stamp);
+    /// Applies what a packet says about its sender.
+    pub fn member_received(&mut self, sender: NodeIx, member: &Member) {
         let node = &mut self.nodes[sender];
-        (node.discovery_port, node.roster_stamp) = (member.discovery_port, stamp);
+        (node.discovery_port, node.roster_stamp) = (member.discovery_port, member.roster.as_ref().map(Roster::stamp));
         if node.set_flag(NodeFlags::WITNESS, member.is_witness) {
             self.pending.config_changed();
         }
-        let is_newer = stamp > self.roster.as_ref().map(Roster::stamp);
-        if is_newer {
-            self.set_roster(member.roster.clone());
+    }
+
+    /// Adopts the roster of a packet if it is newer. Returns whether it was.
+    pub fn adopt_roster(&mut self, member: &Member) -> bool {
+        let Some(roster) =
+            member.roster.as_ref().filter(|it| Some(it.stamp()) > self.roster.as_ref().map(Roster::stamp))
+        else {
+            return false;
+        };
+        let voters = roster.ids().iter().zip(&member.contacts);
+        let unknown = Vec::from_iter(voters.filter(|(id, _)| self.nodes.find(**id).is_none()));
+        self.set_roster(Some(roster.clone()));
+        for (id, contact) in unknown {
+            let Some(node) = self.nodes.find(*id).map(|ix| &mut self.nodes[ix]) else { continue };
+            node.ip.clone_from(&contact.ip);
+            (node.port, node.bus_port) = (contact.port, contact.bus_port);
+            node.set_flag(NodeFlags::NO_ADDRESS, contact.ip.is_empty());
+            node.set_flag(NodeFlags::WITNESS, contact.is_witness);
         }
-        is_newer
+        true
+    }
+
+    /// Lets a primary whose nodes.conf was restored take the epoch that its replicas know it by. It would otherwise mistake its own later
+    /// roster for a successor's, and wait for good.
+    pub fn recall_epoch(&mut self, header: &Header) {
+        let is_later = |roster: &Roster| {
+            roster.stamp().0 == header.config_epoch && header.config_epoch > self.myself().config_epoch()
+        };
+        if self.roster.as_ref().is_some_and(is_later)
+            && header.replicaof == Some(self.myself().id)
+            && self.leads(self.me())
+        {
+            self.raise_config_epoch(header.config_epoch);
+            self.pending.config_changed();
+        }
     }
 
     /// Returns whether the last packet of `peer` had an earlier roster than this node's.
