@@ -354,3 +354,11 @@ fn a_live_redis_is_imported_with_all_databases() {
     assert_leads(&nodes[0], 3);
     prints(run("compare", [&source, &nodes[1]]), "none differ");
 }
+
+#[test]
+fn check_finds_a_differing_secret() {
+    let nodes = group();
+    assert_eq!(nodes[2].connect().run("CONFIG SET group-secret hush-other"), "+OK\r\n");
+    let report = run("check", [&nodes[0]]).unwrap_or_else(|text| text);
+    assert!(report.contains(&format!("group-secret differs on {}", plain(&nodes[2]))), "{report}");
+}

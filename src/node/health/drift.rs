@@ -20,6 +20,7 @@ pub(super) fn assess(nodes: &[&Node]) -> Vec<Finding> {
     let versions = group(nodes, |report| Some(report.version()));
     let mut findings = Vec::from_iter(settings.into_iter().filter_map(|name| setting(nodes, name)));
     findings.extend(masterauth(nodes));
+    findings.extend(group_secret(nodes));
     findings.extend(nodes.iter().filter_map(|replica| maxmemory(nodes, replica)));
     findings.extend(users.into_iter().filter_map(|name| user(nodes, &versions, name)));
     findings.extend(libraries(nodes));
@@ -73,6 +74,12 @@ fn masterauth(nodes: &[&Node]) -> Option<Finding> {
     let missing = lacking(nodes, |report| report.has_masterauth)?;
     let problem = format!("masterauth is missing on {}, and any node can become a replica", list(&missing));
     Some(Finding::new(Warning, "settings", &missing, problem, cli(missing[0], "config set masterauth PASSWORD")))
+}
+
+fn group_secret(nodes: &[&Node]) -> Option<Finding> {
+    let others = minority(&group(nodes, |report| report.group_secret))?;
+    let problem = format!("group-secret differs on {}, whose next bus connection will fail", list(&others));
+    Some(Finding::new(Warning, "settings", &others, problem, cli(others[0], "config set group-secret SECRET")))
 }
 
 /// Reports a replica whose `maxmemory` is too low for its primary's data. Other nodes are not compared:

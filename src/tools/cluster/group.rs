@@ -180,7 +180,10 @@ pub fn next_change(group: &Survey, listed: &[&Member], is_complete: bool) -> Res
         let node = Node::of(member)?;
         match group.get(&member.id) {
             Some(known) if known.member.is_none() => {
-                return Err(format!("the group cannot reach {member}: check its bus port and its group-secret"));
+                return Err(format!(
+                    "the group cannot reach {member}: check its bus port and its group-secret. If all members have new \
+                     addresses, run CLUSTER MEET on one of them for each other one"
+                ));
             }
             // A member that the group has forgotten is reset, and then joins as an empty node.
             None if node.row.slots.is_empty()
