@@ -51,7 +51,7 @@ pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>,
     // An election ignores a replica that is no voter, so its copy does not count.
     let was_ignored = |node: Node| {
         let ignores = |it: &Takeover| it.mandate != Mandate::Forced && voters::was_unlisted(node, it.decided);
-        node != write.node && ledger.takeovers.iter().any(|it| write.sent < it.time && loss.lacks(it) && ignores(it))
+        ledger.takeovers.iter().any(|it| write.sent < it.time && loss.lacks(it) && ignores(it))
     };
     copies.retain(|(node, _)| !was_ignored(*node));
     if loss.is_confirmed() && copies.len() < 2 {
@@ -311,6 +311,8 @@ impl Loss<'_> {
         };
         let mut others = deployment().nodes().filter(|it| !self.shard.contains(it));
         let has_second_voter = match setup.is_group {
+            // A node with a full disk answers, and says itself that it cannot be elected.
+            true if matches!(outage.trouble, Trouble::Disk(Health::Full { .. })) => true,
             true => deployment().nodes().any(|it| it != node && it != takeover.node && !was_absent(it)),
             false => others.any(|it| !was_absent(it)),
         };

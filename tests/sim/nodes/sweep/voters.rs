@@ -1,7 +1,7 @@
 //! A group's voters, and the scenarios that change them.
 
 use super::fault::{LONG, SHORT};
-use super::ledger::{self, Stop};
+use super::ledger::{self, Stop, Trouble};
 use super::machines::{self, id, run, run_until_ok};
 use super::scenario::{halt, linger, release};
 use super::setup::{PRIMARY, REPLICA, Shape, Tag, VOTER, deployment};
@@ -110,14 +110,20 @@ pub fn recover_from(survivor: Node) {
     halt(all_but(survivor), Stop::Kill);
     linger("the majority is lost");
     ledger::lock().is_forcing = true;
+    let mut incidents = Vec::new();
     for node in all_but(survivor) {
         unlist(node);
+        // If they return without reaching the survivor, they are a majority of their own list.
+        incidents.push(ledger::lock().open(node, Trouble::Abandoned));
     }
     operator::run_recover(survivor);
     linger("the survivor serves");
     release(all_but(survivor));
     kernel::sleep(100 * MS);
     converge(&Vec::from_iter(deployment().nodes()));
+    for incident in incidents {
+        ledger::lock().close(incident);
+    }
     recovery::wait();
     ledger::lock().is_forcing = false;
 }
