@@ -362,3 +362,10 @@ fn check_finds_a_differing_secret() {
     let report = run("check", [&nodes[0]]).unwrap_or_else(|text| text);
     assert!(report.contains(&format!("group-secret differs on {}", plain(&nodes[2]))), "{report}");
 }
+
+#[test]
+fn check_accepts_a_witness_that_only_serves_discovery() {
+    let (nodes, spare) = (group(), start(WITNESS));
+    crate::group::attach(&spare, &nodes[0]);
+    eventually("all nodes agree", || run("check", [&nodes[0]]).is_ok_and(|text| text.contains("on 4 nodes")));
+}

@@ -89,7 +89,14 @@ impl Group<'_> {
             let fix = format!("remove it, or: {} {}", self.topology.tool("add"), shell_quote(&node.address));
             Finding::new(Warning, "quorum", &[node], problem, fix)
         };
-        self.topology.select(|node| !node.is("voter") && !node.is_down()).into_iter().map(finding).collect()
+        // If the list is complete, a further witness is there only for its Sentinel port.
+        let is_complete = self.voters.len() >= 3 && self.size().is_none();
+        let is_spare = |node: &Node| is_complete && node.is("witness");
+        self.topology
+            .select(|node| !node.is("voter") && !node.is_down() && !is_spare(node))
+            .into_iter()
+            .map(finding)
+            .collect()
     }
 
     fn suspect(&self, node: &Node) -> Finding {
