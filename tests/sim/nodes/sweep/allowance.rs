@@ -53,8 +53,10 @@ pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>,
         let ignores = |it: &Takeover| it.mandate != Mandate::Forced && voters::was_unlisted(node, it.decided);
         ledger.takeovers.iter().any(|it| write.sent < it.time && loss.lacks(it) && ignores(it))
     };
-    copies.retain(|(node, _)| !was_ignored(*node));
-    if loss.is_confirmed() && copies.len() < 2 {
+    let ignored = Vec::from_iter(copies.extract_if(.., |(node, _)| was_ignored(*node)));
+    // Only a takeover may leave a confirmed write with one voter.
+    let was_overruled = ignored.iter().any(|(node, _)| loss.was_abandoned(*node));
+    if loss.is_confirmed() && copies.len() < 2 && !was_overruled {
         return Err("no replica kept it".into());
     }
     if !loss.is_confirmed() && loss.was_isolated() {
@@ -80,7 +82,7 @@ pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>,
         rows.push(UNREPLICATED_IMPORT);
     }
     for (node, copy) in &copies {
-        rows.push(loss.excuse(*node, *copy, copies.len() == 1)?);
+        rows.push(loss.excuse(*node, *copy, copies.len() == 1 && !was_overruled)?);
     }
     Ok(rows)
 }
