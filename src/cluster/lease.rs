@@ -219,7 +219,8 @@ impl Lease {
         if has_forfeited_lease(view, primary) {
             return 0;
         }
-        let strict = [node.terms(), view.nodes[candidate].terms()].into_iter().find(|terms| terms.is_strict);
+        let candidate = if candidate == view.me() { view.terms() } else { view.nodes[candidate].terms() };
+        let strict = [node.terms(), candidate].into_iter().find(|terms| terms.is_strict);
         let assumed_promise =
             strict.map_or(0, |terms| self.voter_since.unwrap_or(now.mono_ms) + u64::from(terms.lease_ms));
         node.lease.promised_until.max(assumed_promise).saturating_sub(now.mono_ms)

@@ -4,6 +4,7 @@
 //! Voting follows Redis 7.0's `clusterSendFailoverAuthIfNeeded`, with these differences:
 //!
 //! - A primary that has just started or rejoined does not vote. If its successor also voted, one epoch could have two winners.
+//!   In a group, no node takes over another's vote, so none waits.
 //! - A primary can be a candidate for its own slots.
 //! - A candidate that retries in a later epoch may receive the vote again.
 //! - A vote excludes the other nodes of that shard until its candidate wins, withdraws or is given up (`view/ballots.rs`).
@@ -72,7 +73,7 @@ impl Voter {
         if !view.is_voter(view.me()) {
             return Err(Denial::NoVoter);
         }
-        if !view.state.may_vote(view.options(), now) {
+        if !view.is_group() && !view.state.may_vote(view.options(), now) {
             return Err(Denial::RoleUnconfirmed);
         }
         let (request, current) = (header.current_epoch, view.epochs().current());

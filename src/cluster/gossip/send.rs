@@ -62,7 +62,7 @@ impl View {
         Packet { header, body }
     }
 
-    fn terms(&self) -> Terms {
+    pub fn terms(&self) -> Terms {
         Terms {
             lease_ms: self.options().lease_ms() as u32,
             is_strict: self.own.is_strict,

@@ -154,6 +154,16 @@ fn a_primary_whose_file_is_from_before_its_last_election_resumes() {
     network.run_until(TIMEOUT_MS, |network| serves(network, 0));
 }
 
+#[test]
+fn a_member_votes_as_soon_as_it_has_started() {
+    let mut network = group(2, 1);
+    network.set(2, Machine::Dead);
+    network.set(2, Machine::Up);
+    network.run(300);
+    network.set(0, Machine::Dead);
+    network.run_until(1000, |network| serves(network, 1));
+}
+
 /// Adds a copy, and gives it the seat of `old`, which then stops.
 fn replace(network: &mut Network, primary: usize, old: usize) {
     network.add();
