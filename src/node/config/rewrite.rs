@@ -323,6 +323,9 @@ mod tests {
             for args in samples.iter().flat_map(|sample| [vec![*sample], vec![*sample, b"1"]]) {
                 let Ok(value) = row.read_value(&args, None) else { continue };
                 let mut config = Config::default();
+                if row.name == "group-name" {
+                    config.load_text(b"group-secret s").unwrap();
+                }
                 for line in value.lines(row.kind) {
                     let line = [row.name.as_bytes(), b" ", &line].concat();
                     config.load_text(&text_file::decode_config(line).unwrap()).unwrap();

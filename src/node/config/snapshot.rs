@@ -295,6 +295,7 @@ mod tests {
     #[test]
     fn the_largest_values_the_table_allows_fit() {
         let mut config = Config::default();
+        config.load_text(b"group-name g\ngroup-secret s").unwrap();
         for row in super::super::table::all() {
             use crate::config::value::Kind;
             if let Kind::Number(min, max) | Kind::Memory(min, max) = row.kind {

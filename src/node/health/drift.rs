@@ -77,7 +77,7 @@ fn masterauth(nodes: &[&Node]) -> Option<Finding> {
 }
 
 fn group_secret(nodes: &[&Node]) -> Option<Finding> {
-    let others = minority(&group(nodes, |report| report.group_secret))?;
+    let others = minority(&group(nodes, |report| report.bus_key))?;
     let problem = format!("group-secret differs on {}, whose next bus connection will fail", list(&others));
     Some(Finding::new(Warning, "settings", &others, problem, cli(others[0], "config set group-secret SECRET")))
 }

@@ -204,7 +204,7 @@ pub struct Report {
     pub(super) settings: BTreeMap<&'static str, String>,
     pub(super) has_masterauth: Option<bool>,
     /// A digest of `group-secret`.
-    pub(super) group_secret: Option<u64>,
+    pub(super) bus_key: Option<u64>,
     pub(super) users: Option<BTreeMap<String, User>>,
     /// A digest of the code of each function library.
     pub(super) libraries: Option<BTreeMap<String, u64>>,
@@ -250,7 +250,7 @@ impl Report {
     #[doc(hidden)]
     pub fn add_setting(&mut self, name: &str, value: &str) {
         if name == "group-secret" && self.is_in_group() {
-            self.group_secret = Some(digest(value));
+            self.bus_key = Some(digest(value));
         }
         if !self.has_data() && !WITNESS_SETTINGS.contains(&name) {
             return;
