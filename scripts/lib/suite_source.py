@@ -29,6 +29,7 @@ CERTIFICATES = "utils/gen-test-certs.sh"
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 # Our directives that redis-server does not know and that can't be changed while a node runs.
 IMMUTABLE = ["cluster-databases", "core-port-base", "tls-core-port-base", "pin-cores", "cpu-list", "bus-cpu", "rdb-version"]
+IMMUTABLE += ["group-name", "group-witness", "sentinel-port", "sentinel-tls", "sentinel-announce-port"]
 IMMUTABLE += ["proxy-tls-port", "proxy-unixsocket", "io-backend", "io-uring-multishot", "unixsocketgroup"]
 # Upstream tests that assume a command has executed as soon as it was sent, which does not hold across connections.
 # File, test, the racing command, and the wait that is added after it.
