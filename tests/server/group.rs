@@ -230,7 +230,8 @@ fn conflicting_settings_name_the_remedy() {
     }
     let mut node = start_copy(&[]);
     form(&[&node]);
-    assert!(node.connect().call(&["CONFIG", "SET", "group-secret", ""]).contains("needs group-secret"));
+    let refusal = node.connect().call(&["CONFIG", "SET", "group-secret", ""]);
+    assert!(refusal.contains("argument 'group-secret') - A group needs group-secret"), "{refusal}");
     node.terminate();
     for (args, remedy) in [
         (vec!["--cluster-enabled", "yes"], "Set group-name"),

@@ -68,7 +68,8 @@ impl Config {
             }
         }
         if let Err(reason) = self.check_group().and_then(|()| self.check_bus_protection()) {
-            let name = changes.first_of(&[key!("tls-cluster")]).unwrap_or("cluster-bus-port-protected-mode");
+            let name = changes.first_of(&[key!("group-secret")]).or(changes.first_of(&[key!("tls-cluster")]));
+            let name = name.unwrap_or("cluster-bus-port-protected-mode");
             self.undo(changes);
             return Err(failed(name.as_bytes(), reason));
         }
