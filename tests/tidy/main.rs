@@ -130,7 +130,7 @@ fn check_imports(source: &Source, violations: &mut Vec<String>) {
 /// Returns the layer of a workspace crate, such as `data` for `coreslot_plane`.
 fn layer_of(name: &str) -> Option<&str> {
     let name = name.strip_prefix("coreslot_")?;
-    Some(if matches!(name, "storage" | "command" | "script" | "plane") { "data" } else { name })
+    Some(if matches!(name, "storage" | "search" | "command" | "script" | "plane") { "data" } else { name })
 }
 
 fn check_restricted_identifiers(source: &Source, violations: &mut Vec<String>) {

@@ -1,0 +1,7 @@
+//! Search over hashes and JSON documents. This crate is internal to coreslot: programs should use the `FT.*` commands.
+
+pub mod query;
+pub mod request;
+pub mod schema;
+pub mod vector;
+pub mod words;
