@@ -3,6 +3,7 @@
 use crate::limits::MAX_NAME_LENGTH;
 use coreslot_base::double;
 use coreslot_resp::Error;
+use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::fmt::Display;
 
@@ -27,6 +28,11 @@ pub fn is(arg: &[u8], keyword: &str) -> bool {
     arg.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
+/// Returns `arg` in upper case, for a `match`. An argument that is longer than any keyword is cut short.
+pub fn keyword(arg: &[u8]) -> SmallVec<[u8; 32]> {
+    arg.iter().take(32).map(u8::to_ascii_uppercase).collect()
+}
+
 /// Returns the value that `table` has for the keyword `arg`.
 pub fn lookup<T: Copy>(table: &[(&str, T)], arg: &[u8]) -> Option<T> {
     table.iter().find(|(keyword, _)| is(arg, keyword)).map(|(_, value)| *value)
@@ -44,10 +50,14 @@ pub fn parse_number(text: &[u8]) -> Option<f64> {
 
 /// Copies a name, path, prefix or stop word.
 pub fn name(text: &[u8]) -> Result<Box<[u8]>, Error> {
+    checked_name(text).map(Box::from)
+}
+
+pub fn checked_name(text: &[u8]) -> Result<&[u8], Error> {
     if text.len() > MAX_NAME_LENGTH {
         return Err(error(format_args!("`{}...` is longer than the limit of {MAX_NAME_LENGTH} bytes", shown(text))));
     }
-    Ok(text.into())
+    Ok(text)
 }
 
 /// The arguments that have not been read. Methods take the name of the current option, for their errors.

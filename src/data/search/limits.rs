@@ -19,6 +19,9 @@ pub const MAX_PATTERN_LENGTH: usize = 256;
 /// The offset and the count of `LIMIT`, and the count of `KNN`. Each core keeps that many rows. It is Redis's default.
 pub const MAX_RESULTS: usize = 1_000_000;
 
+/// The options of a command, which may be repeated. Each `FILTER` is a condition of the query.
+pub const MAX_OPTIONS: usize = 256;
+
 /// The keys of `INKEYS`, which are copied in one step.
 pub const MAX_KEYS: usize = 16_384;
 

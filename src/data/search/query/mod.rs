@@ -3,17 +3,47 @@
 //! The parser resolves field names, substitutes parameters, removes stop words and normalizes terms, so the tree can be compared
 //! with an index byte for byte.
 
+mod clauses;
+mod expr;
+mod lexer;
+mod parser;
+mod vectors;
+
+pub(crate) use clauses::{bound, radius, range};
+
 use crate::schema::FieldId;
 use std::ops::Bound;
 
-/// A set of TEXT fields. Bit `n` is the schema's `n`th TEXT field.
+/// A set of TEXT fields. Bit `n` is the schema's `n`th TEXT field. All bits are set if a query names no field.
 pub type TextFields = u128;
+
+/// The arguments of a command that change what its query means.
+#[derive(Clone, Debug, Default)]
+pub struct Options<'a> {
+    /// From 1 to 4. The later dialects have the syntax of dialect 2.
+    pub dialect: u8,
+    /// The names and values of `PARAMS`, sorted by name.
+    pub parameters: Vec<(&'a [u8], &'a [u8])>,
+    /// `VERBATIM`.
+    pub is_verbatim: bool,
+    /// `NOSTOPWORDS`.
+    pub keeps_stop_words: bool,
+    /// `INFIELDS`. An empty list allows all fields.
+    pub fields: &'a [&'a [u8]],
+    pub slop: Option<u32>,
+    /// `INORDER`.
+    pub is_ordered: bool,
+    /// The conditions of `FILTER` and `GEOFILTER`.
+    pub filters: Vec<NodeKind>,
+}
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query {
     pub filter: Node,
     /// `=>[KNN ...]`.
     pub nearest: Option<Nearest>,
+    /// The names that the vector clauses give to their distances. They differ from each other and from all fields.
+    pub distance_names: Vec<Box<[u8]>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -29,7 +59,8 @@ pub enum NodeKind {
     All,
     /// Matches no document, like a query of stop words.
     Nothing,
-    /// An intersection. With `proximity`, it is a phrase, or has `$slop` or `$inorder`.
+    /// An intersection. With `proximity`, it is a phrase, or has `$slop` or `$inorder`. That restricts only
+    /// the children that match words.
     And {
         children: Vec<Node>,
         proximity: Option<Proximity>,

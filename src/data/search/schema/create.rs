@@ -3,8 +3,8 @@
 use super::{Algorithm, ELEMENTS, Field, FieldKind, KEY_TYPES, KeyType, METRICS, Options, Schema};
 use crate::args::{self, Args, bad_value, error, is, lookup, shown, unsupported};
 use crate::limits::{
-    MAX_DIMENSIONS, MAX_FIELDS, MAX_NARROW_TEXT_FIELDS, MAX_PREFIXES, MAX_STOP_WORDS, MAX_TEMPORARY_SECONDS,
-    MAX_TEXT_FIELDS,
+    MAX_DIMENSIONS, MAX_FIELDS, MAX_NARROW_TEXT_FIELDS, MAX_OPTIONS, MAX_PREFIXES, MAX_STOP_WORDS,
+    MAX_TEMPORARY_SECONDS, MAX_TEXT_FIELDS,
 };
 use crate::vector::Space;
 use crate::words::{Language, StopWords};
@@ -12,6 +12,9 @@ use coreslot_resp::Error;
 use coreslot_storage::types::json::path::{self, Step};
 
 const FIELD_TYPES: [&str; 5] = ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"];
+
+/// The most options of a field. No type has as many different ones.
+const MAX_FIELD_OPTIONS: usize = 16;
 
 /// The most arguments in a vector field's list of parameters. There are only nine parameters.
 const MAX_VECTOR_ARGS: usize = 64;
@@ -32,7 +35,12 @@ impl Schema {
             options: Options::default(),
             fields: Vec::new(),
         };
+        let mut count = 0;
         while !args.accept("SCHEMA") {
+            count += 1;
+            if count > MAX_OPTIONS {
+                return Err(error(format_args!("FT.CREATE is limited to {MAX_OPTIONS} options")));
+            }
             schema.parse_option(&mut args)?;
         }
         if schema.prefixes.is_empty() {
@@ -206,11 +214,16 @@ fn parse_field(args: &mut Args<'_>, key_type: KeyType) -> Result<Field, Error> {
             return Err(unsupported(format_args!("A path to several vectors, such as `{}`,", shown(path))));
         }
     }
-    while parse_type_option(args, &mut field)? {}
+    // Repeated options end up as an unknown type, instead of prolonging these loops.
+    for _ in 0..MAX_FIELD_OPTIONS {
+        if !parse_type_option(args, &mut field)? {
+            break;
+        }
+    }
     if is_vector {
         return Ok(field);
     }
-    loop {
+    for _ in 0..MAX_FIELD_OPTIONS {
         if accept_option(args, "SORTABLE") {
             field.is_sortable = true;
             field.is_unnormalized |= accept_option(args, "UNF")
