@@ -1,4 +1,18 @@
 //! Vectors: their encodings, distances, and the compact codes that let a search skip most of them.
+//!
+//! An index keeps no second copy of a vector. [`Codes`] has four bits per dimension, from which it derives a lower bound on the
+//! distance to a [`Probe`]. A search reads the stored value only if that bound could change its result, so it is exact.
+
+mod codes;
+mod components;
+mod probe;
+mod quantize;
+mod scan;
+#[cfg(test)]
+mod tests;
+
+pub use codes::Codes;
+pub use probe::Probe;
 
 /// The type of a vector's components.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,5 +50,27 @@ impl Space {
             Element::Float16 | Element::BFloat16 => 2,
         };
         element * self.dimensions
+    }
+
+    /// Appends the encoding of one component. Like Redis, it rounds to 32 bits before it rounds to 16.
+    pub fn push(self, component: f64, out: &mut Vec<u8>) {
+        let single = component as f32;
+        match self.element {
+            Element::Float64 => out.extend(component.to_le_bytes()),
+            Element::Float32 => out.extend(single.to_le_bytes()),
+            Element::Float16 => out.extend(half::f16::from_f32(components::round_to_float16(single)).to_le_bytes()),
+            Element::BFloat16 => out.extend(half::bf16::from_f32(single).to_le_bytes()),
+        }
+    }
+
+    /// Returns whether vectors are scaled to length 1 and rounded to their own type before they are compared. Redis does so
+    /// for every cosine, but only with 16 bits does the rounding change a distance noticeably.
+    fn rounds_unit_vectors(self) -> bool {
+        self.metric == Metric::Cosine && matches!(self.element, Element::Float16 | Element::BFloat16)
+    }
+
+    /// Returns whether a distance depends only on the angle between two vectors.
+    fn ignores_lengths(self) -> bool {
+        self.metric == Metric::Cosine && !self.rounds_unit_vectors()
     }
 }

@@ -1,0 +1,150 @@
+//! The codes of one vector field, in blocks that are addressed by document ID.
+
+use coreslot_base::simd::Width;
+
+use super::Space;
+use super::components::{self, Visitor};
+use super::probe::Probe;
+use super::quantize::{self, CHUNK, Header};
+use super::scan::{self, Row};
+
+/// A block is allocated at once, and kept for its last document, so it is small.
+const MAX_BLOCK_BYTES: usize = 64 << 10;
+const MAX_BLOCK_DOCS: usize = 256;
+/// How many blocks one step of [`Codes::free_some`] frees.
+const FREED_BLOCKS: usize = 16;
+
+/// The codes of consecutive documents. Their number is a power of two, which suits the allocator's size classes.
+#[derive(Debug)]
+struct Block {
+    codes: Box<[u8]>,
+    headers: Box<[Header]>,
+    /// One bit for each document that has a vector.
+    present: [u64; MAX_BLOCK_DOCS / 64],
+}
+
+impl Block {
+    fn bytes(&self) -> usize {
+        size_of::<Block>() + self.codes.len() + size_of_val(&*self.headers)
+    }
+}
+
+/// A compact code for the vector of each document. It takes 16 bytes, and half a byte per dimension.
+#[derive(Debug)]
+pub struct Codes {
+    space: Space,
+    /// The binary logarithm of the number of documents in a block.
+    shift: u32,
+    blocks: Vec<Option<Box<Block>>>,
+    block_bytes: usize,
+    /// The components of the vector that is being inserted.
+    scratch: Vec<f32>,
+}
+
+impl Codes {
+    pub fn new(space: Space) -> Codes {
+        let docs = (MAX_BLOCK_BYTES / quantize::code_size(space).max(1)).clamp(1, MAX_BLOCK_DOCS);
+        Codes { space, shift: docs.ilog2(), blocks: Vec::new(), block_bytes: 0, scratch: Vec::new() }
+    }
+
+    /// Returns a document's block, and its position in it.
+    #[inline(always)]
+    fn locate(&self, doc: u32) -> (usize, usize) {
+        ((doc >> self.shift) as usize, (doc & ((1 << self.shift) - 1)) as usize)
+    }
+
+    /// Sets or replaces the vector of a document. One of the wrong size has no bound.
+    pub fn insert(&mut self, doc: u32, vector: &[u8]) {
+        let space = self.space;
+        if vector.len() != space.size() {
+            return self.remove(doc);
+        }
+        let (number, position) = self.locate(doc);
+        if self.blocks.len() <= number {
+            self.blocks.resize_with(number + 1, || None);
+        }
+        let size = quantize::code_size(space);
+        let block = self.blocks[number].get_or_insert_with(|| {
+            let docs = 1 << self.shift;
+            // A scan reads whole chunks, also of the last code.
+            let codes = vec![0; (docs - 1) * size + size.next_multiple_of(CHUNK)].into();
+            let block = Block { codes, headers: vec![Header::UNKNOWN; docs].into(), present: Default::default() };
+            self.block_bytes += block.bytes();
+            Box::new(block)
+        });
+        block.present[position / 64] |= 1 << (position % 64);
+        let code = &mut block.codes[position * size..][..size];
+        let scratch = &mut self.scratch;
+        scratch.resize(space.dimensions, 0.0);
+        block.headers[position] = Width::BEST.run(
+            #[inline(always)]
+            || {
+                components::visit(space, vector, Narrow(scratch));
+                quantize::encode(space, scratch, code)
+            },
+        );
+    }
+
+    /// Forgets the vector of a document, if it has one.
+    pub fn remove(&mut self, doc: u32) {
+        let (number, position) = self.locate(doc);
+        let Some(Some(block)) = self.blocks.get_mut(number) else { return };
+        block.headers[position] = Header::UNKNOWN;
+        block.present[position / 64] &= !(1 << (position % 64));
+        if block.present.iter().all(|&bits| bits == 0) {
+            self.block_bytes -= block.bytes();
+            self.blocks[number] = None;
+        }
+    }
+
+    /// Returns the allocated memory.
+    pub fn bytes(&self) -> usize {
+        self.block_bytes + self.blocks.capacity() * size_of::<usize>() + self.scratch.capacity() * size_of::<f32>()
+    }
+
+    /// Frees a bounded part of the codes. Returns false once nothing is left.
+    pub fn free_some(&mut self) -> bool {
+        let kept = self.blocks.len().saturating_sub(FREED_BLOCKS);
+        for block in self.blocks.drain(kept..).flatten() {
+            self.block_bytes -= block.bytes();
+        }
+        if kept == 0 {
+            *self = Codes::new(self.space);
+        }
+        kept > 0
+    }
+
+    /// Appends, for each document, a value that is never above its [`Probe::distance`]. It is negative infinity if the document
+    /// has no vector, or if either vector is zero, not finite, or of extreme length. Ascending IDs are fastest.
+    pub fn lower_bounds(&self, probe: &Probe, docs: &[u32], out: &mut Vec<f32>) {
+        let code = probe.code.as_ref().filter(|_| probe.space() == self.space);
+        let Some(code) = code else { return out.resize(out.len() + docs.len(), f32::NEG_INFINITY) };
+        let size = quantize::code_size(self.space);
+        let chunks = code.weights.len();
+        let blank = vec![[0; CHUNK]; chunks];
+        let find = |doc| -> (&Header, Row) {
+            let (number, position) = self.locate(doc);
+            match self.blocks.get(number) {
+                Some(Some(block)) => {
+                    (&block.headers[position], block.codes[position * size..][..chunks * CHUNK].as_chunks().0)
+                }
+                _ => (&Header::UNKNOWN, &blank),
+            }
+        };
+        scan::lower_bounds(code, docs, find, out);
+    }
+}
+
+/// Rounds the components to 32 bits.
+struct Narrow<'a>(&'a mut [f32]);
+
+impl Visitor for Narrow<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn visit<const SIZE: usize>(self, encoded: &[[u8; SIZE]], read: impl Fn([u8; SIZE]) -> f64) {
+        for (component, &bytes) in self.0.iter_mut().zip(encoded) {
+            *component = read(bytes) as f32;
+        }
+    }
+}
