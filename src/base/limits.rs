@@ -247,6 +247,10 @@ pub const CLIENTS_PER_TICK: usize = 256;
 /// Keys that active expiry examines per turn, for each point of `active-expire-effort`.
 pub const EXPIRE_PER_TURN: usize = 200;
 
+/// The work of one step of a search or of indexing, in estimated nanoseconds.
+#[doc(hidden)]
+pub const SEARCH_STEP: usize = 300_000;
+
 /// Lazy-free steps per turn. Each takes less than 0.2 ms.
 pub const RECLAIM_PER_TURN: usize = 1;
 

@@ -132,6 +132,8 @@ thresholds! {
     /// Must exceed the time between two clock reads.
     HaltWorkNs: HALT_WORK_NS >= 1000,
     ExpirePerTurn: EXPIRE_PER_TURN >= 1,
+    /// The size from which a document is indexed in steps scales with this limit.
+    SearchStep: SEARCH_STEP >= 1,
     EvictPerCommand: EVICT_PER_COMMAND >= 1,
     AofReadBatch: AOF_READ_BATCH >= 1,
     /// A lower value would limit throughput too much.
@@ -208,6 +210,12 @@ rare_paths! {
     WriteSplit,
     /// A write of an applied stream was split among cores.
     ReplicatedWriteSplit,
+    /// A write left a large document to be indexed in steps.
+    IndexingDeferred,
+    /// A search continues in a later turn.
+    SearchSuspended,
+    /// A search started again, because a document changed before its fields were loaded.
+    SearchRepeated,
     /// A core held back its time for a part of a split command.
     ClockHeldForPart,
     /// A core was asked to evict keys for another core.

@@ -51,3 +51,6 @@ pub const MAX_TEMPORARY_SECONDS: u64 = u32::MAX as u64;
 
 /// The bytes of a word that is stemmed. Longer ones belong to no language, and are indexed as they are.
 pub const MAX_STEMMED_LENGTH: usize = 256;
+
+/// The terms that a query's prefixes, wildcards and fuzzy words select. Each step of a search looks them up again.
+pub const MAX_EXPANSIONS: usize = 4096;

@@ -16,8 +16,8 @@
 //! index (`volatile`); an object belongs to one entry. Data that is slow to free goes to the lazy free list, which
 //! [`Store::reclaim`] drains in small steps.
 //!
-//! Every change passes through `seam`, which reports it to WATCH, tracking, blocked commands, the snapshot and the expiry indexes
-//! of hash fields and of streams' idempotent IDs (`XADD IDMP`).
+//! Every change passes through `seam`, which reports it to WATCH, tracking, blocked commands, the snapshot, the search indexes,
+//! and the expiry indexes of hash fields and of streams' idempotent IDs (`XADD IDMP`).
 //!
 //! A replica applies the replication stream with `now` set to 0, so that no key appears expired.
 
@@ -40,6 +40,7 @@ mod expiry_index;
 mod fields;
 mod hidden;
 mod idempotent_ids;
+mod indexer;
 #[cfg(debug_assertions)]
 mod invariants;
 mod keyspace;
@@ -68,6 +69,8 @@ pub use clock::{AccessClock, Uses};
 use coreslot_base::ids::Db;
 pub use defrag::HeapCursor;
 pub use eviction::{Rank, Victim};
+#[doc(hidden)]
+pub use indexer::{Document, Documents, Indexer};
 pub use scan::{Stretch, cursor_at, slot_of_cursor};
 pub use snapshot::{Progress, Step};
 pub use stores::{Stores, Withdrawn};

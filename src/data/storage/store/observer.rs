@@ -14,6 +14,8 @@ pub enum Interest {
     /// Changes that affect the expiry time of a part of a value, such as a hash field.
     #[default]
     ExpiringParts,
+    /// All changes to hashes and JSON values. Only an `Indexer` has this level, and the higher ones include it only for that.
+    Documents,
     /// The creation, replacement and removal of keys.
     Keys,
     /// All changes.

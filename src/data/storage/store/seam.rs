@@ -7,6 +7,7 @@ use super::Store;
 use super::change::{Extent, Flush, Location, Outcome, Removal};
 use super::contents::Contents;
 use super::hidden::Hidden;
+use super::indexer::{Indexer, is_document};
 use super::interest::tracking::Tracking;
 use super::interest::waits::Waits;
 use super::interest::watch::Watches;
@@ -35,6 +36,8 @@ pub struct Observers {
     pub iids: PartExpiry,
     /// The slots that are being imported atomically, if any.
     pub hidden: Option<Box<Hidden>>,
+    /// The search indexes, if any.
+    pub indexer: Option<Box<dyn Indexer>>,
     #[cfg(test)]
     pub shadow: super::seam_tests::Shadow,
 }
@@ -49,6 +52,7 @@ macro_rules! notify {
         { $(let $it = &mut $observers.fields;)+ $call; }
         { $(let $it = &mut $observers.iids;)+ $call; }
         { $(let $it = &mut $observers.hidden;)+ $call; }
+        { $(let $it = &mut $observers.indexer;)+ $call; }
         #[cfg(test)]
         { $(let $it = &mut $observers.shadow;)+ $call; }
     }};
@@ -66,6 +70,7 @@ impl Observers {
             fields: PartExpiry::new(Kind::Hash, hasher),
             iids: PartExpiry::new(Kind::Stream, hasher),
             hidden: None,
+            indexer: None,
             #[cfg(test)]
             shadow: Default::default(),
         }
@@ -87,12 +92,16 @@ impl Observers {
     /// Returns the bytes that count toward `maxmemory`.
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.tracking.bytes() + self.fields.bytes() + self.iids.bytes()
+        let indexes = self.indexer.as_ref().map_or(0, |indexer| indexer.bytes());
+        self.tracking.bytes() + self.fields.bytes() + self.iids.bytes() + indexes
     }
 
     /// Frees a bounded part of the state that a flush has discarded. Returns false if there was none.
     pub fn free_some(&mut self) -> bool {
-        self.tracking.free_some() || self.fields.free_some() || self.iids.free_some()
+        self.tracking.free_some()
+            || self.fields.free_some()
+            || self.iids.free_some()
+            || self.indexer.as_mut().is_some_and(|indexer| indexer.free_some())
     }
 }
 
@@ -121,10 +130,18 @@ impl Store {
         (Contents { arena, databases, objects, long_keys, clock, hasher }, observers)
     }
 
+    /// Returns whether an observer needs a change of this `level` to the entry in `cell`.
+    #[inline(always)]
+    fn observes(&self, level: Interest, cell: u32) -> bool {
+        let Observers { interest, indexer, .. } = &self.observers;
+        *interest > Interest::ExpiringParts
+            && (*interest >= level || indexer.is_some() && is_document(self.contents(), cell))
+    }
+
     /// Returns whether the replacement or removal of the entry in `cell` has to be reported.
     #[inline(always)]
     fn observes_key(&self, cell: u32) -> bool {
-        self.observers.interest >= Interest::Keys || self.contents().next_expiry(cell).is_some()
+        self.observes(Interest::Keys, cell) || self.contents().next_expiry(cell).is_some()
     }
 
     /// Returns whether in-place edits have to be reported.
@@ -145,7 +162,7 @@ impl Store {
     /// (such as hash fields).
     #[inline(always)]
     pub(super) fn after_edit(&mut self, db: Db, key: &Key<'_>, cell: u32, is_changed: bool, reschedules: bool) {
-        if self.observes_edits() || reschedules {
+        if self.observes(Interest::Writes, cell) || reschedules {
             self.notify_after_write(Location::new(db, key, cell), Outcome::of_edit(is_changed));
         }
     }
@@ -161,7 +178,7 @@ impl Store {
     /// Must follow the creation of a key or the replacement of its value.
     #[inline(always)]
     pub(super) fn after_set(&mut self, db: Db, key: &Key<'_>, cell: u32, outcome: Outcome, has_expiring_parts: bool) {
-        if self.observers.interest >= Interest::Keys || has_expiring_parts {
+        if self.observes(Interest::Keys, cell) || has_expiring_parts {
             self.notify_after_write(Location::new(db, key, cell), outcome);
         }
     }

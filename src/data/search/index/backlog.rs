@@ -1,0 +1,124 @@
+//! The keys that an index has yet to read: those of a new index or of slots that have moved, and large documents.
+
+use super::docs::Docs;
+use super::slab::{allocation_bytes, tree_bytes};
+use super::window::DocId;
+use crate::budget::{Budget, VISIT};
+use crate::schema::Schema;
+use coreslot_base::limits::SLOTS;
+use coreslot_slot::Slot;
+use coreslot_slot::set::SlotSet;
+use coreslot_storage::store::{Documents, Stretch, cursor_at};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+/// The keys or documents that one call examines.
+const BATCH: usize = 32;
+
+#[derive(Default)]
+pub(crate) struct Backlog {
+    /// The keys to read, oldest first. Each is listed once.
+    queue: VecDeque<Arc<[u8]>>,
+    queued: BTreeSet<Arc<[u8]>>,
+    key_bytes: usize,
+    /// How many keys have left the queue.
+    taken: u64,
+    /// The parts of the store to scan for keys, each as a cursor and an end slot.
+    unscanned: Vec<(u64, usize)>,
+    /// How many keys that scan has visited.
+    scanned: usize,
+    /// The slots whose documents may have left the store, and the next ID to check for them.
+    departed: Option<(Box<SlotSet>, DocId)>,
+}
+
+impl Backlog {
+    /// Returns a backlog of the whole store.
+    pub fn whole() -> Backlog {
+        Backlog { unscanned: vec![(0, SLOTS)], ..Backlog::default() }
+    }
+
+    pub fn has(&self, key: &[u8]) -> bool {
+        self.queued.contains(key)
+    }
+
+    pub fn push(&mut self, key: &[u8]) {
+        if !self.has(key) {
+            let key = Arc::<[u8]>::from(key);
+            self.key_bytes += allocation_bytes(key.len() + 16);
+            self.queued.insert(key.clone());
+            self.queue.push_back(key);
+        }
+    }
+
+    pub fn pop(&mut self) -> Option<Arc<[u8]>> {
+        let Some(key) = self.queue.pop_front() else {
+            self.queue = VecDeque::new();
+            return None;
+        };
+        self.queued.remove(&key);
+        self.key_bytes -= allocation_bytes(key.len() + 16);
+        self.taken += 1;
+        Some(key)
+    }
+
+    /// Notes that any document of a slot may have come or gone.
+    pub fn push_slot(&mut self, slot: Slot) {
+        let slot_set = self.departed.take().map(|(slots, _)| slots);
+        self.departed.insert((slot_set.unwrap_or_default(), 0)).0.insert(slot);
+        if self.unscanned.len() == SLOTS {
+            self.unscanned = vec![(0, SLOTS)];
+        }
+        self.unscanned.push((cursor_at(slot.index()), slot.index() + 1));
+    }
+
+    /// Returns whether there are keys that the queue has yet to get.
+    pub fn is_scanning(&self) -> bool {
+        !self.unscanned.is_empty() || self.departed.is_some()
+    }
+
+    /// Returns the value that `taken` has once the keys now in the queue have left it.
+    pub fn end(&self) -> u64 {
+        self.taken + self.queue.len() as u64
+    }
+
+    pub fn taken(&self) -> u64 {
+        self.taken
+    }
+
+    /// Estimates how many keys remain to be read.
+    pub fn len(&self, documents: Documents<'_>) -> usize {
+        let unscanned = if self.unscanned.is_empty() { 0 } else { documents.keys().saturating_sub(self.scanned) };
+        unscanned + self.queue.len()
+    }
+
+    /// Scans a little further, and queues the keys that it finds.
+    pub fn scan(&mut self, schema: &Schema, docs: &Docs, documents: Documents<'_>, budget: &mut Budget) {
+        budget.spend(BATCH * 2 * VISIT);
+        if let Some((slots, start)) = self.departed.take() {
+            let end = (start + BATCH as DocId).min(docs.end());
+            for doc in (start..end).filter(|doc| docs.is_live(*doc)) {
+                let key = docs.record(doc).key();
+                if slots.has(Slot::of_key(key)) {
+                    self.push(key);
+                }
+            }
+            self.departed = (end < docs.end()).then_some((slots, end));
+        } else if let Some((cursor, end)) = self.unscanned.pop() {
+            let cursor = documents.scan(Stretch { cursor, end, count: BATCH }, |key, is_document| {
+                self.scanned += 1;
+                if is_document && schema.covers(key) {
+                    self.push(key);
+                }
+            });
+            if cursor != 0 {
+                self.unscanned.push((cursor, end));
+            } else if self.unscanned.is_empty() {
+                (self.unscanned, self.scanned) = (Vec::new(), 0);
+            }
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.key_bytes + self.queue.capacity() * size_of::<Arc<[u8]>>() + tree_bytes::<Arc<[u8]>>(self.queued.len())
+    }
+}

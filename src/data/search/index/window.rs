@@ -1,0 +1,68 @@
+//! A query works on one *window* of consecutive document IDs at a time, which bounds each of its operations.
+
+/// Identifies a document within one index of one store. A key keeps its ID for as long as clients can see it.
+pub(crate) type DocId = u32;
+
+/// The IDs in a window.
+pub(crate) const WINDOW: u32 = 4096;
+
+/// A set of the documents of one window.
+#[derive(Clone)]
+pub(crate) struct Bits([u64; WINDOW as usize / 64]);
+
+impl Bits {
+    pub const EMPTY: Bits = Bits([0; _]);
+
+    fn place(doc: DocId) -> (usize, u64) {
+        ((doc % WINDOW / 64) as usize, 1 << (doc % 64))
+    }
+
+    #[inline]
+    pub fn insert(&mut self, doc: DocId) {
+        let (word, bit) = Bits::place(doc);
+        self.0[word] |= bit;
+    }
+
+    pub fn has(&self, doc: DocId) -> bool {
+        let (word, bit) = Bits::place(doc);
+        self.0[word] & bit != 0
+    }
+
+    pub fn remove(&mut self, doc: DocId) {
+        let (word, bit) = Bits::place(doc);
+        self.0[word] &= !bit;
+    }
+
+    /// Removes the documents before `doc`.
+    pub fn start_at(&mut self, doc: DocId) {
+        let (word, bit) = Bits::place(doc);
+        self.0[..word].fill(0);
+        self.0[word] &= !(bit - 1);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().fold(0, |all, word| all | word) == 0
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// Replaces each word with its combination with the same word of `other`.
+    pub fn combine(&mut self, other: &Bits, combine: impl Fn(u64, u64) -> u64) {
+        for (word, other) in self.0.iter_mut().zip(&other.0) {
+            *word = combine(*word, *other);
+        }
+    }
+
+    /// Replaces the contents of `docs` with the documents, in ascending order. The window begins at `start`.
+    pub fn list(&self, start: DocId, docs: &mut Vec<DocId>) {
+        docs.clear();
+        for (index, mut word) in self.0.into_iter().enumerate() {
+            while word != 0 {
+                docs.push(start + index as u32 * 64 + word.trailing_zeros());
+                word &= word - 1;
+            }
+        }
+    }
+}

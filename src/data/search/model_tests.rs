@@ -1,0 +1,384 @@
+//! Compares searches with a naive scan of a model, while documents change between their steps.
+
+use crate::indexes::with_index;
+use crate::request::Request;
+use crate::schema::Schema;
+use crate::{Search, Totals, install, maintain};
+use coreslot_base::ids::Db;
+use coreslot_base::random::Random;
+use coreslot_base::simulation::{self, Hooks, Threshold};
+use coreslot_contract::settings::EncodingLimits;
+use coreslot_resp::{Error, Proto, Reply};
+use coreslot_slot::Slot;
+use coreslot_storage::key::KeyHasher;
+use coreslot_storage::store::{Deadline, Store, StoreOptions};
+use coreslot_storage::types::EncodingConfig;
+use coreslot_storage::types::hash::Hash;
+use coreslot_storage::types::value::Object;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+// A step visits a few documents, and a document of more than some words is large.
+coreslot_base::before_main!(simulation::install(Hooks {
+    threshold: |threshold| if threshold == Threshold::SearchStep { 4000 } else { threshold.standard() },
+    reached: |_| {},
+}));
+
+const DB: Db = Db(0);
+const SCHEMA: &str = "i PREFIX 1 d: SCHEMA tag TAG SORTABLE n NUMERIC text TEXT \
+                      v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+const WORDS: [&str; 7] = ["run", "running", "runs", "walk", "walked", "river", "rival"];
+
+#[derive(Clone, Debug, PartialEq)]
+struct Doc {
+    tag: u64,
+    number: Option<u64>,
+    words: Vec<&'static str>,
+    vector: [f32; 2],
+    deadline: Option<u64>,
+    /// The expiry time of the field `n`.
+    number_deadline: Option<u64>,
+}
+
+impl Doc {
+    fn has(&self, words: &[&str]) -> bool {
+        self.words.iter().any(|word| words.contains(word))
+    }
+
+    fn distance(&self) -> f32 {
+        (self.vector[0] - 8.0).powi(2) + (self.vector[1] - 8.0).powi(2)
+    }
+}
+
+type Predicate = fn(&Doc) -> bool;
+
+const QUERIES: [(&str, Predicate); 9] = [
+    ("*", |_| true),
+    ("@tag:{t1|t2}", |doc| matches!(doc.tag, 1 | 2)),
+    ("@n:[(20 70]", |doc| matches!(doc.number, Some(21..=70))),
+    ("runs -@n:[0 50]", |doc| doc.has(&WORDS[..3]) && !matches!(doc.number, Some(..=50))),
+    ("riv* | @tag:{t0}", |doc| doc.has(&WORDS[5..]) || doc.tag == 0),
+    ("*alk* ~river", |doc| doc.has(&WORDS[3..5])),
+    ("%rivel%", |doc| doc.has(&WORDS[5..])),
+    ("-\"river rival\"", |doc| !doc.words.windows(2).any(|pair| pair == &WORDS[5..])),
+    ("@v:[VECTOR_RANGE 20.5 $v]", |doc| doc.distance() <= 20.5),
+];
+
+struct World {
+    stores: Vec<Store>,
+    /// The slots that are not in their first store.
+    moved: BTreeMap<Slot, usize>,
+    schema: Arc<Schema>,
+    model: BTreeMap<String, Doc>,
+    random: Random,
+    now: u64,
+}
+
+fn words(text: &str) -> Vec<&[u8]> {
+    text.split_whitespace().map(str::as_bytes).collect()
+}
+
+impl World {
+    fn new(stores: usize, seed: u64) -> World {
+        let stores = Vec::from_iter((0..stores).map(|_| Store::new(StoreOptions::default())));
+        let schema = Arc::new(Schema::parse(&words(SCHEMA)).unwrap());
+        World { stores, moved: BTreeMap::new(), schema, model: BTreeMap::new(), random: Random::new(seed), now: 1 }
+    }
+
+    fn install(&mut self) {
+        for store in &mut self.stores {
+            install(store, std::slice::from_ref(&self.schema));
+        }
+    }
+
+    fn below(&mut self, end: u64) -> u64 {
+        self.random.below(end)
+    }
+
+    fn owner(&self, slot: Slot) -> usize {
+        self.moved.get(&slot).copied().unwrap_or(slot.index() % self.stores.len())
+    }
+
+    fn put(&mut self, name: &str, doc: Option<Doc>) {
+        let hasher = KeyHasher::new(0);
+        let key = hasher.key(name.as_bytes());
+        let owner = self.owner(key.slot);
+        let Some(doc) = doc else {
+            self.model.remove(name);
+            self.stores[owner].remove(DB, &key, 0);
+            return;
+        };
+        let (mut hash, limits) = (Hash::new(), &EncodingLimits::default());
+        let mut set = |field: &str, value: &[u8]| hash.set(field.as_bytes(), value, EncodingConfig { limits, hasher });
+        set("tag", format!("T{}", doc.tag).as_bytes());
+        set("text", doc.words.join(", ").as_bytes());
+        set("v", doc.vector.map(f32::to_le_bytes).as_flattened());
+        if let Some(number) = doc.number {
+            set("n", number.to_string().as_bytes());
+            if let Some(time) = doc.number_deadline {
+                hash.set_deadline(b"n", time, hasher);
+            }
+        }
+        self.stores[owner].set_object(
+            DB,
+            &key,
+            Object::Hash(hash),
+            doc.deadline.map_or(Deadline::Clear, Deadline::At),
+            0,
+        );
+        self.model.insert(name.into(), doc);
+    }
+
+    fn random_doc(&mut self) -> Doc {
+        let length = if self.below(8) == 0 { 60 } else { self.below(5) };
+        let mut deadline = || (self.below(5) == 0).then(|| self.now + self.below(40));
+        let (deadline, number_deadline) = (deadline(), deadline());
+        Doc {
+            tag: self.below(4),
+            number: Some(self.below(120)).filter(|number| *number < 100),
+            words: (0..length).map(|_| WORDS[self.below(7) as usize]).collect(),
+            vector: [(); 2].map(|()| self.below(16) as f32),
+            deadline,
+            number_deadline,
+        }
+    }
+
+    /// Makes one change that can happen during a search.
+    fn change(&mut self) {
+        let [name, other] = [(); 2].map(|()| format!("d:{}", self.below(150)));
+        let key = KeyHasher::new(0).key(name.as_bytes());
+        let owner = self.owner(key.slot);
+        match self.below(12) {
+            0 => self.put(&name, None),
+            1 => {
+                self.model.remove(&name);
+                self.stores[owner].set_string(DB, &key, b"no document", Deadline::Clear, 0);
+            }
+            2 => self.now += 1,
+            3 | 4 => _ = (maintain(&mut self.stores[owner], self.now), self.stores[owner].reclaim(1)),
+            5 => {
+                // A transaction deletes two documents and restores them.
+                let docs = [&name, &other].map(|name| self.model.get(name).cloned());
+                self.put(&name, None);
+                self.put(&other, None);
+                self.put(&name, docs[0].clone());
+                self.put(&other, docs[1].clone());
+            }
+            6 => {
+                // This can revive an expired key, as on a replica.
+                let deadline = Some(self.now + self.below(9)).filter(|time| time % 2 == 0);
+                if let Some(doc) = self.model.get_mut(&name) {
+                    doc.deadline = deadline;
+                    assert!(self.stores[owner].set_deadline(DB, &key, deadline, 0));
+                }
+            }
+            _ => {
+                let doc = self.random_doc();
+                self.put(&name, Some(doc));
+            }
+        }
+    }
+
+    fn move_or_flush_slot(&mut self) {
+        let slot = Slot::of_key(format!("d:{}", self.below(150)).as_bytes());
+        let pair = [self.owner(slot), self.below(self.stores.len() as u64) as usize];
+        if let Ok([from, to]) = self.stores.get_disjoint_mut(pair) {
+            from.give_slot(slot, to);
+            self.moved.insert(slot, pair[1]);
+        } else {
+            self.stores[pair[0]].flush_slot(slot);
+            self.model.retain(|name, _| Slot::of_key(name.as_bytes()) != slot);
+        }
+    }
+
+    /// Returns the documents as clients see them.
+    fn visible(&self) -> BTreeMap<String, Doc> {
+        let live = self.model.iter().filter(|(_, doc)| doc.deadline.is_none_or(|time| self.now <= time));
+        let seen = |doc: &Doc| Doc {
+            number: doc.number.filter(|_| doc.number_deadline.is_none_or(|time| self.now < time)),
+            ..doc.clone()
+        };
+        live.map(|(name, doc)| (name.clone(), seen(doc))).collect()
+    }
+
+    fn matching(&self, predicate: Predicate) -> BTreeSet<String> {
+        self.visible().into_iter().filter(|(_, doc)| predicate(doc)).map(|(name, _)| name).collect()
+    }
+
+    /// Returns the total and the strings of the reply. Calls `between` after each step.
+    fn search(
+        &mut self,
+        query: &str,
+        options: &str,
+        mut between: impl FnMut(&mut World),
+    ) -> Result<(usize, Vec<String>), Error> {
+        let vector = [8_f32; 2].map(f32::to_le_bytes);
+        let args = [vec![query.as_bytes()], words(options), words("DIALECT 2 PARAMS 2 v"), vec![vector.as_flattened()]]
+            .concat();
+        let request = Request::parse(&self.schema, &args)?;
+        let mut search = Search::new(self.schema.clone(), request, Proto::Resp2, self.stores.len())?;
+        while let Some(round) = search.next_round() {
+            let mut outputs = Vec::new();
+            for store in round.stores() {
+                outputs.push(round.run(store, &mut self.stores[store], self.now));
+                between(self);
+            }
+            search.absorb(outputs)?;
+        }
+        let mut bytes = Vec::new();
+        search.reply(&mut Reply::new(&mut bytes, Proto::Resp2));
+        let text = String::from_utf8(bytes).unwrap();
+        let mut lines = text.lines().filter(|line| !line.starts_with(['*', '$']));
+        Ok((lines.next().unwrap()[1..].parse().unwrap(), lines.map(String::from).collect()))
+    }
+
+    fn settle(&mut self) {
+        for store in &mut self.stores {
+            while maintain(store, self.now) | store.reclaim(1) {}
+            with_index(store, &self.schema, |index, _| index.check());
+        }
+    }
+}
+
+fn populated(stores: usize, seed: u64) -> World {
+    let mut world = World::new(stores, seed);
+    for _ in 0..300 {
+        world.change();
+    }
+    world.install();
+    world
+}
+
+#[test]
+fn answers_equal_a_naive_scan() {
+    for seed in 0..12 {
+        let mut world = populated(1 + seed as usize % 3, seed);
+        for (query, predicate) in QUERIES.repeat(3) {
+            for _ in 0..20 {
+                world.change();
+            }
+            world.move_or_flush_slot();
+            let mut expected = Vec::from_iter(world.visible().into_iter().filter(|(_, doc)| predicate(doc)));
+            let total = expected.len();
+            assert_eq!(world.search(query, "LIMIT 0 0", |_| {}).unwrap(), (total, vec![]), "{seed} {query}");
+            expected.sort_by_key(|(_, doc)| std::cmp::Reverse(doc.number));
+            let page = expected
+                .iter()
+                .skip(2)
+                .take(9)
+                .flat_map(|(name, doc)| [name.clone(), "tag".into(), format!("T{}", doc.tag)]);
+            let found = world.search(query, "SORTBY n DESC LIMIT 2 9 RETURN 1 tag", |_| {}).unwrap();
+            assert_eq!(found, (total, page.collect()), "{seed} {query}");
+            expected.sort_by(|a, b| a.1.distance().total_cmp(&b.1.distance()).then(a.0.cmp(&b.0)));
+            let nearest = Vec::from_iter(expected.into_iter().take(7).map(|(name, _)| name));
+            if !query.contains("VECTOR_RANGE") {
+                let found = world.search(&format!("({query})=>[KNN 7 @v $v]"), "NOCONTENT", |_| {}).unwrap();
+                assert_eq!(found, (nearest.len(), nearest), "{seed} {query}");
+            }
+        }
+        world.settle();
+    }
+}
+
+#[test]
+fn document_that_matches_throughout_appears_once() {
+    for seed in 0..20 {
+        let mut world = populated(1 + seed as usize % 3, seed);
+        world.settle();
+        for (query, predicate) in QUERIES {
+            let (mut always, mut ever) = (world.matching(predicate), world.matching(predicate));
+            let mut steps = 0;
+            let between = |world: &mut World| {
+                steps += 1;
+                world.change();
+                let now = world.matching(predicate);
+                always.retain(|name| now.contains(name));
+                ever.extend(now);
+            };
+            let (total, lines) = world.search(query, "LIMIT 0 1000 RETURN 1 tag", between).unwrap();
+            let mut names = Vec::from_iter(lines.into_iter().filter(|line| line.starts_with("d:")));
+            assert_eq!(total, names.len(), "{seed} {query}");
+            names.retain(|name| always.contains(name) || !ever.contains(name));
+            names.sort();
+            assert_eq!(names, Vec::from_iter(always), "{seed} {query}");
+            assert!(steps > 3, "the search is interleaved with writes");
+        }
+    }
+}
+
+#[test]
+fn row_is_of_a_version_that_matched() {
+    let mut world = populated(2, 5);
+    let flip = |world: &mut World| {
+        for (name, doc) in world.model.clone().into_iter().filter(|(_, doc)| doc.words.len() < 5) {
+            world.put(&name, Some(Doc { tag: (doc.tag + 1) % 4, ..doc }));
+        }
+    };
+    let (_, lines) = world.search("@tag:{t1}", "RETURN 1 tag", flip).unwrap();
+    assert_eq!(Vec::from_iter(lines.iter().skip(2).step_by(3)), ["T1"; 10]);
+}
+
+#[test]
+fn scores_do_not_depend_on_the_stores() {
+    let mut one = populated(1, 3);
+    let mut five = World::new(5, 0);
+    five.install();
+    five.now = one.now;
+    for (name, doc) in &one.model {
+        five.put(name, Some(doc.clone()));
+    }
+    for scorer in ["BM25STD", "BM25", "TFIDF"] {
+        for (query, _) in QUERIES {
+            let options = format!("NOCONTENT WITHSCORES LIMIT 0 20 SCORER {scorer}");
+            let found = one.search(query, &options, |_| {}).unwrap();
+            assert_eq!(found.1.len(), 40, "{query}");
+            assert_eq!(five.search(query, &options, |_| {}).unwrap(), found, "{scorer} {query}");
+        }
+    }
+}
+
+#[test]
+fn swapped_database_restarts_the_search() {
+    let mut world = populated(1, 1);
+    world.settle();
+    let mut steps = 0;
+    let swap = |world: &mut World| {
+        steps += 1;
+        if steps == 3 {
+            world.stores[0].swap(DB, Db(1), 0);
+        }
+    };
+    assert_eq!(world.search("*", "NOCONTENT", swap).unwrap(), (0, vec![]));
+    world.stores[0].swap(DB, Db(1), 0);
+    assert_eq!(world.search("*", "NOCONTENT", |_| {}).unwrap().0, world.visible().len());
+    let error = world.search("*", "NOCONTENT", |world| install(&mut world.stores[0], &[])).unwrap_err();
+    assert!(error.to_string().contains("dropped or altered"), "{error}");
+}
+
+#[test]
+fn many_documents_span_windows_and_are_freed() {
+    let mut world = World::new(1, 0);
+    world.install();
+    let names = Vec::from_iter((0..9000).map(|number| format!("d:{number}")));
+    for name in &names {
+        let doc = Doc { words: vec![name.clone().replace("d:", "word").leak()], ..world.random_doc() };
+        world.put(name, Some(doc));
+    }
+    for (query, predicate) in &QUERIES[..3] {
+        assert_eq!(world.search(query, "NOCONTENT", |_| {}).unwrap().0, world.matching(*predicate).len(), "{query}");
+    }
+    assert_eq!(world.search("word89*", "NOCONTENT", |_| {}).unwrap().0, 111);
+    let error = world.search("word*", "NOCONTENT", |_| {}).unwrap_err();
+    assert!(error.to_string().contains("more than 4096 terms"), "{error}");
+    let (bytes, before) = (Totals::of(&mut world.stores[0]).bytes, world.stores[0].used_bytes() as u64);
+    assert!((9000 * 100..before).contains(&bytes), "{bytes}");
+    for name in &names {
+        world.put(name, None);
+    }
+    world.settle();
+    assert!(Totals::of(&mut world.stores[0]).bytes < 4096);
+    install(&mut world.stores[0], &[]);
+    world.settle();
+    world.settle();
+    assert!(world.stores[0].indexer().is_none());
+}

@@ -1,0 +1,127 @@
+//! Matching documents and their order. Ties are broken by key, which does not depend on the stores.
+
+use super::rows::Row;
+use crate::values::{ordered, unordered};
+use smallvec::SmallVec;
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
+
+/// A sort value. The lower rank comes first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    Number(u64),
+    ReversedNumber(Reverse<u64>),
+    Text(Box<[u8]>),
+    ReversedText(Reverse<Box<[u8]>>),
+    /// Last in both directions.
+    Missing,
+}
+
+impl Rank {
+    pub fn of_number(number: Option<f64>, is_descending: bool) -> Rank {
+        match number.filter(|number| !number.is_nan()).map(ordered) {
+            None => Rank::Missing,
+            Some(number) if is_descending => Rank::ReversedNumber(Reverse(number)),
+            Some(number) => Rank::Number(number),
+        }
+    }
+
+    pub fn of_text(text: Option<Box<[u8]>>, is_descending: bool) -> Rank {
+        match text {
+            None => Rank::Missing,
+            Some(text) if is_descending => Rank::ReversedText(Reverse(text)),
+            Some(text) => Rank::Text(text),
+        }
+    }
+
+    pub fn number(&self) -> Option<f64> {
+        match self {
+            Rank::Number(number) | Rank::ReversedNumber(Reverse(number)) => Some(unordered(*number)),
+            _ => None,
+        }
+    }
+
+    pub fn text(&self) -> Option<&[u8]> {
+        match self {
+            Rank::Text(text) | Rank::ReversedText(Reverse(text)) => Some(text),
+            _ => None,
+        }
+    }
+}
+
+/// A document's place among the best hits.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    /// For KNN, this is the distance, whatever the order of the reply.
+    pub rank: Rank,
+    pub key: Box<[u8]>,
+}
+
+pub(crate) struct Hit {
+    pub place: Place,
+    /// The rank in the reply, for KNN.
+    pub final_rank: Option<Rank>,
+    pub score: f64,
+    pub distances: SmallVec<[Option<f64>; 1]>,
+    pub store: usize,
+    /// Of the values that matched.
+    pub fingerprint: u64,
+    pub row: Option<Row>,
+}
+
+impl Hit {
+    pub fn sort_value(&self) -> &Rank {
+        self.final_rank.as_ref().unwrap_or(&self.place.rank)
+    }
+}
+
+impl Ord for Hit {
+    fn cmp(&self, other: &Hit) -> Ordering {
+        self.place.cmp(&other.place)
+    }
+}
+
+impl PartialOrd for Hit {
+    fn partial_cmp(&self, other: &Hit) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Hit {
+    fn eq(&self, other: &Hit) -> bool {
+        self.place == other.place
+    }
+}
+
+impl Eq for Hit {}
+
+/// The best hits so far.
+#[derive(Default)]
+pub(crate) struct Best {
+    hits: BinaryHeap<Hit>,
+    capacity: usize,
+}
+
+impl Best {
+    pub fn new(capacity: usize) -> Best {
+        Best { hits: BinaryHeap::new(), capacity }
+    }
+
+    /// Returns the place that a new hit must beat, once there is no room.
+    pub fn last(&self) -> Option<&Place> {
+        self.hits.peek().filter(|_| self.hits.len() == self.capacity).map(|hit| &hit.place)
+    }
+
+    pub fn offer(&mut self, hit: Hit) {
+        if self.hits.len() < self.capacity {
+            self.hits.push(hit);
+        } else if let Some(mut last) = self.hits.peek_mut().filter(|last| hit < **last) {
+            *last = hit;
+        }
+    }
+
+    /// Returns the hits in no order.
+    pub fn into_hits(self) -> Vec<Hit> {
+        self.hits.into_vec()
+    }
+}

@@ -1,0 +1,177 @@
+//! Runs FT.SEARCH over several stores. The client's core owns the [`Search`], and carries its rounds to the stores.
+//!
+//! 1. `survey`: the stores report the query's terms and their statistics, if scores or patterns need them.
+//! 2. `scan`: they report their best matches, and count all.
+//! 3. The stores of the hits on the page load their fields. If one has changed meanwhile, the search starts again, and loads the
+//!    fields of each hit as it is found. That costs more, but cannot fail.
+//!
+//! No slot may move between stores during a search.
+
+mod candidates;
+mod hits;
+mod matcher;
+mod pattern;
+mod plan;
+mod proximity;
+mod round;
+mod rows;
+mod scan;
+mod survey;
+
+pub use round::{Output, Round};
+
+use crate::request::Request;
+use crate::schema::Schema;
+use coreslot_base::simulation::RarePath;
+use coreslot_resp::{Error, Proto, Reply};
+use hits::{Best, Hit};
+use plan::Plan;
+use round::{Outcome, Progress, Task, Winner};
+use std::sync::Arc;
+use survey::{Survey, Vocabulary};
+
+/// How often a search starts again because a store was flushed, swapped or reloaded.
+const MAX_RESTARTS: u32 = 8;
+
+enum Phase {
+    Survey(Survey),
+    Scan(Best),
+    /// Has the hits of the page.
+    Load(Vec<Hit>),
+}
+
+pub struct Search {
+    plan: Arc<Plan>,
+    stores: Vec<Progress>,
+    phase: Phase,
+    total: u64,
+    loads_eagerly: bool,
+    restarts: u32,
+}
+
+impl Search {
+    /// Begins a search of the stores that are numbered from 0 to `stores`.
+    pub fn new(schema: Arc<Schema>, request: Request, proto: Proto, stores: usize) -> Result<Search, Error> {
+        let (plan, stores) = (Arc::new(Plan::new(schema, request, proto)?), vec![Progress::default(); stores]);
+        let mut search =
+            Search { plan, stores, phase: Phase::Load(Vec::new()), total: 0, loads_eagerly: false, restarts: 0 };
+        search.start();
+        Ok(search)
+    }
+
+    fn start(&mut self) {
+        self.stores.fill(Progress::default());
+        self.total = 0;
+        if self.plan.needs_survey() {
+            self.begin(Phase::Survey(Survey::default()), &Task::Survey(Default::default()));
+        } else {
+            self.begin_scan(Vocabulary::literal(&self.plan));
+        }
+    }
+
+    fn begin(&mut self, phase: Phase, task: &Task) {
+        self.phase = phase;
+        for store in &mut self.stores {
+            store.task = Some(task.clone());
+        }
+    }
+
+    fn begin_scan(&mut self, vocabulary: Vocabulary) {
+        let task =
+            scan::Task { vocabulary: Arc::new(vocabulary), start: 0, last: None, loads_rows: self.loads_eagerly };
+        self.begin(Phase::Scan(Best::new(self.plan.kept)), &Task::Scan(task));
+    }
+
+    fn begin_load(&mut self, mut hits: Vec<Hit>) {
+        if self.plan.nearest.is_some() {
+            self.total = hits.len() as u64;
+        }
+        hits.sort_unstable_by(|a, b| a.sort_value().cmp(b.sort_value()).then_with(|| a.cmp(b)));
+        hits.drain(..self.plan.request.offset.min(hits.len()));
+        hits.truncate(self.plan.request.limit);
+        if self.plan.needs_content() && !self.loads_eagerly {
+            let mut winners = Vec::from_iter(self.stores.iter().map(|_| Vec::new()));
+            for (position, hit) in hits.iter().enumerate() {
+                winners[hit.store].push(Winner { position, key: hit.place.key.clone(), fingerprint: hit.fingerprint });
+            }
+            for (store, winners) in self.stores.iter_mut().zip(winners).filter(|(_, winners)| !winners.is_empty()) {
+                store.task = Some(Task::Load(winners.into(), 0));
+            }
+        }
+        self.phase = Phase::Load(hits);
+    }
+
+    /// Returns the next round, or `None` once the reply is ready.
+    pub fn next_round(&mut self) -> Option<Round> {
+        while self.stores.iter().all(|store| store.task.is_none()) {
+            match &mut self.phase {
+                Phase::Survey(survey) => {
+                    let vocabulary = std::mem::take(survey).finish(&self.plan);
+                    self.begin_scan(vocabulary);
+                }
+                Phase::Scan(best) => {
+                    let hits = std::mem::take(best).into_hits();
+                    self.begin_load(hits);
+                }
+                Phase::Load(_) => return None,
+            }
+        }
+        let mut stores = self.stores.clone();
+        if let Phase::Scan(best) = &self.phase {
+            let last = best.last().cloned().map(Arc::new);
+            for store in &mut stores {
+                if let Some(Task::Scan(task)) = &mut store.task {
+                    task.last.clone_from(&last);
+                }
+            }
+        }
+        Some(Round { plan: self.plan.clone(), stores })
+    }
+
+    /// Takes the outputs of all stores of the last round.
+    pub fn absorb(&mut self, outputs: Vec<Output>) -> Result<(), Error> {
+        for Output { store, progress, outcome } in outputs {
+            self.stores[store] = progress;
+            match (outcome, &mut self.phase) {
+                (Outcome::Waited, _) => {}
+                (Outcome::Surveyed(part), Phase::Survey(survey)) => survey.merge(&self.plan, part)?,
+                (Outcome::Found(found), Phase::Scan(best)) => {
+                    self.total += found.count;
+                    for hit in found.hits {
+                        best.offer(hit);
+                    }
+                }
+                (Outcome::Loaded(rows), Phase::Load(hits)) => {
+                    for (position, row) in rows {
+                        hits[position].row = Some(row);
+                    }
+                }
+                (Outcome::WinnerChanged, _) => {
+                    RarePath::SearchRepeated.reached();
+                    self.loads_eagerly = true;
+                    self.start();
+                    break;
+                }
+                (Outcome::StoreChanged, _) if self.restarts < MAX_RESTARTS => {
+                    self.restarts += 1;
+                    self.start();
+                    break;
+                }
+                (Outcome::StoreChanged, _) => {
+                    return Err(Error::new("TRYAGAIN The data was replaced during the search"));
+                }
+                (Outcome::NoIndex, _) => {
+                    return Err(Error::new("TRYAGAIN The index was dropped or altered during the search"));
+                }
+                _ => unreachable!("all stores are in the same phase"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the reply, once there is no further round.
+    pub fn reply(&self, reply: &mut Reply<'_>) {
+        let Phase::Load(hits) = &self.phase else { unreachable!("the search has ended") };
+        rows::write(&self.plan, self.total, hits, reply);
+    }
+}

@@ -1,0 +1,157 @@
+//! The stores' side of a search. A round has one task for each store that has work left. A store keeps nothing between rounds, so
+//! a search can be abandoned at any time.
+
+use super::plan::Plan;
+use super::rows::Row;
+use super::scan::{self, Found};
+use super::survey::{Cursor, Survey};
+use crate::budget::{Budget, LOOKUP};
+use crate::index::{Index, Ticket};
+use crate::indexes::with_index;
+use crate::values::Source;
+use coreslot_storage::store::{Documents, Store};
+use std::sync::Arc;
+
+/// A hit whose row is needed.
+pub(crate) struct Winner {
+    /// Its position on the page.
+    pub position: usize,
+    pub key: Box<[u8]>,
+    pub fingerprint: u64,
+}
+
+#[derive(Clone)]
+pub(crate) enum Task {
+    Survey(Cursor),
+    Scan(scan::Task),
+    /// Loads the rows from this winner on.
+    Load(Arc<[Winner]>, usize),
+}
+
+/// What a search knows of one store.
+#[derive(Clone, Default)]
+pub(crate) struct Progress {
+    pub task: Option<Task>,
+    ticket: Option<Ticket>,
+    generation: Option<u64>,
+}
+
+pub(crate) enum Outcome {
+    /// The index was not ready.
+    Waited,
+    Surveyed(Survey),
+    Found(Found),
+    Loaded(Vec<(usize, Row)>),
+    /// A winner has changed since it matched.
+    WinnerChanged,
+    /// Keys have come or gone in bulk.
+    StoreChanged,
+    /// The index has been dropped or altered.
+    NoIndex,
+}
+
+/// One step of a search in each of some stores.
+pub struct Round {
+    pub(super) plan: Arc<Plan>,
+    pub(super) stores: Vec<Progress>,
+}
+
+/// The result of one store's step.
+pub struct Output {
+    pub(super) store: usize,
+    pub(super) progress: Progress,
+    pub(super) outcome: Outcome,
+}
+
+impl Output {
+    /// Returns whether the step used up its budget, so that the store's core should serve other clients before the next.
+    pub fn is_suspended(&self) -> bool {
+        self.progress.task.is_some()
+    }
+}
+
+impl Round {
+    /// Returns the numbers of the stores that take part.
+    pub fn stores(&self) -> impl Iterator<Item = usize> {
+        (0..self.stores.len()).filter(|store| self.stores[*store].task.is_some())
+    }
+
+    /// Runs the step of one of them. `now` is the Unix time in milliseconds.
+    pub fn run(&self, number: usize, store: &mut Store, now: u64) -> Output {
+        let mut progress = self.stores[number].clone();
+        let step =
+            |index: &mut Index, documents: Documents<'_>| self.step(number, &mut progress, index, documents, now);
+        let outcome = with_index(store, &self.plan.schema, step).unwrap_or(Outcome::NoIndex);
+        Output { store: number, progress, outcome }
+    }
+
+    fn step(
+        &self,
+        store: usize,
+        progress: &mut Progress,
+        index: &mut Index,
+        documents: Documents<'_>,
+        now: u64,
+    ) -> Outcome {
+        let budget = &mut Budget::step();
+        if progress.generation.is_some_and(|generation| generation != index.generation()) {
+            return Outcome::StoreChanged;
+        }
+        if !matches!(progress.task, Some(Task::Load(..)))
+            && !index.catch_up(documents, now, &mut progress.ticket, budget)
+        {
+            progress.generation = progress.ticket.map(|_| index.generation());
+            return Outcome::Waited;
+        }
+        progress.generation = Some(index.generation());
+        match progress.task.take().expect("the store takes part") {
+            Task::Survey(cursor) => {
+                let (survey, cursor) = Survey::step(&self.plan, index.tables(), cursor, budget);
+                progress.task = cursor.map(Task::Survey);
+                Outcome::Surveyed(survey)
+            }
+            Task::Scan(task) => {
+                let found = scan::step(&self.plan, &task, store, (index.tables(), documents), now, budget);
+                progress.task = found.next.map(|start| Task::Scan(scan::Task { start, ..task }));
+                Outcome::Found(found)
+            }
+            Task::Load(winners, start) => {
+                let Some(rows) = self.load(&winners[start..], index, documents, now, budget) else {
+                    return Outcome::WinnerChanged;
+                };
+                let next = start + rows.len();
+                progress.task = (next < winners.len()).then_some(Task::Load(winners, next));
+                Outcome::Loaded(rows)
+            }
+        }
+    }
+
+    /// Loads the rows of the first winners. Returns `None` if one of them may no longer match.
+    fn load(
+        &self,
+        winners: &[Winner],
+        index: &Index,
+        documents: Documents<'_>,
+        now: u64,
+        budget: &mut Budget,
+    ) -> Option<Vec<(usize, Row)>> {
+        let mut rows = Vec::new();
+        for winner in winners {
+            let key = documents.key(&winner.key);
+            if index.current_fingerprint(&key, now) != Some(winner.fingerprint) {
+                return None;
+            }
+            let row = documents.read(&key, |document| {
+                let source = Source::new(&self.plan.schema, document, now)?;
+                budget.spend(source.lookup_work());
+                Some(Row::load(&self.plan, source))
+            })?;
+            budget.spend(3 * LOOKUP + row.work());
+            rows.push((winner.position, row));
+            if budget.is_spent() {
+                break;
+            }
+        }
+        Some(rows)
+    }
+}

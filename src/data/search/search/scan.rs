@@ -1,0 +1,202 @@
+//! The second phase of a search: a store visits its documents in the order of their IDs, and reports the best of each step.
+//! A step keeps nothing but the next ID, and a key keeps its ID, so a document that matches throughout is visited exactly once.
+
+use super::candidates::Bound;
+use super::hits::{Best, Hit, Place, Rank};
+use super::matcher::Matcher;
+use super::plan::{Order, Plan};
+use super::rows::{self, Row};
+use super::survey::Vocabulary;
+use crate::budget::{Budget, LOOKUP, VISIT};
+use crate::index::record::Record;
+use crate::index::tables::Tables;
+use crate::index::window::{Bits, DocId, WINDOW};
+use crate::schema::FieldKind;
+use crate::values::unordered;
+use coreslot_storage::store::Documents;
+use std::sync::Arc;
+
+/// The candidates whose vector codes are scanned together.
+const CODES_AT_ONCE: usize = 256;
+/// How many candidates ahead records are prefetched.
+const PREFETCHED: usize = 8;
+
+/// What the next step of one store does.
+#[derive(Clone)]
+pub(crate) struct Task {
+    pub vocabulary: Arc<Vocabulary>,
+    pub start: DocId,
+    /// The place that a hit must beat, according to the earlier steps of all stores.
+    pub last: Option<Arc<Place>>,
+    /// Whether hits get their rows at once.
+    pub loads_rows: bool,
+}
+
+/// The result of one step.
+pub(crate) struct Found {
+    /// The number of matches. KNN does not count them.
+    pub count: u64,
+    pub hits: Vec<Hit>,
+    pub next: Option<DocId>,
+}
+
+struct Scan<'s> {
+    plan: &'s Plan,
+    task: &'s Task,
+    store: usize,
+    bound: &'s Bound<'s>,
+    matcher: Matcher<'s>,
+    best: Best,
+    count: u64,
+}
+
+/// Runs one step in the store with the number `store`.
+pub(crate) fn step(
+    plan: &Plan,
+    task: &Task,
+    store: usize,
+    (tables, documents): (&Tables, Documents<'_>),
+    now: u64,
+    budget: &mut Budget,
+) -> Found {
+    let bound = &Bound::new(plan, &task.vocabulary, tables);
+    let matcher = Matcher::new(bound, documents, now);
+    let mut scan = Scan { plan, task, store, bound, matcher, best: Best::new(plan.kept), count: 0 };
+    let keys = plan
+        .request
+        .keys
+        .as_ref()
+        .map(|keys| Vec::from_iter(keys.iter().filter_map(|key| tables.docs.find(&documents.key(key)))));
+    let (mut next, mut docs) = (task.start, Vec::new());
+    while next < tables.docs.end() {
+        let start = next - next % WINDOW;
+        let mut among = tables.docs.window(start).clone();
+        among.start_at(next);
+        if let Some(keys) = &keys {
+            let mut named = Bits::EMPTY;
+            for doc in keys.iter().filter(|doc| (start..start + WINDOW).contains(doc)) {
+                named.insert(*doc);
+            }
+            budget.spend(keys.len());
+            among.combine(&named, |a, b| a & b);
+        }
+        next = scan.window(start, &among, &mut docs, budget).unwrap_or(start + WINDOW);
+        if budget.is_spent() {
+            break;
+        }
+    }
+    Found { count: scan.count, hits: scan.best.into_hits(), next: (next < tables.docs.end()).then_some(next) }
+}
+
+impl Scan<'_> {
+    /// Visits the documents `among` of the window at `start`. Returns the next ID if the budget ends before the window.
+    fn window(&mut self, start: DocId, among: &Bits, docs: &mut Vec<DocId>, budget: &mut Budget) -> Option<DocId> {
+        let mut candidates = self.bound.candidates(&self.plan.root, start, among, budget);
+        if let Some(nearest) = self.plan.nearest {
+            candidates.docs = self.bound.with_vector(nearest, start, &candidates.docs, budget);
+        }
+        if self.plan.kept == 0 && (candidates.is_exact || self.plan.nearest.is_some()) {
+            self.count += candidates.docs.len() as u64;
+            return None;
+        }
+        candidates.docs.list(start, docs);
+        if budget.is_spent() && docs.len() > 1 {
+            // The next step would find these candidates again, so this one must get further than one of them.
+            *budget = Budget::step();
+        }
+        let mut bounds = Vec::new();
+        for (index, doc) in docs.iter().enumerate() {
+            if let Some(nearest) = self.plan.nearest {
+                if index % CODES_AT_ONCE == 0 {
+                    self.bound.lower_bounds(
+                        nearest,
+                        &docs[index..docs.len().min(index + CODES_AT_ONCE)],
+                        &mut bounds,
+                        budget,
+                    );
+                }
+                let farthest = self.last().and_then(|last| last.rank.number());
+                if farthest.is_none_or(|farthest| f64::from(bounds[index % CODES_AT_ONCE]) <= farthest) {
+                    self.visit(*doc, candidates.is_exact, budget);
+                }
+            } else {
+                if let Some(later) = docs.get(index + PREFETCHED) {
+                    self.bound.tables.docs.record(*later).prefetch();
+                }
+                self.visit(*doc, candidates.is_exact, budget);
+            }
+            if budget.is_spent() {
+                return docs.get(index + 1).copied();
+            }
+        }
+        None
+    }
+
+    fn last(&self) -> Option<&Place> {
+        self.best.last().or(self.task.last.as_deref())
+    }
+
+    fn visit(&mut self, doc: DocId, is_match: bool, budget: &mut Budget) {
+        self.matcher.begin();
+        let hit = self.hit(doc, is_match);
+        self.matcher.charge(budget);
+        budget.spend(VISIT);
+        if let Some(hit) = hit {
+            budget.spend(LOOKUP + hit.row.as_ref().map_or(0, Row::work));
+            self.best.offer(hit);
+        }
+    }
+
+    /// Counts a candidate if it matches. Returns it if it is among the best.
+    fn hit(&mut self, doc: DocId, is_match: bool) -> Option<Hit> {
+        let (plan, docs) = (self.plan, &self.bound.tables.docs);
+        let record = docs.record(doc);
+        // An optional VECTOR_RANGE does not narrow the matches, but yields a distance.
+        let has_ranges = plan.distances.len() > usize::from(plan.nearest.is_some());
+        let score = if is_match && !has_ranges && !plan.needs_scores() { 0.0 } else { self.matcher.score(record)? };
+        self.count += 1;
+        let rank = match plan.nearest {
+            _ if plan.kept == 0 => return None,
+            Some(nearest) => Rank::of_number(Some(self.matcher.distance(nearest, record)?), false),
+            None => self.rank(record, score),
+        };
+        if self.last().is_some_and(|last| (&rank, record.key()) >= (&last.rank, &last.key)) {
+            return None;
+        }
+        let mut row = None;
+        if self.task.loads_rows {
+            row = self.matcher.read(record, |source| Row::load(plan, source));
+            if row.is_none() {
+                // It expired during the search.
+                self.count -= 1;
+                return None;
+            }
+        }
+        Some(Hit {
+            place: Place { rank, key: record.key().into() },
+            final_rank: plan.nearest.map(|_| self.rank(record, score)),
+            score,
+            distances: self.matcher.distances().into(),
+            store: self.store,
+            fingerprint: docs.fingerprint(doc),
+            row,
+        })
+    }
+
+    /// Returns a match's rank in the reply.
+    fn rank(&mut self, record: &Record, score: f64) -> Rank {
+        let plan = self.plan;
+        let number = match plan.order {
+            Order::Score => Some(score),
+            Order::Distance(index) => self.matcher.distances()[index],
+            Order::Field(id) if plan.schema.fields[id].kind == FieldKind::Numeric => {
+                record.numbers_of(id).next().map(unordered)
+            }
+            Order::Field(id) => {
+                let text = self.matcher.read(record, |source| rows::sort_text(&plan.schema.fields[id], source));
+                return Rank::of_text(text.flatten(), plan.is_descending);
+            }
+        };
+        Rank::of_number(number, plan.is_descending)
+    }
+}

@@ -1,0 +1,129 @@
+//! The first phase of a search: each store reports the terms that the query selects, and how many documents have each. With the
+//! sums, scores and limits do not depend on how the documents are divided among stores.
+
+use super::pattern;
+use super::plan::Plan;
+use crate::budget::{Budget, LOOKUP};
+use crate::index::tables::Tables;
+use crate::index::terms::{Class, Name};
+use crate::limits::MAX_EXPANSIONS;
+use crate::query::Pattern;
+use crate::request::Scorer;
+use coreslot_resp::Error;
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
+
+/// Where a store's survey continues.
+#[derive(Clone, Default)]
+pub(crate) struct Cursor {
+    lookup: usize,
+    after: Option<Name>,
+}
+
+#[derive(Default)]
+pub(crate) struct Survey {
+    /// The number of documents with each term, by lookup and name.
+    terms: BTreeMap<(usize, Name), u64>,
+    /// How many of them a pattern selected.
+    expansions: usize,
+    docs: u64,
+    total_length: u64,
+}
+
+impl Survey {
+    /// Surveys a part of a store. Also returns the cursor of the rest.
+    pub fn step(plan: &Plan, tables: &Tables, mut cursor: Cursor, budget: &mut Budget) -> (Survey, Option<Cursor>) {
+        let mut survey = Survey::default();
+        while let Some(lookup) = plan.lookups.get(cursor.lookup) {
+            let prefix = lookup.class.name(pattern::prefix(&lookup.pattern));
+            let start = cursor.after.as_deref().map_or(Bound::Included(&*prefix), Bound::Excluded);
+            let most = if matches!(lookup.pattern, Pattern::Exact(_)) { 1 } else { usize::MAX };
+            for (name, id) in
+                tables.terms.starting_at(start).take(most).take_while(|(name, _)| name.starts_with(&prefix))
+            {
+                let mut work = 0;
+                if pattern::matches(&lookup.pattern, &name[Class::SIZE..], &mut work) {
+                    survey.terms.insert((cursor.lookup, Name::from_slice(name)), tables.terms.docs(id).len() as u64);
+                    work += LOOKUP;
+                }
+                budget.spend(work);
+                if budget.is_spent() && most > 1 {
+                    return (survey, Some(Cursor { after: Some(Name::from_slice(name)), ..cursor }));
+                }
+            }
+            cursor = Cursor { lookup: cursor.lookup + 1, after: None };
+            budget.spend(LOOKUP);
+            if budget.is_spent() {
+                return (survey, Some(cursor));
+            }
+        }
+        (survey.docs, survey.total_length) = (tables.docs.count(), tables.docs.total_length());
+        (survey, None)
+    }
+
+    pub fn merge(&mut self, plan: &Plan, other: Survey) -> Result<(), Error> {
+        self.docs += other.docs;
+        self.total_length += other.total_length;
+        for ((lookup, name), docs) in other.terms {
+            let is_expansion = !matches!(plan.lookups[lookup].pattern, Pattern::Exact(_));
+            let new = || {
+                self.expansions += usize::from(is_expansion);
+                0
+            };
+            *self.terms.entry((lookup, name)).or_insert_with(new) += docs;
+        }
+        if self.expansions > MAX_EXPANSIONS {
+            return Err(Error::new(format!(
+                "ERR the query's prefixes, wildcards and fuzzy words match more than {MAX_EXPANSIONS} terms; make them longer"
+            )));
+        }
+        Ok(())
+    }
+
+    pub fn finish(self, plan: &Plan) -> Vocabulary {
+        let all = self.docs as f64;
+        let rarity = |docs: f64| match plan.request.scorer {
+            Scorer::Bm25Std => (1.0 + (all.max(docs) - docs + 0.5) / (docs + 0.5)).ln(),
+            _ => (1.0 + (all + 1.0) / docs.max(1.0)).log2().floor(),
+        };
+        let terms =
+            self.terms.into_iter().map(|((lookup, name), docs)| Term { lookup, name, rarity: rarity(docs as f64) });
+        Vocabulary::new(plan, terms.collect(), self.total_length as f64 / all.max(1.0))
+    }
+}
+
+/// A term of a query.
+pub(crate) struct Term {
+    pub lookup: usize,
+    pub name: Name,
+    /// The inverse document frequency.
+    pub rarity: f64,
+}
+
+/// The terms of a query, with its patterns expanded.
+pub(crate) struct Vocabulary {
+    /// In the order of their lookups.
+    pub terms: Vec<Term>,
+    /// The first term of each lookup, and then the number of terms.
+    starts: Vec<usize>,
+    pub average_length: f64,
+}
+
+impl Vocabulary {
+    fn new(plan: &Plan, terms: Vec<Term>, average_length: f64) -> Vocabulary {
+        let starts =
+            (0..=plan.lookups.len()).map(|lookup| terms.partition_point(|term| term.lookup < lookup)).collect();
+        Vocabulary { terms, starts, average_length }
+    }
+
+    /// Returns the vocabulary of a plan that needs no survey.
+    pub fn literal(plan: &Plan) -> Vocabulary {
+        let names = plan.lookups.iter().map(|lookup| lookup.class.name(pattern::prefix(&lookup.pattern)));
+        Vocabulary::new(plan, names.enumerate().map(|(lookup, name)| Term { lookup, name, rarity: 1.0 }).collect(), 0.0)
+    }
+
+    /// Returns the positions of the terms of some lookups.
+    pub fn terms_of(&self, lookups: &Range<usize>) -> Range<usize> {
+        self.starts[lookups.start]..self.starts[lookups.end]
+    }
+}
