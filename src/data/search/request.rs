@@ -1,5 +1,10 @@
 //! The arguments of FT.SEARCH.
 
+#[cfg(any(test, fuzzing))]
+pub mod checks;
+#[cfg(test)]
+mod tests;
+
 use crate::args::{self, Args, bad_value, error, lookup, parse_integer, parse_number, shown, unsupported};
 use crate::limits::{MAX_FIELDS, MAX_KEYS, MAX_OPTIONS, MAX_RESULTS, MAX_TERMS};
 use crate::query::{self, NodeKind, Options, Query};

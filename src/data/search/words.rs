@@ -256,3 +256,85 @@ impl Language {
         (!stem.is_empty() && stem.as_bytes() != word).then(|| stem.as_bytes().into())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn words(text: &[u8]) -> Vec<Vec<u8>> {
+        let mut source = Words::new(text);
+        let mut word = Vec::new();
+        std::iter::from_fn(|| source.next(&mut word).then(|| word.clone())).collect()
+    }
+
+    fn joined_tags(text: &str, separator: Option<u8>, is_case_sensitive: bool, keeps_empty: bool) -> String {
+        let mut joined = String::new();
+        tags(text.as_bytes(), separator, is_case_sensitive, keeps_empty, |tag| {
+            joined += &format!("<{}>", String::from_utf8_lossy(tag));
+        });
+        joined
+    }
+
+    #[test]
+    fn words_are_split_unescaped_and_folded() {
+        let text = "  The well-known\tÜBER_x, a\\-B\\\\ c\\ d line\nbreak ΟΔΟΣ $5.0\\";
+        let expected = "the|well|known|über_x|a-b\\|c d|linebreak|οδοσ|5|0";
+        assert_eq!(String::from_utf8(words(text.as_bytes()).join(&b'|')).unwrap(), expected);
+        assert_eq!(words(b"A\xff\xc3\x89"), [b"a\xff\xc3\xa9"]);
+        assert!(words(b" .\n").is_empty());
+    }
+
+    #[test]
+    fn tags_are_trimmed_only_with_a_separator() {
+        assert_eq!(joined_tags(" Red ,, dark Blue\n,É", Some(b','), false, false), "<red><dark blue><é>");
+        assert_eq!(joined_tags("A| |", Some(b'|'), true, true), "<A><><>");
+        assert_eq!(joined_tags(" A,b ", None, false, false), "< a,b >");
+        assert_eq!(joined_tags("", None, false, false), "");
+        assert_eq!(joined_tags("", Some(b','), false, true), "<>");
+    }
+
+    #[test]
+    fn stop_words_replace_the_default() {
+        assert!(StopWords::default().contains(b"their"));
+        assert!(!StopWords::default().contains(b"thief"));
+        let custom = StopWords::new(["Über".as_bytes(), b""]);
+        assert!(custom.contains("über".as_bytes()));
+        assert!(!custom.contains(b"the"));
+        assert!(!custom.contains(b""));
+    }
+
+    #[test]
+    fn stems_depend_on_the_language() {
+        assert_eq!(Language::ENGLISH.stem(b"studies").as_deref(), Some(b"studi".as_slice()));
+        assert_eq!(Language::ENGLISH.stem(b"walk"), None);
+        assert_eq!(Language::ENGLISH.stem(b"\xffwalks"), None);
+        assert_eq!(Language::ENGLISH.stem(b"kindern"), None);
+        assert_eq!(Language::parse(b"German").unwrap().stem(b"kindern").as_deref(), Some(b"kind".as_slice()));
+    }
+
+    proptest! {
+        #[test]
+        fn splitting_can_restart_at_any_offset(text in r"[aÉ \\\n.-]{0,12}") {
+            let mut rest = text.as_bytes();
+            let mut restarted = Vec::new();
+            loop {
+                let mut source = Words::new(rest);
+                let mut word = Vec::new();
+                if !source.next(&mut word) {
+                    break;
+                }
+                restarted.push(word);
+                rest = &rest[source.offset()..];
+            }
+            prop_assert_eq!(restarted, words(text.as_bytes()));
+        }
+
+        #[test]
+        fn every_stemmer_accepts_any_word(word in r"\PC{0,8}|[a-zäçéığа-яα-ωա-ֆא-תء-يऀ-ॿஂ-்']{0,12}") {
+            for number in 0..LANGUAGES.len() as u8 {
+                prop_assert_ne!(Language(number).stem(word.as_bytes()), Some(word.as_bytes().into()));
+            }
+        }
+    }
+}

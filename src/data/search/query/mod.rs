@@ -7,6 +7,8 @@ mod clauses;
 mod expr;
 mod lexer;
 mod parser;
+#[cfg(test)]
+mod tests;
 mod vectors;
 
 pub(crate) use clauses::{bound, radius, range};

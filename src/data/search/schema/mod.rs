@@ -3,6 +3,8 @@
 mod create;
 mod describe;
 pub mod redis;
+#[cfg(test)]
+mod tests;
 
 use crate::vector::{Element, Metric, Space};
 use crate::words::{Language, StopWords};
