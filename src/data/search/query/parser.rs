@@ -18,6 +18,10 @@ enum Parent {
     Query,
     Parentheses,
     Or,
+    /// A third or later alternative, after others that name no field.
+    WordsOr,
+    /// A third or later alternative, after others of which one names a field.
+    MixedOr,
     And,
     Not,
     Optional,
@@ -37,6 +41,8 @@ pub(super) struct Parser<'a> {
     /// The length of the query, and of the parameters substituted so far.
     length: usize,
     terms: usize,
+    /// The number of expressions so far that name a field.
+    field_mentions: usize,
     pub vector_clauses: usize,
     pub distance_names: Vec<Box<[u8]>>,
 }
@@ -59,6 +65,7 @@ impl Query {
             is_in_field: false,
             length: text.len(),
             terms: 0,
+            field_mentions: 0,
             vector_clauses: 0,
             distance_names: Vec::new(),
         };
@@ -228,8 +235,11 @@ impl<'a> Parser<'a> {
     ///
     /// These are Redis's rules. In dialect 1, `-a b` negates both words, and `a b|c` needs `b|c` unless the first two
     /// words form a list. In dialect 2, operators bind as usual, but a number, parameter or pattern sticks to the
-    /// expression before it: `@f:a b*` searches one field.
-    fn continues(&self, parent: Parent) -> bool {
+    /// expression before it: `@f:a b*` searches one field. And a field ends a union of three or more words, so
+    /// `a|b|c @f:d` requires `d`, although `a|b @f:d` does not.
+    ///
+    /// `is_words` says that the current expression names no field, and `is_union` that its last operator was `|`.
+    fn continues(&self, parent: Parent, is_words: bool, is_union: bool) -> bool {
         let (token, needed) = if self.is_dialect_1 {
             let token = match self.token.kind {
                 Kind::Symbol(b'~') => 1,
@@ -245,7 +255,7 @@ impl<'a> Parser<'a> {
                 Parent::Optional => 2,
                 Parent::Not => 3,
                 Parent::And | Parent::Field => 4,
-                Parent::Or => 5,
+                Parent::Or | Parent::WordsOr | Parent::MixedOr => 5,
             };
             (token, needed)
         } else {
@@ -259,7 +269,11 @@ impl<'a> Parser<'a> {
             };
             let needed = match parent {
                 Parent::Query | Parent::Parentheses => 1,
-                Parent::Or => 2,
+                Parent::WordsOr if is_words && (self.token.kind == Kind::Field || self.is_at_missing()) => {
+                    return false;
+                }
+                Parent::MixedOr if is_words || is_union => 1,
+                Parent::Or | Parent::WordsOr | Parent::MixedOr => 2,
                 Parent::And | Parent::Not | Parent::Optional => 3,
                 Parent::Field => 4,
             };
@@ -273,8 +287,14 @@ impl<'a> Parser<'a> {
         if self.depth > MAX_NESTING {
             return Err(expr::too_deep());
         }
+        let earlier_mentions = self.field_mentions;
         let mut left = self.operand()?;
-        while self.continues(parent) {
+        let mut is_union = false;
+        loop {
+            let is_words = self.field_mentions == earlier_mentions;
+            if !self.continues(parent, is_words, is_union) {
+                break;
+            }
             if self.token.kind == Kind::Arrow {
                 if self.is_at_nearest(parent)? {
                     break;
@@ -282,8 +302,13 @@ impl<'a> Parser<'a> {
                 self.attributes(left.as_deref_mut())?;
                 continue;
             }
-            let (operator, parent) =
-                if self.accept(b'|') { (Operator::Or, Parent::Or) } else { (Operator::And, Parent::And) };
+            let (operator, parent) = match (self.accept(b'|'), is_union, is_words) {
+                (false, ..) => (Operator::And, Parent::And),
+                (true, false, _) => (Operator::Or, Parent::Or),
+                (true, true, true) => (Operator::Or, Parent::WordsOr),
+                (true, true, false) => (Operator::Or, Parent::MixedOr),
+            };
+            is_union = operator == Operator::Or;
             left = expr::join(operator, left, self.expression(parent)?, self.is_dialect_1);
         }
         self.depth -= 1;
@@ -315,6 +340,7 @@ impl<'a> Parser<'a> {
     }
 
     fn field_expression(&mut self) -> Result<Operand, Error> {
+        self.field_mentions += 1;
         let name = self.advance();
         if let Some(clause) = self.clause(name)? {
             return Ok(Some(clause));
@@ -350,14 +376,22 @@ impl<'a> Parser<'a> {
         }
     }
 
+    fn is_at_missing(&self) -> bool {
+        let is_allowed = !self.is_dialect_1 && !self.is_in_field;
+        is_allowed
+            && self.token.kind == Kind::Word
+            && is(self.token.text, "ismissing")
+            && self.peek() == Kind::Symbol(b'(')
+    }
+
     /// Reads an operand that has no operators inside.
     fn text(&mut self) -> Result<Operand, Error> {
         let token = self.token;
-        if is(token.text, "ismissing") && token.kind == Kind::Word && !self.is_dialect_1 && !self.is_in_field {
-            if self.peek() == Kind::Symbol(b'(') {
-                return self.missing().map(Some);
-            }
-        } else if self.is_stop_word(token) {
+        if self.is_at_missing() {
+            self.field_mentions += 1;
+            return self.missing().map(Some);
+        }
+        if self.is_stop_word(token) {
             self.advance();
             return Ok(None);
         }
