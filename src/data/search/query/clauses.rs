@@ -122,10 +122,11 @@ impl<'a> Parser<'a> {
             return Ok(pattern);
         }
         // In dialect 1, a stop word is a tag by itself, or follows two other words.
-        let is_alone = self.is_dialect_1 && self.is_stop_word(self.token);
+        let first = self.token;
         let mut tag = Vec::new();
         unescape(self.term()?, &mut tag);
-        if !is_alone && !(self.is_dialect_1 && self.is_stop_word(self.token)) {
+        let is_complete = self.is_dialect_1 && (self.is_stop_word(first) || self.is_stop_word(self.token));
+        if !is_complete {
             while self.is_at_term() {
                 tag.push(b' ');
                 unescape(self.term()?, &mut tag);

@@ -114,7 +114,7 @@ impl<'q> Lexer<'q> {
     }
 
     fn takes_star(&self, token: &Token<'_>) -> bool {
-        !token.text.is_empty() && !(token.is_parameter && self.is_dialect_1)
+        if token.is_parameter { !self.is_dialect_1 } else { !token.text.is_empty() }
     }
 
     /// Scans a word, number, parameter or quoted text.

@@ -9,7 +9,7 @@ use crate::limits::{
 use crate::vector::Space;
 use crate::words::{Language, StopWords};
 use coreslot_resp::Error;
-use coreslot_storage::types::json::path::{self, Step};
+use coreslot_storage::types::json::path;
 
 const FIELD_TYPES: [&str; 5] = ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"];
 
@@ -47,7 +47,7 @@ impl Schema {
             schema.prefixes.push(Box::default());
         }
         if let (KeyType::Json, Some(score_field)) = (schema.key_type, &schema.score_field) {
-            json_steps(score_field)?;
+            check_json_path(score_field)?;
         }
         schema.add_fields(args)?;
         let is_wide = schema.options.is_wide || schema.text_fields().count() > MAX_NARROW_TEXT_FIELDS;
@@ -168,8 +168,8 @@ fn choice<T: Copy>(args: &mut Args<'_>, option: &str, table: &[(&str, T)]) -> Re
     })
 }
 
-fn json_steps(text: &[u8]) -> Result<path::Steps<'_>, Error> {
-    path::steps(text).map_err(|reason| error(format_args!("Bad path `{}`: {reason}", shown(text))))
+fn check_json_path(text: &[u8]) -> Result<(), Error> {
+    path::steps(text).map(drop).map_err(|reason| error(format_args!("Bad path `{}`: {reason}", shown(text))))
 }
 
 /// Reads the path of a field, and its name.
@@ -207,12 +207,8 @@ fn parse_field(args: &mut Args<'_>, key_type: KeyType) -> Result<Field, Error> {
         indexes_empty: false,
         indexes_missing: false,
     };
-    let is_vector = matches!(field.kind, FieldKind::Vector { .. });
     if key_type == KeyType::Json {
-        let is_single = json_steps(path)?.iter().all(|step| matches!(step, Step::Name(_) | Step::Index(_)));
-        if is_vector && !is_single {
-            return Err(unsupported(format_args!("A path to several vectors, such as `{}`,", shown(path))));
-        }
+        check_json_path(path)?;
     }
     // Repeated options end up as an unknown type, instead of prolonging these loops.
     for _ in 0..MAX_FIELD_OPTIONS {
@@ -220,7 +216,7 @@ fn parse_field(args: &mut Args<'_>, key_type: KeyType) -> Result<Field, Error> {
             break;
         }
     }
-    if is_vector {
+    if matches!(field.kind, FieldKind::Vector { .. }) {
         return Ok(field);
     }
     for _ in 0..MAX_FIELD_OPTIONS {

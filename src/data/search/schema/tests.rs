@@ -87,11 +87,15 @@ fn errors_say_what_is_wrong() {
         ("i SCHEMA a GEOSHAPE", "GEOSHAPE is not supported"),
         ("i SCHEMA v VECTOR SVS-VAMANA 0", "SVS-VAMANA is not supported"),
         ("i SCHEMA v VECTOR FLAT 2 TYPE INT8", "INT8 or UINT8 is not supported"),
-        ("i ON JSON SCHEMA $.v[*] VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2", "several vectors"),
     ] {
         let error = parse(args).unwrap_err().to_string();
         assert!(error.contains(expected), "{args:.80}: {error}");
     }
+}
+
+#[test]
+fn a_path_can_select_several_vectors() {
+    assert!(parse("i ON JSON SCHEMA $.v[*] VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2").is_ok());
 }
 
 #[test]
