@@ -26,6 +26,7 @@
 //! | which core owns a slot, and how that changes | [`slot::owner`], `slot/layout.rs`, [`data::plane::reassign`] |
 //! | hops, shard locks, transactions, blocking commands | [`data::plane::cross_core`], [`data::plane::message`] |
 //! | eviction and defragmentation | [`data::plane::memory_limit`] |
+//! | replicated objects without keys | `data/plane/catalogue` |
 //! | Lua | [`data::script`], [`data::plane::scripts`] |
 //! | pub/sub, tracking, MONITOR | [`data::plane::push`] |
 //! | ACLs; the proxy | [`data::acl`]; [`data::plane::proxy`] |

@@ -7,9 +7,8 @@ use coreslot_contract::audit::{self, Data, Event, Occasion};
 #[inline(always)]
 pub(crate) fn report_data(plane: &mut Plane, occasion: Occasion) {
     audit::report(|| {
-        let (state, libraries) = (plane.role.state(), plane.scripts.runtime.libraries().libraries.values());
+        let (state, libraries) = (plane.role.state(), plane.catalogue.libraries().collect());
         let is_tracked = (state.log || state.replica) && !state.disk.loading;
-        let libraries = libraries.map(|library| &*library.code).collect();
         Event::Data(occasion, Data { stores: &mut plane.stores, libraries, is_tracked, is_loading: state.disk.loading })
     });
 }

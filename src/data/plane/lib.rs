@@ -22,6 +22,7 @@ mod admission;
 mod admission_limits;
 mod audit;
 mod busy_cores;
+mod catalogue;
 pub mod client;
 
 mod command_table;
@@ -209,6 +210,8 @@ pub struct Plane {
     /// Commands and transactions that run on the owners of their keys.
     #[doc(hidden)]
     pub splits: Splits,
+    /// The replicated objects that have no key.
+    catalogue: catalogue::Catalogue,
     /// Scripts and functions.
     scripts: Scripts,
     /// The node's role and persistence state.
@@ -261,6 +264,7 @@ impl Plane {
             role: Role::default(),
             cross_core: CrossCore::new(options.common.awaited.clone()),
             splits: Splits::new(options.core, &options.common.splits, [options.clock, options.wall_clock]),
+            catalogue: catalogue::Catalogue::default(),
             scripts: Scripts::new(options.clock).sharing(options.common.scripts.clone()),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),

@@ -1,9 +1,8 @@
-//! FUNCTION commands. Every core has all libraries. Changes are made with all shards locked and broadcast before
-//! unlocking, so all cores apply them in the same order.
+//! FUNCTION commands. The libraries belong to the catalogue, so every core has all of them.
 
 use crate::Plane;
+use crate::catalogue::Edit;
 use crate::commands::script::kill;
-use crate::message::Notice;
 use crate::message::script::{Change, SlowScript};
 use crate::request::{Done, Flow, Request, SessionHandler};
 use crate::scripts::runtime::Attempt;
@@ -27,18 +26,6 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("function|restore", change),
     ("function|stats", stats),
 ];
-
-impl Plane {
-    /// Changes the libraries on all cores. The caller must hold all shard locks. Returns the bulk string to reply with, or an
-    /// empty string if the reply is OK.
-    pub(crate) fn change_all_functions(&mut self, change: &Change, attempt: Attempt) -> Result<Vec<u8>, Error> {
-        let answer = self.scripts.change_functions(change, attempt, &self.settings)?;
-        self.scripts.runtime.forget_variables(change);
-        self.outbox.broadcast(|| Notice::Functions(change.clone()));
-        self.stats.counters.changed += 1;
-        Ok(answer)
-    }
-}
 
 /// Parses a FUNCTION command into a change.
 ///
@@ -100,17 +87,19 @@ fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     plane.on_locked_node(at, request, move |plane, args| {
         let answer = match plane.is_shard_port(at).then(|| plane.scripts.repeat(&change)).flatten() {
             Some(answer) => answer,
-            None => plane
-                .change_all_functions(&change, Attempt::First)
-                .inspect(|_| plane.replication.log.command_if_on(Db(0), args))?,
+            None => {
+                let name = plane.edit_catalogue(Edit::Libraries(change, Attempt::First))?;
+                plane.stats.counters.changed += 1;
+                plane.replication.log.command_if_on(Db(0), args);
+                name
+            }
         };
         plane.respond(at, |reply| if answer.is_empty() { reply.ok() } else { reply.bulk(&answer) })
     })
 }
 
 fn dump_all(plane: &mut Plane, at: ClientSlot, _: &Request<'_>) -> Done {
-    let libraries = plane.scripts.runtime.libraries().libraries.values();
-    let payload = dump::dump_libraries(libraries.map(|library| &*library.code));
+    let payload = dump::dump_libraries(plane.catalogue.libraries());
     plane.respond(at, |reply| reply.bulk(&payload))
 }
 

@@ -291,7 +291,7 @@ pub enum Notice {
     EvictClients,
     /// Replaces the sender's broadcast tracking prefixes.
     TrackPrefixes(Prefixes),
-    /// The sender changed the function libraries.
+    /// Changes the receiver's compiled function libraries. Unused: a change travels with the catalogue.
     Functions(Change),
     /// Requests the next chunk of the snapshot with this number.
     MakePart(u64),

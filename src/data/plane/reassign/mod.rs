@@ -27,7 +27,6 @@ mod tests;
 
 use crate::holds::{self, Reason};
 use crate::message::reassign::{Changed, InitialState, ShardState, Step};
-use crate::message::script::Change;
 use crate::message::{Message, ThreadId};
 use crate::registry::Registry;
 use crate::shard_lock::Holder;
@@ -52,7 +51,7 @@ impl Plane {
     fn initial_state(&self) -> InitialState {
         let (users, version, state) = (self.access.users().clone(), self.access.version(), self.role.state().clone());
         let (pauses, hotkeys) = (Vec::from_iter(self.holds.node_pauses()), self.stats.hotkeys_plan());
-        let functions = self.scripts.runtime.sources();
+        let catalogue = self.catalogue.clone();
         let confinement = self.scripts.confinement.clone();
         let (monitors, prefixes) =
             (self.push.monitors.cores.clone(), self.push.invalidations.prefixes_by_core().to_vec());
@@ -63,7 +62,8 @@ impl Plane {
             pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
             [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.allows_noscript] = debug;
             monitors.into_iter().for_each(|core| plane.push.monitors.set_monitored(core, true, &mut plane.holds));
-            functions.into_iter().for_each(|it| plane.scripts.follow(Change::Load(it.into(), false), &plane.settings));
+            catalogue.install(&mut plane.scripts, &plane.settings);
+            plane.catalogue = catalogue;
             // Other cores send confined scripts in rounds. One that restarted here would run after its client's later commands.
             plane.scripts.confinement = confinement;
             for (core, prefixes) in (0..).map(CoreId).zip(prefixes) {

@@ -6,6 +6,7 @@
 
 use crate::Now;
 use crate::Plane;
+use crate::catalogue::Edit;
 use crate::commands::{function, slots};
 use crate::completion::{Issuer, Measures};
 use crate::executor::{self, Modes, Path};
@@ -421,7 +422,8 @@ impl Plane {
                 self.swap_databases(first, second);
             }
             name if name.starts_with("function|") => {
-                self.change_all_functions(&function::change_of(args)?, Attempt::Replay)?;
+                self.edit_catalogue(Edit::Libraries(function::change_of(args)?, Attempt::Replay))?;
+                self.stats.counters.changed += 1;
             }
             _ => return Err(Error::new("ERR it is not a command for replicas")),
         }

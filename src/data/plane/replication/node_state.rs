@@ -11,7 +11,7 @@ use coreslot_contract::node_state::NodeState;
 use coreslot_resp::Error;
 use coreslot_script::functions::Policy;
 use coreslot_storage::key::KeyHasher;
-use coreslot_storage::store::{Store, Stores};
+use coreslot_storage::store::{Handle, Store, Stores};
 use std::sync::Arc;
 
 impl Plane {
@@ -68,27 +68,33 @@ impl Plane {
     pub(crate) fn run_global_op(&mut self, number: QueryId, order: GlobalOp) {
         // Log pending expirations first. After a load or a snapshot's cut, their DELs would apply to different data.
         self.propagate_removed();
+        let load_catalogue = |plane: &mut Plane, records, policy| -> Result<(), Error> {
+            for edit in plane.catalogue.edits_to_load(records, policy) {
+                plane.edit_catalogue(edit)?;
+            }
+            Ok(())
+        };
         let result = match order {
             GlobalOp::Cut(number, slots) => {
                 report_data(self, Occasion::Cut(number));
-                let (libraries, now) = (self.scripts.runtime.libraries(), self.now.unix_ms);
-                self.replication.snapshots.begin(&mut self.stores, libraries, &self.settings, now, number, slots);
+                let (catalogue, now) = (&self.catalogue, self.now.unix_ms);
+                self.replication.snapshots.begin(&mut self.stores, catalogue, &self.settings, now, number, slots);
                 // Mark the cut even if logging is off: on a replica, it locates the snapshot in the replication stream.
                 self.replication.log.cut(number);
                 Ok(Answer::Done)
             }
-            GlobalOp::Replace(stores, functions) => {
-                self.scripts.restore_functions(functions, Policy::Flush, &self.settings, &mut self.outbox).map(|()| {
-                    let old = self.stores.iter_mut().zip(stores).map(|((_, store), new)| store.replace(new)).collect();
-                    report_data(self, Occasion::Loaded);
-                    Answer::Stores(old)
+            GlobalOp::Replace(stores, records) => load_catalogue(self, records, Policy::Flush).map(|()| {
+                let old = self.stores.iter_mut().zip(stores).map(|((_, store), new)| store.replace(new)).collect();
+                report_data(self, Occasion::Loaded);
+                Answer::Stores(old)
+            }),
+            GlobalOp::Add { stores, functions: records, replaces } => {
+                let (policy, hasher) = (if replaces { Policy::Replace } else { Policy::Append }, self.options.hasher);
+                keys_to_merge(&mut self.stores, &stores, hasher, replaces).and_then(|keys| {
+                    load_catalogue(self, records, policy)?;
+                    merge(&mut self.stores, &stores, hasher, keys);
+                    Ok(Answer::Stores(stores))
                 })
-            }
-            GlobalOp::Add { stores, functions, replaces } => {
-                let policy = if replaces { Policy::Replace } else { Policy::Append };
-                let restore = || self.scripts.restore_functions(functions, policy, &self.settings, &mut self.outbox);
-                merge(&mut self.stores, &stores, self.options.hasher, replaces, restore)
-                    .map(|()| Answer::Stores(stores))
             }
             GlobalOp::FlushAll => {
                 audit::report(|| Event::Untracked);
@@ -106,14 +112,16 @@ impl Plane {
     }
 }
 
-/// Copies the keys of the `new` stores into the current stores, after `restore_functions` has succeeded. Changes nothing on error.
-fn merge(
+/// The keys of one store.
+type Keys = Vec<(Db, Box<[u8]>, Handle)>;
+
+/// Lists the keys of each of the `new` stores. Without `replaces`, fails if one of them exists already.
+fn keys_to_merge(
     stores: &mut Stores,
     new: &[Box<Store>],
     hasher: KeyHasher,
     replaces: bool,
-    restore_functions: impl FnOnce() -> Result<(), Error>,
-) -> Result<(), Error> {
+) -> Result<Vec<Keys>, Error> {
     let mut keys = vec![Vec::new(); new.len()];
     for (((_, store), new), keys) in stores.iter_mut().zip(new).zip(&mut keys) {
         for db in Db::all(store.databases()) {
@@ -125,7 +133,11 @@ fn merge(
             return Err(Error::new("ERR a key of the file is there already"));
         }
     }
-    restore_functions()?;
+    Ok(keys)
+}
+
+/// Copies `keys` from the `new` stores into the current ones.
+fn merge(stores: &mut Stores, new: &[Box<Store>], hasher: KeyHasher, keys: Vec<Keys>) {
     for (((_, store), new), keys) in stores.iter_mut().zip(new).zip(keys) {
         for (db, bytes, handle) in keys {
             let key = hasher.key(&bytes);
@@ -133,5 +145,4 @@ fn merge(
             store.put(db, &key, new.copy_of(handle), 0);
         }
     }
-    Ok(())
 }

@@ -7,6 +7,7 @@
 
 use super::snapshot_budget::SnapshotBudget;
 use crate::PlaneOptions;
+use crate::catalogue::Catalogue;
 use crate::message::replication::SnapshotPart;
 use coreslot_base::checksum::checksum;
 use coreslot_base::limits;
@@ -14,9 +15,7 @@ use coreslot_base::simulation::Threshold;
 use coreslot_contract::audit::{self, Event};
 use coreslot_contract::replica_info::snapshot_kind;
 use coreslot_contract::settings::{EvictionPolicy, Settings};
-use coreslot_script::functions::Libraries;
 use coreslot_slot::set::SlotSet;
-use coreslot_storage::rdb::write;
 use coreslot_storage::rdb::write::{Style, Usage};
 use coreslot_storage::store::{Progress, Step, Store, Stores};
 use std::sync::Arc;
@@ -28,9 +27,8 @@ pub struct Snapshots {
     number: u64,
     /// The number of parts that have been requested and not yet produced.
     count: usize,
-    /// The serialized function libraries (FUNCTION LOAD), which go into the first part. Only the core that started the snapshot
-    /// has them.
-    functions: Vec<u8>,
+    /// The serialized catalogue, which goes into the first part. Only the core that started the snapshot has it.
+    catalogue: Vec<u8>,
     /// Whether this core has produced its final part.
     is_finished: bool,
     /// The time (ns) at which the previous step ended, or `None` if no request was outstanding after that step.
@@ -59,7 +57,7 @@ impl Snapshots {
     pub(crate) fn begin(
         &mut self,
         stores: &mut Stores,
-        libraries: &Libraries,
+        catalogue: &Catalogue,
         settings: &Settings,
         now: u64,
         number: u64,
@@ -82,10 +80,8 @@ impl Snapshots {
                 }
             }
         }
-        self.functions.clear();
-        if number & snapshot_kind::NO_FUNCTIONS == 0 {
-            libraries.libraries.values().for_each(|library| write::function(&mut self.functions, &library.code, style));
-        }
+        self.catalogue.clear();
+        catalogue.write(&mut self.catalogue, number, style);
     }
 
     /// Records a request for another part of snapshot `number`.
@@ -152,7 +148,7 @@ impl Snapshots {
         };
         let ((bytes, keys), store) = (&mut self.part, stores.home_mut());
         if bytes.is_empty() {
-            *bytes = std::mem::take(&mut self.functions);
+            *bytes = std::mem::take(&mut self.catalogue);
             bytes.reserve(size + size / 4);
         }
         let waiting = store.snapshot_waiting();
@@ -194,12 +190,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_functions_of_an_abandoned_snapshot_stay_out_of_the_next() {
+    fn the_catalogue_of_an_abandoned_snapshot_stays_out_of_the_next() {
         let mut node = crate::testing::Node::new(1, 1, Settings::default());
         let (stores, settings) = (&mut node.planes[0].stores, Settings::default());
-        let mut snapshots = Snapshots { functions: b"left over".to_vec(), ..Snapshots::default() };
+        let mut snapshots = Snapshots { catalogue: b"left over".to_vec(), ..Snapshots::default() };
         let number = snapshot_kind::NO_FUNCTIONS | snapshot_kind::NO_DATA;
-        snapshots.begin(stores, &Libraries::default(), &settings, 0, number, None);
+        snapshots.begin(stores, &Catalogue::default(), &settings, 0, number, None);
         snapshots.request(number);
         assert_eq!(snapshots.step(stores, &settings, || 0).unwrap().bytes, b"");
     }

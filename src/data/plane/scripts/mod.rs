@@ -27,12 +27,10 @@ mod sharing_tests;
 use crate::client::Client;
 use crate::client::session::Session;
 use crate::client::table::Clients;
-use crate::message::Notice;
 use crate::message::ThreadId;
 use crate::message::hop::{ConfinedBy, LoggedCall};
 use crate::message::query::Query;
 use crate::message::script::Change;
-use crate::outbox::Outbox;
 use crate::request::{CommandLine, Run};
 use crate::round_lock::RoundLock;
 use crate::scripts::job::{Job, Reach};
@@ -44,7 +42,6 @@ use coreslot_base::limits;
 use coreslot_command::route::SlotAccess;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::Error;
-use coreslot_script::functions::Policy;
 use coreslot_script::known::Known;
 use coreslot_script::registration::Flags;
 use coreslot_script::texts::Texts;
@@ -268,24 +265,6 @@ impl Scripts {
         self.proofs = Proofs::default();
         self.last_remote_change = None;
         self.runtime.change(change, attempt, settings)
-    }
-
-    /// Restores libraries on all cores according to `policy`.
-    pub(crate) fn restore_functions(
-        &mut self,
-        codes: Vec<Vec<u8>>,
-        policy: Policy,
-        settings: &Settings,
-        outbox: &mut Outbox,
-    ) -> Result<(), Error> {
-        if codes.is_empty() && (policy != Policy::Flush || self.runtime.libraries().libraries.is_empty()) {
-            return Ok(());
-        }
-        let change = Change::Restore(codes.into(), policy);
-        self.change_functions(&change, Attempt::Replay, settings)?;
-        self.runtime.forget_variables(&change);
-        outbox.broadcast(|| Notice::Functions(change.clone()));
-        Ok(())
     }
 
     /// Applies a library change made by another core.
