@@ -20,6 +20,17 @@ pub enum Case {
 /// of the two lengths, even for hostile patterns. As in Redis, matching fails after more than [`MAX_STARS`](limits::MAX_STARS)
 /// stars.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
+    run::<false>(pattern, text, case)
+}
+
+/// Returns whether `pattern` matches `prefix` and ends with a wildcard `*`, so that it matches every text with that prefix.
+#[doc(hidden)]
+pub fn matches_all_with_prefix(pattern: &[u8], prefix: &[u8]) -> bool {
+    run::<true>(pattern, prefix, Case::Sensitive)
+}
+
+#[inline(always)]
+fn run<const NEEDS_FINAL_STAR: bool>(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let (mut pattern, mut text) = (pattern, text);
     // The backtracking point: after a mismatch, the last `*` consumes one more byte and matching resumes after it.
     let mut retry: Option<(&[u8], &[u8])> = None;
@@ -39,7 +50,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
                 retry = Some((rest, text));
                 continue;
             }
-            ([], []) => return true,
+            ([], []) => return !NEEDS_FINAL_STAR,
             ([_, ..], [byte, after @ ..]) => {
                 if let Some(rest) = step(pattern, *byte, case) {
                     (pattern, text) = (rest, after);
@@ -121,6 +132,16 @@ mod tests {
 
     fn keys(pattern: &str, text: &str) -> bool {
         matches(pattern.as_bytes(), text.as_bytes(), Case::Sensitive)
+    }
+
+    #[test]
+    fn only_a_final_wildcard_covers_a_prefix() {
+        for (pattern, prefix) in [("*", ""), ("a:*", "a:"), ("a*", "a:b"), ("*:*", "a:"), ("[ab]?*", "b:")] {
+            assert!(matches_all_with_prefix(pattern.as_bytes(), prefix.as_bytes()), "{pattern}");
+        }
+        for (pattern, prefix) in [("a:", "a:"), ("a:*", "a"), ("*:", "a:"), ("a\\*", "a*"), ("a[*", "a*"), ("?*", "")] {
+            assert!(!matches_all_with_prefix(pattern.as_bytes(), prefix.as_bytes()), "{pattern}");
+        }
     }
 
     #[test]

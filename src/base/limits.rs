@@ -425,6 +425,18 @@ pub const PERMIT_TURNS: u32 = 200;
 /// Capacity of the set that records which scripts have accessed undeclared keys on several cores.
 pub const WIDE_SCRIPTS: usize = 10_000;
 
+/// The maximum number of search indexes. Each costs memory on every core, and a test of its prefixes in writes.
+#[doc(hidden)]
+pub const MAX_SEARCH_INDEXES: usize = 1024;
+
+/// The maximum number of aliases of search indexes. Every change to a definition copies them.
+#[doc(hidden)]
+pub const MAX_SEARCH_ALIASES: usize = 4096;
+
+/// The documents that one step of FT.DROPINDEX DD deletes, which takes a few hundred microseconds.
+#[doc(hidden)]
+pub const DOCUMENTS_DELETED_PER_STEP: usize = 64;
+
 /// Timeout in nanoseconds for loading a function library. Source: Redis 7.0 `LOAD_TIMEOUT_MS`.
 pub const LIBRARY_LOAD_NS: u64 = 500_000_000;
 

@@ -354,11 +354,12 @@ fn loadmodule_accepts_only_built_in_modules() {
     let node =
         Node::start(&["--bf-error-rate", "0.2", "--loadmodule", "./rejson.so", "--loadmodule", "libjson.so", bloom]);
     let mut client = node.connect();
-    assert!(node.log().contains("JSON and Bloom filters are built in"));
+    assert!(node.log().contains("JSON, Bloom filters and search are built in"));
     client.run("BF.ADD f x");
     assert_eq!(client.run("BF.INFO f CAPACITY"), "*1\r\n:400\r\n");
     assert_eq!(client.run("CONFIG GET bf-error-rate").strings()[1], "0.2");
-    for (line, error) in [("/rejson/redisearch.so", "Remove this line"), ("redisbloom.so ERROR_RATE", "Invalid module")]
+    for (line, error) in
+        [("/rejson/redistimeseries.so", "Remove this line"), ("redisbloom.so ERROR_RATE", "Invalid module")]
     {
         let (status, log) = Node::refused(&[&format!("--loadmodule {line}")]);
         assert!(!status.success() && log.contains(error), "{log}");
@@ -367,10 +368,10 @@ fn loadmodule_accepts_only_built_in_modules() {
 
 #[test]
 fn acl_rules_may_name_the_commands_of_other_servers() {
-    let rules = "--user u on nopass +@all -@Search -@topk +@topk -FT.DROPINDEX +ts.add";
+    let rules = "--user u on nopass +@all -@Cuckoo -@topk +@topk -FT.SUGADD +ts.add";
     let node = Node::start(&[rules, "--rename-command FT.CONFIG x", "--gopher-enabled no"]);
     let mut client = node.connect();
-    assert!(client.run("ACL LIST").contains("+@all -@search -ft.dropindex\r"));
+    assert!(client.run("ACL LIST").contains("+@all -@cuckoo -ft.sugadd\r"));
     for typo in ["-@serach", "-json.sett", "-ft.", "-ft.a +@all"] {
         assert!(client.call(&["ACL", "SETUSER", "u", typo]).contains("Unknown command"), "{typo}");
     }
@@ -382,5 +383,5 @@ fn acl_rules_may_name_the_commands_of_other_servers() {
         }
     }
     client.run("ACL SETUSER u +@all");
-    assert!(!client.run("ACL LIST").contains("search"));
+    assert!(!client.run("ACL LIST").contains("cuckoo"));
 }

@@ -2,6 +2,7 @@
 
 use super::spec;
 use coreslot_base::user_data;
+use coreslot_resp::Error;
 use coreslot_storage::rdb;
 
 /// The data type that an unsupported command writes.
@@ -28,8 +29,26 @@ pub fn explain(args: &[&[u8]]) -> String {
     format!(". Key '{}' is {what}, {}", user_data::show(rdb::shown(key)), rdb::NOT_HERE)
 }
 
+/// Returns the error for a search command of Redis that coreslot lacks.
+#[doc(hidden)]
+pub fn search_refusal(name: &[u8]) -> Option<Error> {
+    let name = name.get(..name.len().min(32))?.to_ascii_uppercase();
+    let feature = match name.strip_prefix(b"FT.")? {
+        b"AGGREGATE" | b"CURSOR" => "aggregation",
+        b"HYBRID" => "hybrid search",
+        b"PROFILE" | b"EXPLAIN" | b"EXPLAINCLI" => "query plans",
+        b"SUGADD" | b"SUGDEL" | b"SUGGET" | b"SUGLEN" => "suggestions",
+        b"SPELLCHECK" | b"DICTADD" | b"DICTDEL" | b"DICTDUMP" => "spelling correction",
+        b"SYNADD" | b"SYNDUMP" | b"SYNUPDATE" => "synonyms",
+        b"TAGVALS" => "listing of tags",
+        b"CONFIG" => "search settings",
+        _ => return None,
+    };
+    Some(Error::new(format!("ERR {} is not supported: coreslot has no {feature}", name.escape_ascii())))
+}
+
 /// The ACL categories and commands of Redis and Valkey that coreslot lacks, except the commands of `MODULE_PREFIXES`.
-const ABSENT: &str = "@array @cms @cuckoo @search @tdigest @timeseries @topk \
+const ABSENT: &str = "@array @cms @cuckoo @tdigest @timeseries @topk \
     arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring arscan \
     arseek arset vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim \
     himport host: post stralgo";

@@ -1,12 +1,12 @@
-//! The built-in types that Redis implements as modules. They are reported under Redis's module names, because clients use those
+//! The built-in features that Redis implements as modules. They are reported under Redis's module names, because clients use those
 //! names to detect support.
 
 use coreslot_resp::Reply;
 use std::fmt::Write;
 
 /// The name and command group of each module.
-const MODULES: [(&str, &str); 2] = [("ReJSON", "json"), ("bf", "bloom")];
-/// The version reported for every module. The built-in types implement the commands of Redis 8.8.0.
+const MODULES: [(&str, &str); 3] = [("ReJSON", "json"), ("bf", "bloom"), ("search", "search")];
+/// The version reported for every module. They implement the commands of Redis 8.8.0.
 const VERSION: i64 = 80_800;
 
 /// Returns the command group of the module `name`, ignoring case.

@@ -204,6 +204,33 @@ impl Access {
             || user.check(spec, args, self.in_db(session.db)).is_ok() && self.admit_sort(session, spec, args).is_ok()
     }
 
+    /// Returns a prefix for which the client's user lacks `access` to some key of database 0, unless one selector allows the
+    /// command and all keys with any of `prefixes`.
+    pub(crate) fn denied_prefix<'p>(
+        &self,
+        session: &Session,
+        (command, args): CommandLine<'_>,
+        prefixes: &'p [Box<[u8]>],
+        access: u16,
+    ) -> Option<&'p [u8]> {
+        session.acting_user().denied_prefix(command.spec, args, self.in_db(Db(0)), prefixes, access)
+    }
+
+    /// Fails, and records the denial, unless the client's user has `access` to all keys of database 0 with any of `prefixes`.
+    pub(crate) fn admit_prefixes(
+        &mut self,
+        client: &Client,
+        line: CommandLine<'_>,
+        prefixes: &[Box<[u8]>],
+        access: u16,
+        now: Now,
+    ) -> Result<(), Error> {
+        let Some(prefix) = self.denied_prefix(&client.session, line, prefixes, access) else { return Ok(()) };
+        let pattern = [prefix, b"*"].concat();
+        self.record(subject(&client.session.acting_user().name, client, now), (Reason::Key, &pattern), now);
+        Err(Error::new("NOPERM this user has no permissions to access all keys with the prefixes of the index"))
+    }
+
     /// Checks a command called from a script against the ACL permissions of the user who runs the script.
     pub fn admit_in_script(&mut self, run_as: &RunAs, db: Db, call: CommandLine<'_>, now: Now) -> Result<(), Error> {
         let (user, spec, args): (&User, _, _) = (&run_as.user, call.0.spec, call.1);

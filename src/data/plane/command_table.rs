@@ -1,6 +1,7 @@
 //! Finds commands by name or ID. [`registry`](crate::registry) fills the table with handlers.
 
 use crate::request::Command;
+use coreslot_command::foreign;
 use coreslot_command::spec::{self, Spec};
 use coreslot_resp::Error;
 use std::collections::HashMap;
@@ -64,7 +65,7 @@ impl Registry {
     /// accepted because commands that the server generates (MULTI, DEL) are logged under their original names, and the AOF may
     /// predate a rename.
     pub fn find_logged(&self, args: &[&[u8]]) -> Option<&Command> {
-        self.find(args).or_else(|| self.find_original(args))
+        self.find(args).or_else(|| self.commands[spec::lookup_logged(args)?.id()].as_ref())
     }
 
     /// Resolves a possibly renamed `command` or `command|subcommand` to its original name.
@@ -98,6 +99,9 @@ impl Registry {
     pub fn refusal(&self, args: &[&[u8]]) -> Error {
         let Some((name, rest)) = args.split_first() else { return Error::unknown_command(b"", &[]) };
         let Some(real) = self.real_name(name) else { return Error::unknown_command(name, rest) };
+        if let Some(error) = foreign::search_refusal(real) {
+            return error;
+        }
         let called = [&[real], rest].concat();
         if let Some(subcommand) = rest.first().filter(|_| real != *name && spec::lookup(&called).is_none()) {
             // Report the name that the client used.

@@ -10,6 +10,7 @@ use crate::message::{Message, Notice, ThreadId};
 use crate::shard_lock::Holder;
 use crate::{Plane, PlaneOptions};
 use bumpalo::Bump;
+use coreslot_base::ids::CoreId;
 use coreslot_base::limits;
 use coreslot_base::simulation::Threshold;
 use coreslot_contract::audit::Occasion;
@@ -183,6 +184,15 @@ impl Plane {
         }
         self.after_unlock(bump);
         self.expire_local_ttls();
+        if self.core() == CoreId(0) {
+            let (indexes, now_ms) = (&self.catalogue.indexes, self.now.mono_ns / 1_000_000);
+            if self.role.keeps_expired() {
+                // A replica does not see its primary's queries, so the idle time starts when it is promoted.
+                indexes.touch_all(now_ms);
+            } else if !self.cron.keeps_expired {
+                self.drops.start_expired(indexes, now_ms);
+            }
+        }
         self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);
         if let Some(size) = self.push.invalidations.take_size_change() {
             self.outbox.broadcast(|| Notice::Readers(size));
@@ -210,11 +220,12 @@ impl Plane {
             self.continue_script(&Bump::new());
             return true;
         }
+        let is_dropping = self.drops.is_due() && self.continue_drops();
         if self.cross_core.lock.is_locked() {
             self.cron.maintenance_skipped = true;
-            return false;
+            return is_dropping;
         }
-        self.maintain_store()
+        self.maintain_store() || is_dropping
     }
 
     /// Runs the background work that was skipped while the shard was locked, before the lock is granted again. Otherwise a

@@ -22,7 +22,8 @@ mod admission;
 mod admission_limits;
 mod audit;
 mod busy_cores;
-mod catalogue;
+#[doc(hidden)]
+pub mod catalogue;
 pub mod client;
 
 mod command_table;
@@ -212,6 +213,8 @@ pub struct Plane {
     pub splits: Splits,
     /// The replicated objects that have no key.
     catalogue: catalogue::Catalogue,
+    /// The indexes whose documents this core is deleting.
+    drops: catalogue::drops::Drops,
     /// Scripts and functions.
     scripts: Scripts,
     /// The node's role and persistence state.
@@ -265,6 +268,7 @@ impl Plane {
             cross_core: CrossCore::new(options.common.awaited.clone()),
             splits: Splits::new(options.core, &options.common.splits, [options.clock, options.wall_clock]),
             catalogue: catalogue::Catalogue::default(),
+            drops: Default::default(),
             scripts: Scripts::new(options.clock).sharing(options.common.scripts.clone()),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),

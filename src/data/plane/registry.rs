@@ -3,7 +3,8 @@
 //! Built at startup, immutable, and shared by all cores.
 
 use crate::commands::{
-    acl, client_library, connection, debug, function, introspection, memory as plane_memory, script, server, slots,
+    acl, client_library, connection, debug, function, introspection, memory as plane_memory, script, search, server,
+    slots,
 };
 use crate::cross_core::{migrate, transaction};
 use crate::push::{monitor, pubsub, tracking};
@@ -83,6 +84,7 @@ impl Registry {
             migrate::NODE_HANDLERS,
             script::NODE_HANDLERS,
             function::NODE_HANDLERS,
+            search::NODE_HANDLERS,
         ];
         for (name, handler) in node.into_iter().flatten() {
             add(name, Run::Node(*handler));

@@ -72,7 +72,7 @@ pub fn concerns_all_keys(spec: &Spec) -> bool {
     match spec.full_name().strip_prefix("cluster|") {
         Some("keyslot" | "myid" | "myshardid" | "info" | "nodes" | "slots" | "shards" | "links" | "help") => false,
         Some(_) => true,
-        None => spec.categories() & acl::KEYSPACE != 0 && !spec.has_keys(),
+        None => spec.categories() & (acl::KEYSPACE | acl::SEARCH) != 0 && !spec.has_keys(),
     }
 }
 

@@ -61,7 +61,7 @@ fn parser(plan: &Plan, settings: &Settings) -> Parser {
 pub struct Loaded {
     /// The stores, by core.
     pub stores: Vec<Store>,
-    /// The source code of the function libraries.
+    /// The source code of the function libraries. Definitions of search indexes are listed too, and start with a NUL byte.
     pub functions: Vec<Vec<u8>>,
     /// The cached scripts, which Redis saved until 6.2. Only a full sync uses them.
     pub scripts: Vec<Arc<[u8]>>,

@@ -1,8 +1,7 @@
-//! `loadmodule` lines, which are accepted for the modules whose types are built in.
+//! `loadmodule` lines, which are accepted for the modules that are built in.
 
 /// Logged at startup if the configuration has such a line.
-pub const NOTICE: &str =
-    "loadmodule loads no library: JSON and Bloom filters are built in. Cuckoo filters and other sketches are not.";
+pub const NOTICE: &str = "loadmodule loads no library: JSON, Bloom filters and search are built in. Cuckoo filters and other sketches are not.";
 
 /// A directive's name and value.
 type Setting<'a> = (&'static str, &'a [u8]);
@@ -14,9 +13,11 @@ pub fn settings<'a>(path: &[u8], args: &[&'a [u8]]) -> Result<Vec<Setting<'a>>, 
     // A version or platform may follow the name.
     match file.trim_start_matches("lib").split(['.', '-']).next() {
         Some("rejson" | "redisjson" | "json") => Ok(Vec::new()),
+        // Its arguments tune threads, timeouts and garbage collection, which have no counterpart here.
+        Some("redisearch" | "search") => Ok(Vec::new()),
         Some("redisbloom" | "rebloom") => args.chunks(2).filter_map(|pair| bloom_setting(pair).transpose()).collect(),
-        _ => Err("coreslot has no modules other than the built-in JSON (rejson.so, libjson.so) and Bloom filters \
-                  (redisbloom.so). Remove this line if no key or client needs the module"
+        _ => Err("coreslot has no modules other than the built-in JSON (rejson.so, libjson.so), Bloom filters \
+                  (redisbloom.so) and search (redisearch.so, libsearch.so). Remove this line if no key or client needs the module"
             .into()),
     }
 }

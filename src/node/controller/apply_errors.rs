@@ -27,7 +27,8 @@ pub enum Verdict {
 /// from the primary would fail to load for the same reason, otherwise `Failed`.
 fn cause_of(name: &str, error: &Error) -> Cause {
     // BF.INSERT is listed because Valkey uses it, with options that Redis lacks, to create its own kind of Bloom filter.
-    const LOADERS: [&str; 5] = ["restore", "restore-asking", "function", "bf.loadchunk", "bf.insert"];
+    const LOADERS: [&str; 7] =
+        ["restore", "restore-asking", "function", "ft._createifnx", "ft._alterifnx", "bf.loadchunk", "bf.insert"];
     let loads_payload = LOADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
     let is_unsupported = *error == Error::NoSuchDatabase || Foreign::of(name.as_bytes()).is_some();
     if loads_payload || is_unsupported { Cause::Unloadable } else { Cause::Failed }

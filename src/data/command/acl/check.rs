@@ -76,6 +76,26 @@ impl User {
         Err(worst)
     }
 
+    /// Returns one of `prefixes`, unless a single selector allows both this command and `access` to every key with any of them.
+    #[doc(hidden)]
+    pub fn denied_prefix<'p>(
+        &self,
+        spec: &Spec,
+        args: &[&[u8]],
+        db: DbContext,
+        prefixes: &'p [Box<[u8]>],
+        access: u16,
+    ) -> Option<&'p [u8]> {
+        if self.is_unrestricted() {
+            return None;
+        }
+        let mut denied = prefixes.first()?;
+        for selector in self.selectors().filter(|selector| selector.check(spec, args, db, &mut None).is_ok()) {
+            denied = prefixes.iter().find(|prefix| !selector.allows_prefix(prefix, access))?;
+        }
+        Some(denied)
+    }
+
     /// Returns whether a single selector allows both this command and reading every key.
     fn reads_all_keys(&self, spec: &Spec, args: &[&[u8]], db: DbContext) -> bool {
         let mut key_cache = None;

@@ -251,6 +251,11 @@ impl Selector {
         self.all_keys || self.patterns_for(access).any(|pattern| glob::matches(pattern, key, Case::Sensitive))
     }
 
+    /// Returns whether these [`access`] flags are allowed on every key that starts with `prefix`.
+    pub(super) fn allows_prefix(&self, prefix: &[u8], access: u16) -> bool {
+        self.all_keys || self.patterns_for(access).any(|pattern| glob::matches_all_with_prefix(pattern, prefix))
+    }
+
     /// Returns whether all keys may be read.
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.patterns_for(access::ACCESS).any(|pattern| pattern == b"*")

@@ -99,6 +99,7 @@ pub mod acl {
     pub const SCRIPTING: u32 = 1 << 20;
     pub const JSON: u32 = 1 << 21;
     pub const BLOOM: u32 = 1 << 22;
+    pub const SEARCH: u32 = 1 << 23;
 
     /// All categories, in the order of ACL CAT.
     pub const NAMES: &[(u32, &str)] = &[
@@ -125,6 +126,7 @@ pub mod acl {
         (SCRIPTING, "scripting"),
         (JSON, "json"),
         (BLOOM, "bloom"),
+        (SEARCH, "search"),
     ];
 
     /// Looks up a category by name (without `@`), ignoring case.

@@ -242,6 +242,12 @@ pub fn lookup(args: &[&[u8]]) -> Option<&'static Spec> {
     }
 }
 
+/// Like [`lookup`], for a command from a primary or an AOF. Redis writes its search commands there with a leading underscore.
+#[doc(hidden)]
+pub fn lookup_logged(args: &[&[u8]]) -> Option<&'static Spec> {
+    lookup(args).or_else(|| find(args.first()?.strip_prefix(b"_")?).filter(|spec| spec.group() == "search"))
+}
+
 #[cold]
 fn unknown(args: &[&[u8]], visible: &impl Fn(&Spec) -> bool) -> Error {
     let name = args.first().copied().unwrap_or_default();

@@ -179,8 +179,8 @@ mod tests {
         let newer = 12 + 5 + 5 + 5;
         // Newer subcommands of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS, LATENCY and SCRIPT.
         let subcommands = 6 + 9 + 4 + 6 + 1 + 1;
-        // JSON.* and BF.*, then the subcommands of JSON.DEBUG.
-        let (newer, subcommands) = (newer + 25 + 11, subcommands + 2);
+        // JSON.*, BF.* and FT.*, then the subcommands of JSON.DEBUG.
+        let (newer, subcommands) = (newer + 25 + 11 + 16, subcommands + 2);
         assert_eq!((TOP_LEVEL, COUNT), (240 + newer, 366 + newer + subcommands));
     }
 

@@ -1,9 +1,14 @@
-//! The catalogue: the replicated objects that have no key, such as function libraries.
+//! The catalogue: the replicated objects that have no key: function libraries, and the definitions of search indexes.
 //!
 //! It is one immutable value, of which every core has a copy. An [`Edit`] is made with all shards locked, and the next value is sent
 //! to the other cores ahead of their stores. The edit is thus atomic with its log entry, and a snapshot has the value at its cut.
 //!
 //! To add a kind of object, add a field to [`Catalogue`] and a variant to [`Edit`].
+
+pub(crate) mod drops;
+pub(crate) mod indexes;
+mod records;
+mod search;
 
 use crate::Plane;
 use crate::message::query::{Answer, Query, Task};
@@ -16,7 +21,11 @@ use coreslot_contract::replica_info::snapshot_kind;
 use coreslot_contract::settings::Settings;
 use coreslot_resp::Error;
 use coreslot_script::functions::Policy;
+use coreslot_storage::rdb::keyless::Record;
 use coreslot_storage::rdb::write::{self, Style};
+use coreslot_storage::store::Store;
+use indexes::Indexes;
+pub use records::search_commands;
 use std::sync::Arc;
 
 /// The node's objects without keys. Clones share their contents.
@@ -24,11 +33,14 @@ use std::sync::Arc;
 pub(crate) struct Catalogue {
     /// The source code of each function library. Every core compiles them for itself.
     libraries: Arc<[Arc<[u8]>]>,
+    /// Every store indexes exactly these.
+    pub indexes: Arc<Indexes>,
 }
 
 /// A change to one kind of object.
 pub(crate) enum Edit {
     Libraries(Change, Attempt),
+    Indexes(Indexes),
 }
 
 impl Catalogue {
@@ -45,22 +57,40 @@ impl Catalogue {
         for code in self.libraries() {
             write::function(out, code, style);
         }
-    }
-
-    /// Prepares the interpreter of a core that joins the node.
-    pub fn install(&self, scripts: &mut Scripts, settings: &Settings) {
-        for code in self.libraries.iter() {
-            scripts.follow(Change::Load(code.clone(), false), settings);
+        if number & snapshot_kind::NO_DATA == 0 {
+            records::write(&self.indexes, out);
         }
     }
 
-    /// Returns the edits that load a snapshot's records. `policy` says what happens to the existing objects.
-    pub fn edits_to_load(&self, entries: Vec<Vec<u8>>, policy: Policy) -> Vec<Edit> {
+    /// Prepares the interpreter and the store of a core that joins the node.
+    pub fn install(&self, scripts: &mut Scripts, store: &mut Store, settings: &Settings) {
+        for code in self.libraries.iter() {
+            scripts.follow(Change::Load(code.clone(), false), settings);
+        }
+        coreslot_search::install(store, self.indexes.schemas());
+    }
+
+    /// Returns the edits that load a snapshot's records. `policy` says what happens to the existing objects. Only the first edit can
+    /// fail.
+    pub fn edits_to_load(
+        &self,
+        mut entries: Vec<Vec<u8>>,
+        policy: Policy,
+        settings: &Settings,
+        now_ms: u64,
+    ) -> Result<Vec<Edit>, Error> {
+        let all = entries.iter().map(|entry| Record::of_entry(entry));
+        let mut indexes = records::read(all, settings.rdb_skip_unsupported_keys, now_ms)?;
+        indexes.inherit(&self.indexes, policy)?;
+        entries.retain(|entry| matches!(Record::of_entry(entry), Record::Library(_)));
         let mut edits = Vec::new();
         if !entries.is_empty() || policy == Policy::Flush && !self.libraries.is_empty() {
             edits.push(Edit::Libraries(Change::Restore(entries.into(), policy), Attempt::Replay));
         }
-        edits
+        if !indexes.schemas().is_empty() || !self.indexes.schemas().is_empty() {
+            edits.push(Edit::Indexes(indexes));
+        }
+        Ok(edits)
     }
 }
 
@@ -75,6 +105,13 @@ impl Plane {
                 let libraries = self.scripts.runtime.libraries().libraries.values();
                 self.catalogue.libraries = libraries.map(|library| library.code.clone()).collect();
                 (name, Some(change))
+            }
+            Edit::Indexes(indexes) => {
+                for (_, store) in self.stores.iter_mut() {
+                    coreslot_search::install(store, indexes.schemas());
+                }
+                self.catalogue.indexes = Arc::new(indexes);
+                (Vec::new(), None)
             }
         };
         let next = self.catalogue.clone();

@@ -17,6 +17,7 @@ pub mod introspection;
 pub mod memory;
 pub(crate) mod scan;
 pub mod script;
+pub(crate) mod search;
 pub mod server;
 pub mod slots;
 pub mod stats;

@@ -2,6 +2,7 @@
 //! core, or the bus core, and wait for the results.
 
 use crate::Plane;
+use crate::catalogue::Edit;
 use crate::client::SCRIPT_CLIENT;
 use crate::client::session::Session;
 use crate::commands::discovery::{describe_cluster, info};
@@ -91,9 +92,14 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, db: Option<Db
 }
 
 impl Plane {
-    /// Executes FLUSHALL or FLUSHDB with all shards locked. Reports FLUSHALL to the bus core, which may start an RDB save.
+    /// Executes FLUSHALL or FLUSHDB with all shards locked. Indexes are dropped with database 0. Reports FLUSHALL to the bus core, which
+    /// may start an RDB save.
     pub(crate) fn flush_stores(&mut self, db: Option<Db>) {
         self.stats.counters.changed += 1;
+        if db.is_none_or(|db| db == Db(0)) && !self.catalogue.indexes.schemas().is_empty() {
+            // Only an edit of the libraries can fail.
+            _ = self.edit_catalogue(Edit::Indexes(Default::default()));
+        }
         for (_, store) in self.stores.iter_mut() {
             self.stats.counters.changed += db.map_or_else(|| key_count(store), |db| store.len(db) as u64);
             store.flush(db);

@@ -269,6 +269,7 @@ impl Plane {
                 work(self);
                 self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
             }
+            Purpose::Background(work) => work(self),
             Purpose::Wake(key) => key.unpark(&mut self.stores, self.options.hasher),
             Purpose::Batch(from, batch) => self.run_batch(from, batch, &cores, bump),
         }

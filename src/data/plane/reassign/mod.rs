@@ -62,7 +62,7 @@ impl Plane {
             pauses.into_iter().for_each(|hold| plane.holds.insert(hold));
             [plane.cron.paused, plane.cron.keeps_expired, plane.scripts.allows_noscript] = debug;
             monitors.into_iter().for_each(|core| plane.push.monitors.set_monitored(core, true, &mut plane.holds));
-            catalogue.install(&mut plane.scripts, &plane.settings);
+            catalogue.install(&mut plane.scripts, plane.stores.home_mut(), &plane.settings);
             plane.catalogue = catalogue;
             // Other cores send confined scripts in rounds. One that restarted here would run after its client's later commands.
             plane.scripts.confinement = confinement;

@@ -425,6 +425,16 @@ impl Plane {
                 self.edit_catalogue(Edit::Libraries(function::change_of(args)?, Attempt::Replay))?;
                 self.stats.counters.changed += 1;
             }
+            _ if command.spec.group() == "search" && command.spec.is(flag::WRITE) => {
+                return match self.change_indexes(None, (command, args)) {
+                    // The index needs a feature that is not supported, or was skipped for that reason.
+                    Err(_) if self.settings.rdb_skip_unsupported_keys => {
+                        self.outbox.notify(ThreadId::BUS, Notice::SkippedWrite(shown(args[0]).into()));
+                        Ok(())
+                    }
+                    result => result,
+                };
+            }
             _ => return Err(Error::new("ERR it is not a command for replicas")),
         }
         self.replication.log.command_if_on(db, args);

@@ -69,7 +69,8 @@ impl Plane {
         // Log pending expirations first. After a load or a snapshot's cut, their DELs would apply to different data.
         self.propagate_removed();
         let load_catalogue = |plane: &mut Plane, records, policy| -> Result<(), Error> {
-            for edit in plane.catalogue.edits_to_load(records, policy) {
+            let now_ms = plane.now.mono_ns / 1_000_000;
+            for edit in plane.catalogue.edits_to_load(records, policy, &plane.settings, now_ms)? {
                 plane.edit_catalogue(edit)?;
             }
             Ok(())

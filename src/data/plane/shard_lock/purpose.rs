@@ -31,6 +31,8 @@ pub(crate) enum Purpose {
     Transaction(ClientRef),
     /// A closure that runs the part of a client's command that needs the locks.
     Work(ClientRef, Work),
+    /// A step of background work.
+    Background(Work),
     /// The commands that are blocked on a key.
     Wake(ParkedKey),
     /// A client's MIGRATE, with the ID of the migration.
@@ -51,7 +53,7 @@ impl Purpose {
         match self {
             Purpose::Script(client, ..) | Purpose::Transaction(client) => Some(*client),
             Purpose::Work(client, _) | Purpose::Migration(client, _) => Some(*client),
-            Purpose::Wake(_) | Purpose::GlobalOp(..) | Purpose::RunningScript => None,
+            Purpose::Background(_) | Purpose::Wake(_) | Purpose::GlobalOp(..) | Purpose::RunningScript => None,
             Purpose::Group(_) | Purpose::ScriptBatch(..) | Purpose::Batch(..) => None,
         }
     }

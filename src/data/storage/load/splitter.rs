@@ -9,6 +9,7 @@ use super::{ExtraFacts, Loaded, Plan, parser};
 use crate::rdb::Error;
 use crate::rdb::head::Head;
 use crate::rdb::input::{Fault, Input};
+use crate::rdb::keyless;
 use crate::rdb::parser::{Parser, Scope};
 use crate::rdb::read::Item;
 use bytes::Bytes;
@@ -184,7 +185,10 @@ impl Splitter {
     fn record(&mut self, item: Item) {
         match item {
             Item::Aux(name, body) if name == b"lua" => self.loaded.scripts.push(body.into()),
-            Item::Aux(name, value) => self.loaded.facts.set_aux_field(&name, &value, &mut self.extra),
+            Item::Aux(name, value) => match keyless::entry_of_aux(&name, &value) {
+                Some(entry) => self.loaded.functions.push(entry),
+                None => self.loaded.facts.set_aux_field(&name, &value, &mut self.extra),
+            },
             Item::Function(source) => self.loaded.functions.push(source),
             // Skipped keys are counted by `ShardLoader`, because some are found to be unsupported only when their value is
             // decoded.

@@ -18,6 +18,8 @@ pub mod dump;
 pub mod frozen;
 pub(super) mod head;
 mod item;
+#[doc(hidden)]
+pub mod keyless;
 pub(super) mod parser;
 #[doc(hidden)]
 pub mod partition;

@@ -3,6 +3,7 @@
 use super::checksum::Checksum;
 use super::input::{Fault, Input};
 use super::item::{Item, Leniency, Record};
+use super::keyless;
 use super::shape::{self, Part, Passage};
 use super::stream::supplement;
 use super::template::Templates;
@@ -46,6 +47,8 @@ enum State {
     Value(Vec<u8>, Builder),
     /// Skipping data, with the item to return afterwards.
     Skipping(Passage, Option<Item>),
+    /// Reading the search indexes of Redis, with the bytes so far.
+    Indexes(Passage, Vec<u8>),
     Checksum,
     Ended,
 }
@@ -164,6 +167,14 @@ impl Parser {
                 self.state = State::Opcode;
                 return Ok(item);
             }
+            State::Indexes(passage, bytes) => {
+                let result = passage.read(input);
+                bytes.extend_from_slice(&input.consumed()[start..]);
+                result?;
+                let item = Item::Aux(keyless::REDIS_INDEXES.into(), std::mem::take(bytes));
+                self.state = State::Opcode;
+                return Ok(Some(item));
+            }
             State::Header => self.header(input),
             State::Opcode => self.opcode(input),
             State::Checksum => self.end(input),
@@ -189,10 +200,7 @@ impl Parser {
             },
             opcode::FUNCTION2 => return Ok(Some(Item::Function(input.string()?.into_owned()))),
             opcode::FUNCTION => return Err(Error::Corrupt("Pre-release function format not supported.").into()),
-            opcode::MODULE_AUX => {
-                let module = ModuleId(input.length()?).name();
-                self.skip_or_fail(Error::Module(module), &[Part::Marked])?;
-            }
+            opcode::MODULE_AUX => self.module_record(input)?,
             opcode::KEY_META if !self.version.is_valkey() => {
                 let error = Error::Corrupt("The RDB file contains key metadata of a module");
                 self.skip_or_fail(error, &[Part::Each(&[Part::Bytes(4), Part::Marked])])?;
@@ -223,6 +231,20 @@ impl Parser {
             }
         }
         Ok(None)
+    }
+
+    /// Starts to read a module's auxiliary record. Only those of Redis's search module are supported.
+    fn module_record(&mut self, input: &mut Input<'_>) -> Result<(), Fault> {
+        let start = input.position();
+        let module = ModuleId(input.length()?).name();
+        if module == keyless::REDIS_INDEXES {
+            self.state = State::Indexes(Passage::over(&[Part::Marked]), input.consumed()[start..].to_vec());
+        } else if module == keyless::REDIS_DICTIONARIES && keyless::is_empty_module_record(&mut input.clone())? {
+            self.state = State::Skipping(Passage::over(&[Part::Marked]), None);
+        } else {
+            self.skip_or_fail(Error::Module(module), &[Part::Marked])?;
+        }
+        Ok(())
     }
 
     /// Reads a Valkey slot import record: a job name and its slot ranges. Returns all importing slots so far as coreslot's

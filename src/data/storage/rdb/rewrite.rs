@@ -2,6 +2,7 @@
 
 use super::Error;
 use super::commands;
+use super::keyless::SEARCH_DEFINITION;
 use super::read::{Item, Reader, Record};
 use super::value::Built;
 use crate::codec::batch::command;
@@ -30,6 +31,10 @@ impl Rewriter {
         while let Some(item) = self.reader.item()? {
             match item {
                 Item::Function(source) => command(out, &[b"FUNCTION", b"LOAD", &source]),
+                Item::Aux(name, command) if name == SEARCH_DEFINITION.as_bytes() => {
+                    self.select(Db(0), out);
+                    out.extend(command);
+                }
                 Item::Record(record) => self.record(record, out),
                 Item::Aux(..) | Item::Skipped(..) | Item::End => {}
             }
@@ -37,12 +42,16 @@ impl Rewriter {
         Ok(())
     }
 
-    fn record(&mut self, record: Record, out: &mut Vec<u8>) {
-        let Record { db, key, value, deadline, .. } = record;
-        let Built::Value(value) = value else { return };
+    fn select(&mut self, db: Db, out: &mut Vec<u8>) {
         if self.db.replace(db) != Some(db) {
             commands::select(out, db);
         }
+    }
+
+    fn record(&mut self, record: Record, out: &mut Vec<u8>) {
+        let Record { db, key, value, deadline, .. } = record;
+        let Built::Value(value) = value else { return };
+        self.select(db, out);
         commands::put_value(out, &key, value.value());
         commands::put_expiry(out, &key, deadline);
     }

@@ -10,7 +10,12 @@ pub(super) const ROWS: &[Directive] = &[
     special("rename-command", Kind::Line(Line::RenameCommand), "", "Rename a command; an empty name disables it."),
     special("user", Kind::Line(Line::User), "", "Define an ACL user by its name and rules."),
     special("sentinel", Kind::Line(Line::Sentinel), "", "Configure Sentinel.").refused("coreslot has no Sentinel mode"),
-    special("loadmodule", Kind::Line(Line::LoadModule), "", "Accepted for the built-in JSON and Bloom modules only."),
+    special(
+        "loadmodule",
+        Kind::Line(Line::LoadModule),
+        "",
+        "Accepted for the built-in JSON, Bloom and search modules only.",
+    ),
     special("list-max-ziplist-entries", Kind::Line(Line::Forgotten), "", "An obsolete limit of lists.")
         .hidden()
         .without_effect(OBSOLETE),

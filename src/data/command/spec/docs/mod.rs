@@ -16,6 +16,7 @@ pub(super) mod json;
 pub(super) mod list;
 pub(super) mod pubsub;
 pub(super) mod scripting;
+pub(super) mod search;
 pub(super) mod server;
 pub(super) mod set;
 pub(super) mod sorted_set;

@@ -12,6 +12,7 @@ pub(crate) mod json;
 pub(crate) mod list;
 pub(crate) mod pubsub;
 pub(crate) mod scripting;
+pub(crate) mod search;
 pub(crate) mod server;
 pub(crate) mod set;
 pub(crate) mod sorted_set;
@@ -43,6 +44,7 @@ pub(super) const GROUPS: &[Group] = &[
     Group { name: "geo", rows: geo::ROWS, docs: docs::geo::DOCS },
     Group { name: "json", rows: json::ROWS, docs: docs::json::DOCS },
     Group { name: "bloom", rows: bloom::ROWS, docs: docs::bloom::DOCS },
+    Group { name: "search", rows: search::ROWS, docs: docs::search::DOCS },
     Group { name: "pubsub", rows: pubsub::ROWS, docs: docs::pubsub::DOCS },
     Group { name: "transactions", rows: transactions::ROWS, docs: docs::transactions::DOCS },
     Group { name: "scripting", rows: scripting::ROWS, docs: docs::scripting::DOCS },

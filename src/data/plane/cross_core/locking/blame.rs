@@ -25,6 +25,7 @@ pub(super) fn name_of_work(purpose: &Purpose, clients: &Clients, registry: &Regi
             Some(clients.get(*client)?.session.activity.executing?.spec.full_name().into())
         }
         Purpose::GlobalOp(..) => Some("replication".into()),
+        Purpose::Background(_) => Some("background".into()),
         Purpose::RunningScript => None,
     }
 }

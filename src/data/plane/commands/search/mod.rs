@@ -1,0 +1,23 @@
+//! The FT.* commands.
+
+mod definitions;
+
+use crate::request::SessionHandler;
+
+/// Handlers that wait for all earlier replies of their client.
+pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
+    ("ft._aliasaddifnx", definitions::change),
+    ("ft._aliasdelifx", definitions::change),
+    ("ft._alterifnx", definitions::change),
+    ("ft._createifnx", definitions::create),
+    ("ft._dropifx", definitions::change),
+    ("ft._dropindexifx", definitions::change),
+    ("ft._list", definitions::list),
+    ("ft.aliasadd", definitions::change),
+    ("ft.aliasdel", definitions::change),
+    ("ft.aliasupdate", definitions::change),
+    ("ft.alter", definitions::change),
+    ("ft.create", definitions::create),
+    ("ft.drop", definitions::change),
+    ("ft.dropindex", definitions::change),
+];
