@@ -57,7 +57,7 @@ pub fn for_each<'a>(input: &'a [u8], mut visit: impl FnMut(Logged<'a>) -> Result
             Parsed::Command { consumed } => {
                 end += consumed;
                 let args = Vec::from_iter(spans.drain(..).map(|span| span.of(rest)));
-                let spec = spec::lookup(&args).filter(|spec| spec.arity_fits(args.len()));
+                let spec = spec::lookup_logged(&args).filter(|spec| spec.arity_fits(args.len()));
                 visit(Logged { args, bytes: &rest[..consumed], end, spec })?;
             }
             Parsed::Empty { consumed } => end += consumed,

@@ -10,6 +10,8 @@ use super::archive::{manifest, series};
 use crate::base::{escape, text_file};
 use crate::cluster::nodes_conf::NodesConf;
 use crate::contract::topology::NodeFlags;
+use crate::data::plane::catalogue::search_commands;
+use crate::data::rdb::keyless::Record;
 use crate::data::rdb::read::Item;
 use crate::data::rdb::reports_unsupported;
 use crate::node::aof::directory::{Directory, Names};
@@ -273,6 +275,9 @@ struct Contents {
     version: String,
     created: String,
     functions: usize,
+    indexes: usize,
+    /// Why the node could not load an index.
+    index_error: Option<String>,
     /// For each database, the total number of keys and the number of keys with a TTL.
     databases: BTreeMap<u32, (u64, u64)>,
     /// The number of keys of unsupported types.
@@ -285,7 +290,14 @@ impl Contents {
             Entry::Other(Item::Aux(name, value)) => match name.as_slice() {
                 b"redis-ver" | b"valkey-ver" => self.version = String::from_utf8_lossy(&value).into_owned(),
                 b"ctime" => self.created = time(&value),
-                _ => {}
+                name => {
+                    for command in Record::of_aux(name, &value).into_iter().flat_map(search_commands) {
+                        match command {
+                            Ok(command) => self.indexes += usize::from(command[0].eq_ignore_ascii_case(b"FT.CREATE")),
+                            Err(error) => self.index_error = Some(error.to_string()),
+                        }
+                    }
+                }
             },
             Entry::Other(Item::Function(_)) => self.functions += 1,
             Entry::Key(key) => {
@@ -308,6 +320,12 @@ impl Display for Contents {
         }
         if self.functions > 0 {
             write!(out, ", {} function libraries", self.functions)?;
+        }
+        if self.indexes > 0 {
+            write!(out, ", {} search indexes", self.indexes)?;
+        }
+        if let Some(error) = &self.index_error {
+            write!(out, "; unsupported search indexes ({error})")?;
         }
         if self.skipped > 0 {
             write!(out, "; {} keys of unsupported types (see rdb-skip-unsupported-keys)", self.skipped)?;

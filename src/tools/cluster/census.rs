@@ -4,11 +4,14 @@ pub mod formats;
 
 use super::capacity::{data_size, memory_shortfall};
 use super::mark::Mark;
+use super::member::{Member, Request};
 use super::router::{Batch, Router};
 use super::{Result, option, switch};
 use crate::base::glob::{self, Case};
 use crate::base::limits::SLOTS;
 use crate::base::lock::lock;
+use crate::data::plane::catalogue::search_commands;
+use crate::data::rdb::keyless::Record;
 use crate::data::rdb::read::Item;
 use crate::node::simple_client::Reply;
 use crate::slot::Slot;
@@ -30,10 +33,14 @@ pub struct Selection {
     pub skips_unsupported: bool,
 }
 
-/// A snapshot's function libraries, slots and counts of omitted keys.
+/// A snapshot's function libraries, search indexes, slots and counts of omitted keys.
 #[derive(Default)]
 pub struct Extras {
     libraries: BTreeSet<Vec<u8>>,
+    /// The commands that create the indexes and aliases.
+    definitions: BTreeSet<Request>,
+    /// Why further indexes cannot be restored.
+    unsupported_indexes: BTreeSet<String>,
     /// The number of keys omitted for each of the [`REASONS`].
     omitted: [u64; 4],
     /// The slots that have keys, selected or not.
@@ -102,6 +109,14 @@ impl Selection {
                 Entry::Other(Item::Function(code)) => _ = extras.libraries.insert(code),
                 Entry::Other(Item::Aux(name, slots)) if name == b"slot-imports" => {
                     importing = String::from_utf8_lossy(&slots).parse()?
+                }
+                Entry::Other(Item::Aux(name, value)) if self.target_db(0).is_some() => {
+                    for command in Record::of_aux(&name, &value).into_iter().flat_map(search_commands) {
+                        match command {
+                            Ok(command) => extras.definitions.insert(command),
+                            Err(error) => extras.unsupported_indexes.insert(error.to_string()),
+                        };
+                    }
                 }
                 Entry::Other(_) => {}
             }
@@ -176,6 +191,8 @@ impl Census {
         }
         self.databases.append(&mut other.databases);
         self.extras.libraries.append(&mut other.extras.libraries);
+        self.extras.definitions.append(&mut other.extras.definitions);
+        self.extras.unsupported_indexes.append(&mut other.extras.unsupported_indexes);
         self.extras.omitted.iter_mut().zip(other.extras.omitted).for_each(|(count, more)| *count += more);
     }
 
@@ -223,6 +240,28 @@ impl Census {
 
     pub fn libraries(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.extras.libraries.iter().filter(|code| Mark::from_code(code).is_none())
+    }
+
+    pub fn has_indexes(&self) -> bool {
+        !self.extras.definitions.is_empty()
+    }
+
+    /// Creates the search indexes and their aliases on each node. Only warns if that fails, because the keys matter more.
+    pub fn create_indexes(&self, nodes: &[Member]) -> Result {
+        for error in &self.extras.unsupported_indexes {
+            print(format!("warning: a search index is not restored: {error}"));
+        }
+        let mut commands = Vec::from_iter(self.extras.definitions.iter().cloned());
+        commands.sort_by_key(|command| !command[0].eq_ignore_ascii_case(b"FT.CREATE"));
+        for node in nodes.iter().filter(|_| !commands.is_empty()) {
+            for (command, reply) in commands.iter().zip(node.pipeline(&commands)?) {
+                if let Reply::Error(error) = reply {
+                    let (verb, name) = (command[0].escape_ascii(), command[1].escape_ascii());
+                    print(format!("warning: {verb} {name} failed on {node}: {error}"));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the mark of the restore during which the files were saved.

@@ -105,7 +105,7 @@ fn restore(options: &ArgMatches, paths: &[PathBuf], mut target: Router) -> Resul
     let ignored = ignored_slots(&selection);
     let ((files, rewind), replaces) = (open(options, paths, &target, &ignored)?, options.get_flag("replace"));
     let mut census = Census::take(&files, &selection)?;
-    if census.keys() == 0 && (is_partial || census.libraries().next().is_none()) {
+    if census.keys() == 0 && (is_partial || census.libraries().next().is_none() && !census.has_indexes()) {
         return Err("there are no keys to restore: check the source and the options".into());
     }
     if let Some(Mark { folder, .. }) = census.mark() {
@@ -147,6 +147,7 @@ fn restore(options: &ArgMatches, paths: &[PathBuf], mut target: Router) -> Resul
     let (written, kept) = upload(&files, &census, &selection, &target, replaces, &mut watch)
         .inspect_err(|_| print("the restore is incomplete: some keys may have been written"))?;
     watch.finish()?;
+    census.create_indexes(target.primaries())?;
     print(format!("restored {written} keys"));
     if kept > 0 {
         print(format!("{kept} keys already existed, and were kept. Use --replace to overwrite them"));

@@ -197,6 +197,8 @@ impl Follower {
         match name.split('|').next().unwrap_or(name) {
             // Function libraries are copied at the end of the import.
             "ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script" | "function" => return Ok(()),
+            // Indexes are not copied. The documents that a drop deletes arrive as deletions.
+            _ if name.starts_with("ft.") => return Ok(()),
             "select" => {
                 self.send(copier)?;
                 self.db = command.number(1).ok_or("the source sent an invalid SELECT")?;
