@@ -231,7 +231,7 @@ fn conflicting_settings_name_the_remedy() {
     let mut node = start_copy(&[]);
     form(&[&node]);
     let refusal = node.connect().call(&["CONFIG", "SET", "group-secret", ""]);
-    assert!(refusal.contains("argument 'group-secret') - A group needs group-secret"), "{refusal}");
+    assert!(refusal.contains("argument 'group-secret') - A group needs group-secret"), "{refusal:?}");
     node.terminate();
     for (args, remedy) in [
         (vec!["--cluster-enabled", "yes"], "Set group-name"),
