@@ -35,6 +35,16 @@ fn signal(name: &str, process: u32) {
 }
 
 #[test]
+fn a_source_with_search_indexes_is_imported_without_them() {
+    let (fleet, source) = (Fleet::new(), Node::start(&SOURCE));
+    let nodes = fleet.cluster(1, 0, &[]);
+    run_all(&source, "FT.CREATE old PREFIX 1 old: SCHEMA a TAG,HSET old:1 a 1,HSET kept a 1");
+    let on_synced = |_| run_all(&source, "FT.CREATE new SCHEMA a TAG,FT.ALIASADD alias new,FT.DROPINDEX old DD");
+    prints(import(&fleet, &format!("{} --from {}", at(&nodes[0]), plain(&source)), on_synced), "Switch the clients");
+    assert_eq!(nodes[0].connect().run("KEYS *").strings(), ["kept"]);
+}
+
+#[test]
 fn redis_8_is_imported_with_every_acknowledged_write() {
     let (fleet, redis) = (Fleet::new(), [Node::newer("redis-server", &SOURCE)]);
     let (nodes, source) = (fleet.cluster(3, 0, &["--cluster-databases 2"]), &redis[0]);
