@@ -6,7 +6,7 @@ use super::Space;
 use super::components::{self, Visitor};
 use super::probe::Probe;
 use super::quantize::{self, CHUNK, Header};
-use super::scan::{self, Row};
+use super::scan::{self, Rows};
 
 /// A block is allocated at once, and kept for its last document, so it is small.
 const MAX_BLOCK_BYTES: usize = 64 << 10;
@@ -114,24 +114,25 @@ impl Codes {
         kept > 0
     }
 
-    /// Appends, for each document, a value that is never above its [`Probe::distance`]. It is negative infinity if the document
-    /// has no vector, or if either vector is zero, not finite, or of extreme length. Ascending IDs are fastest.
+    /// Appends, for each of the ascending `docs`, a value that is never above its [`Probe::distance`]. It is negative infinity if the document
+    /// has no vector, or if either vector is zero, not finite, or of extreme length.
     pub fn lower_bounds(&self, probe: &Probe, docs: &[u32], out: &mut Vec<f32>) {
-        let code = probe.code.as_ref().filter(|_| probe.space() == self.space);
-        let Some(code) = code else { return out.resize(out.len() + docs.len(), f32::NEG_INFINITY) };
-        let size = quantize::code_size(self.space);
-        let chunks = code.weights.len();
-        let blank = vec![[0; CHUNK]; chunks];
-        let find = |doc| -> (&Header, Row) {
-            let (number, position) = self.locate(doc);
-            match self.blocks.get(number) {
-                Some(Some(block)) => {
-                    (&block.headers[position], block.codes[position * size..][..chunks * CHUNK].as_chunks().0)
-                }
-                _ => (&Header::UNKNOWN, &blank),
+        debug_assert!(docs.is_sorted());
+        let start = out.len();
+        out.resize(start + docs.len(), f32::NEG_INFINITY);
+        let Some(code) = probe.code.as_ref().filter(|_| probe.space() == self.space) else { return };
+        let code_size = quantize::code_size(self.space);
+        let mut done = 0;
+        while let Some(&first) = docs.get(done) {
+            let (number, _) = self.locate(first);
+            let rest = &docs[done..docs.len().min(done + (1 << self.shift))];
+            let count = rest.partition_point(|&doc| self.locate(doc).0 <= number).max(1);
+            if let Some(Some(block)) = self.blocks.get(number) {
+                let rows = Rows { codes: &block.codes, code_size, headers: &block.headers };
+                scan::lower_bounds(code, rows, &rest[..count], &mut out[start + done..][..count]);
             }
-        };
-        scan::lower_bounds(code, docs, find, out);
+            done += count;
+        }
     }
 }
 

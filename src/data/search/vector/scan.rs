@@ -1,61 +1,73 @@
 //! Multiplies codes by the weights of a query. An unfiltered search spends most of its time here.
 #![allow(unsafe_code, reason = "the compiler does not choose AVX2's multiplication of bytes by itself")]
 
+use std::array::from_fn;
+
 use super::quantize::{CHUNK, Header, ProbeCode};
 
-/// How many codes are multiplied together. They share the loads of the weights, and the arithmetic of their bounds.
+/// How many codes are multiplied together. They share the loads of the weights, and the final additions.
 const GROUP: usize = 8;
+/// How many products are computed before their bounds.
+const BATCH: usize = 64;
 
-/// A code. It has as many chunks as the weights, so it may end with bytes of the next code.
-pub type Row<'a> = &'a [[u8; CHUNK]];
 type Weights<'a> = &'a [[[i8; CHUNK]; 2]];
 
-/// Appends a lower bound for each document. `find` returns its header and code.
-pub fn lower_bounds<'a>(
-    probe: &ProbeCode,
-    docs: &[u32],
-    find: impl Fn(u32) -> (&'a Header, Row<'a>),
-    out: &mut Vec<f32>,
-) {
+/// The codes and headers of consecutive documents, whose number is a power of two.
+#[derive(Clone, Copy)]
+pub struct Rows<'a> {
+    /// A code is read in whole chunks, so the last one is padded. The bytes past a code's end have a weight of zero.
+    pub codes: &'a [u8],
+    pub code_size: usize,
+    pub headers: &'a [Header],
+}
+
+/// Writes a lower bound for each document. The lowest bits of an ID select its row.
+pub fn lower_bounds(probe: &ProbeCode, rows: Rows, docs: &[u32], bounds: &mut [f32]) {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the CPU has AVX2, which is the function's only requirement.
-        return unsafe { avx2::lower_bounds(probe, docs, find, out) };
+        return unsafe { avx2::lower_bounds(probe, rows, docs, bounds) };
     }
-    in_groups(probe, docs, find, products, out);
+    in_groups(probe, rows, docs, bounds, products);
 }
 
 #[inline(always)]
-fn in_groups<'a>(
+fn in_groups(
     probe: &ProbeCode,
+    rows: Rows,
     docs: &[u32],
-    find: impl Fn(u32) -> (&'a Header, Row<'a>),
-    products: impl Fn(&[Row; GROUP], Weights) -> [i32; GROUP],
-    out: &mut Vec<f32>,
+    bounds: &mut [f32],
+    products: impl Fn(&[u8], [usize; GROUP], Weights) -> [i32; GROUP],
 ) {
-    out.reserve(docs.len());
-    let mut rows: [Row; GROUP] = [&[]; GROUP];
-    let mut headers = [Header::UNKNOWN; GROUP];
-    for group in docs.chunks(GROUP) {
-        for lane in 0..GROUP {
-            let (header, row) = find(group[lane.min(group.len() - 1)]);
-            (headers[lane], rows[lane]) = (*header, row);
+    let Some(mask) = rows.headers.len().checked_sub(1) else { return };
+    let mut headers = [[Header::UNKNOWN; GROUP]; BATCH / GROUP];
+    let mut all_products = [[0; GROUP]; BATCH / GROUP];
+    for (docs, bounds) in docs.chunks(BATCH).zip(bounds.chunks_mut(BATCH)) {
+        let (groups, rest) = docs.as_chunks::<GROUP>();
+        let last = (!rest.is_empty()).then(|| from_fn(|lane| rest[lane.min(rest.len() - 1)]));
+        for (number, group) in groups.iter().chain(&last).enumerate() {
+            let mut starts = [0; GROUP];
+            for lane in 0..GROUP {
+                let position = group[lane] as usize & mask;
+                starts[lane] = position * rows.code_size;
+                headers[number][lane] = rows.headers[position];
+            }
+            all_products[number] = products(rows.codes, starts, &probe.weights);
         }
-        let products = products(&rows, &probe.weights);
-        let mut bounds = [0.0; GROUP];
-        for lane in 0..GROUP {
-            bounds[lane] = probe.lower_bound(headers[lane], products[lane]);
+        // In a loop of their own, the bounds are vectorized, and their long chains of dependent instructions overlap.
+        for ((bound, &header), &product) in
+            bounds.iter_mut().zip(headers.as_flattened()).zip(all_products.as_flattened())
+        {
+            *bound = probe.lower_bound(header, product);
         }
-        out.extend_from_slice(&bounds);
-        out.truncate(out.len() - (GROUP - group.len()));
     }
 }
 
-/// Multiplies on any CPU. The largest product, 15 * 127 * 32768, is far from overflowing.
-fn products(rows: &[Row; GROUP], weights: Weights) -> [i32; GROUP] {
-    rows.map(|row| {
+/// Multiplies the codes at `starts`, on any CPU. The largest product, 15 * 127 * 32768, is far from overflowing.
+fn products(codes: &[u8], starts: [usize; GROUP], weights: Weights) -> [i32; GROUP] {
+    starts.map(|start| {
         let mut sums = [0; CHUNK];
-        for (chunk, [low, high]) in row.iter().zip(weights) {
+        for (chunk, [low, high]) in codes[start..].as_chunks::<CHUNK>().0.iter().zip(weights) {
             for lane in 0..CHUNK {
                 let low = i16::from(chunk[lane] & 15) * i16::from(low[lane]);
                 let high = i16::from(chunk[lane] >> 4) * i16::from(high[lane]);
@@ -71,31 +83,29 @@ mod avx2 {
     use std::arch::x86_64::*;
     use std::mem::transmute;
 
-    use super::{CHUNK, GROUP, Header, ProbeCode, Row, Weights};
+    use super::{CHUNK, GROUP, ProbeCode, Rows, Weights};
 
     #[target_feature(enable = "avx2")]
-    pub fn lower_bounds<'a>(
-        probe: &ProbeCode,
-        docs: &[u32],
-        find: impl Fn(u32) -> (&'a Header, Row<'a>),
-        out: &mut Vec<f32>,
-    ) {
-        super::in_groups(probe, docs, find, |rows, weights| products(rows, weights), out);
+    pub fn lower_bounds(probe: &ProbeCode, rows: Rows, docs: &[u32], bounds: &mut [f32]) {
+        super::in_groups(probe, rows, docs, bounds, |codes, starts, weights| products(codes, starts, weights));
     }
 
     #[inline]
     #[target_feature(enable = "avx2")]
-    pub fn products(rows: &[Row; GROUP], weights: Weights) -> [i32; GROUP] {
+    pub fn products(codes: &[u8], starts: [usize; GROUP], weights: Weights) -> [i32; GROUP] {
+        let mut rows = [codes.as_ptr(); GROUP];
+        for lane in 0..GROUP {
+            rows[lane] = codes[starts[lane]..][..weights.len() * CHUNK].as_ptr();
+        }
         let mask = _mm256_set1_epi8(15);
         let ones = _mm256_set1_epi16(1);
-        let rows = rows.map(|row| &row[..weights.len()]);
         let mut sums = [_mm256_setzero_si256(); GROUP];
         for (index, &weights) in weights.iter().enumerate() {
             // SAFETY: every bit pattern is valid for both types.
             let [low_weights, high_weights] = unsafe { transmute::<[[i8; CHUNK]; 2], [__m256i; 2]>(weights) };
             for lane in 0..GROUP {
-                // SAFETY: every bit pattern is valid for both types.
-                let chunk = unsafe { transmute::<[u8; CHUNK], __m256i>(rows[lane][index]) };
+                // SAFETY: each row comes from a slice with a chunk for every weight, and the load needs no alignment.
+                let chunk = unsafe { _mm256_loadu_si256(rows[lane].add(index * CHUNK).cast()) };
                 let low = _mm256_maddubs_epi16(_mm256_and_si256(chunk, mask), low_weights);
                 let high = _mm256_maddubs_epi16(_mm256_and_si256(_mm256_srli_epi16::<4>(chunk), mask), high_weights);
                 sums[lane] = _mm256_add_epi32(sums[lane], _mm256_madd_epi16(_mm256_add_epi16(low, high), ones));
@@ -113,6 +123,7 @@ mod avx2 {
 
 #[cfg(all(test, target_arch = "x86_64"))]
 mod tests {
+    use proptest::array::uniform8;
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -121,14 +132,13 @@ mod tests {
     proptest! {
         #[test]
         fn avx2_agrees_with_the_portable_code(
-            chunks in vec((any::<[[u8; CHUNK]; GROUP]>(), any::<[[i8; CHUNK]; 2]>()), 0..8),
+            codes in vec(any::<u8>(), 16 * CHUNK),
+            starts in uniform8(0..=8 * CHUNK),
+            weights in vec(any::<[[i8; CHUNK]; 2]>(), 0..=8),
         ) {
-            let (codes, weights): (Vec<_>, Vec<_>) = chunks.into_iter().unzip();
-            let rows: [Vec<_>; GROUP] = std::array::from_fn(|lane| codes.iter().map(|chunks| chunks[lane]).collect());
-            let rows = rows.each_ref().map(Vec::as_slice);
             if is_x86_feature_detected!("avx2") {
                 // SAFETY: the CPU has AVX2.
-                prop_assert_eq!(unsafe { avx2::products(&rows, &weights) }, products(&rows, &weights));
+                prop_assert_eq!(unsafe { avx2::products(&codes, starts, &weights) }, products(&codes, starts, &weights));
             }
         }
     }
