@@ -131,9 +131,8 @@ thresholds! {
     ExportWindow: EXPORT_WINDOW >= 1024,
     /// Must exceed the time between two clock reads.
     HaltWorkNs: HALT_WORK_NS >= 1000,
+    /// `SEARCH_STEP`, and the size from which a document is indexed in steps, scale with this limit.
     ExpirePerTurn: EXPIRE_PER_TURN >= 1,
-    /// The size from which a document is indexed in steps scales with this limit.
-    SearchStep: SEARCH_STEP >= 1,
     EvictPerCommand: EVICT_PER_COMMAND >= 1,
     AofReadBatch: AOF_READ_BATCH >= 1,
     /// A lower value would limit throughput too much.
@@ -210,12 +209,6 @@ rare_paths! {
     WriteSplit,
     /// A write of an applied stream was split among cores.
     ReplicatedWriteSplit,
-    /// A write left a large document to be indexed in steps.
-    IndexingDeferred,
-    /// A search continues in a later turn.
-    SearchSuspended,
-    /// A search started again, because a document changed before its fields were loaded.
-    SearchRepeated,
     /// A core held back its time for a part of a split command.
     ClockHeldForPart,
     /// A core was asked to evict keys for another core.
@@ -376,6 +369,37 @@ impl Conversion {
             && let Some(hook) = CONVERSION_HOOK.get()
         {
             hook(self, is_in_snapshot);
+        }
+    }
+}
+
+/// A rarely taken path of indexing or searching. Simulation runs are expected to reach each one.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SearchPath {
+    /// A write left a large document to be indexed in steps.
+    Deferred,
+    /// A search continues in a later turn.
+    Suspended,
+    /// A search started again, because a document changed before its fields were loaded.
+    Repeated,
+}
+
+static SEARCH_HOOK: OnceLock<fn(SearchPath)> = OnceLock::new();
+
+impl SearchPath {
+    /// Installs the callback of [`reached`](Self::reached).
+    pub fn install(hook: fn(SearchPath)) {
+        SEARCH_HOOK.get_or_init(|| hook);
+    }
+
+    /// Reports that this path was taken.
+    #[inline(always)]
+    pub fn reached(self) {
+        if cfg!(debug_assertions)
+            && let Some(hook) = SEARCH_HOOK.get()
+        {
+            hook(self);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Bounds the work of a step. Work is counted in estimated nanoseconds instead of timed, so that a simulation can be repeated.
 
+use coreslot_base::limits::SEARCH_STEP;
 use coreslot_base::simulation::Threshold;
 
 /// A lookup or change in a tree or in the store, which misses the cache a few times.
@@ -12,7 +13,7 @@ pub(crate) struct Budget(usize);
 
 impl Budget {
     pub fn step() -> Budget {
-        Budget(Threshold::SearchStep.get())
+        Budget(Threshold::ExpirePerTurn.scale(SEARCH_STEP))
     }
 
     pub fn unlimited() -> Budget {

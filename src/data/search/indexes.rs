@@ -156,6 +156,7 @@ pub fn some_keys(store: &mut Store, schema: &Arc<Schema>, now: u64, limit: usize
 /// The totals of a store's indexes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
+    pub indexes: u64,
     pub bytes: u64,
     pub documents: u64,
     pub failures: u64,
@@ -164,24 +165,20 @@ pub struct Totals {
 }
 
 impl Totals {
-    pub fn of(store: &mut Store) -> Totals {
-        let mut totals = Totals::default();
-        if store.indexer().is_none() {
-            return totals;
+    pub fn of(store: &Store) -> Totals {
+        let Some(Indexes { live, bytes, .. }) = Indexes::peek(store) else { return Totals::default() };
+        let sum = |figure: &dyn Fn(&Index) -> u64| live.iter().map(figure).sum();
+        Totals {
+            indexes: live.len() as u64,
+            bytes: *bytes as u64,
+            documents: sum(&|index| index.tables().docs.count()),
+            failures: sum(&|index| index.failures().count),
+            backlog: sum(&|index| index.unread(store.documents()) as u64),
         }
-        store.with_indexer(|indexer, documents| {
-            let Some(indexes) = Indexes::of(indexer) else { return };
-            totals.bytes = indexes.bytes as u64;
-            for index in &indexes.live {
-                totals.documents += index.tables().docs.count();
-                totals.failures += index.failures().count;
-                totals.backlog += index.unread(documents) as u64;
-            }
-        });
-        totals
     }
 
     pub fn merge(&mut self, other: &Totals) {
+        self.indexes = self.indexes.max(other.indexes);
         self.bytes += other.bytes;
         self.documents += other.documents;
         self.failures += other.failures;

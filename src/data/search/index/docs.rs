@@ -127,6 +127,11 @@ impl Docs {
         self.removed.insert(doc);
     }
 
+    /// Undoes `release_later`.
+    pub fn keep(&mut self, doc: DocId) {
+        self.removed.remove(doc);
+    }
+
     /// Makes an ID vacant. Returns its record, unless it was vacant already.
     pub fn vacate(&mut self, doc: DocId, key: &Key<'_>) -> Option<Record> {
         if !self.is_live(doc) {

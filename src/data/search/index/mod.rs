@@ -20,7 +20,7 @@ use crate::budget::{Budget, LOOKUP};
 use crate::schema::{FieldId, Schema};
 use crate::values::{Source, Unread, Values};
 use backlog::Backlog;
-use coreslot_base::simulation::{RarePath, Threshold};
+use coreslot_base::simulation::{SearchPath, Threshold};
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
 use coreslot_storage::store::{Document, Documents};
@@ -55,9 +55,14 @@ pub(crate) struct Index {
     backlog: Backlog,
     /// The update of a large document.
     update: Option<Update>,
+    /// Every query waits until the backlog has reached this point, which follows the last document that replaced an indexed one
+    /// but was too large to take its place at once.
+    required: u64,
     /// Changes whenever keys come or go without being reported one by one. A search in progress then starts again.
     generation: u64,
     failures: Failures,
+    /// The Unix time in milliseconds of the last step.
+    time: u64,
 }
 
 impl Index {
@@ -65,7 +70,7 @@ impl Index {
     pub fn new(schema: Arc<Schema>, generation: u64, scans: bool) -> Index {
         let (tables, failures) = (Tables::new(&schema), Failures::default());
         let backlog = if scans { Backlog::whole() } else { Backlog::default() };
-        Index { schema, tables, backlog, update: None, generation, failures }
+        Index { schema, tables, backlog, update: None, required: 0, generation, failures, time: 0 }
     }
 
     pub fn schema(&self) -> &Arc<Schema> {
@@ -101,13 +106,19 @@ impl Index {
     }
 
     pub fn after_change(&mut self, key: &Key<'_>, document: Option<Document<'_>>) {
-        // The time is not known here. Whatever has already expired is due at once.
-        match self.start_update(key, document, 0, Threshold::SearchStep.scale(INLINE_BYTES)) {
+        // The time is not known here. With that of the last step, no write can make a document due for a query that is waiting.
+        match self.start_update(key, document, self.time, Threshold::ExpirePerTurn.scale(INLINE_BYTES)) {
             Ok(Some(mut update)) => _ = update.run(&self.schema, &mut self.tables, &mut Budget::unlimited()),
             Ok(None) => {}
             Err(Deferred) => {
-                RarePath::IndexingDeferred.reached();
+                SearchPath::Deferred.reached();
                 self.backlog.push(key.bytes);
+                let docs = &mut self.tables.docs;
+                let is_busy = |doc| self.update.as_ref().is_some_and(|update| update.doc == doc);
+                if let Some(doc) = docs.find(key).filter(|doc| !docs.is_live(*doc) && !is_busy(*doc)) {
+                    docs.keep(doc);
+                    self.required = self.backlog.end();
+                }
             }
         }
     }
@@ -174,6 +185,7 @@ impl Index {
         ticket: &mut Option<Ticket>,
         budget: &mut Budget,
     ) -> bool {
+        self.time = now;
         loop {
             if let Some(update) = &mut self.update {
                 if !update.run(&self.schema, &mut self.tables, budget) {
@@ -185,7 +197,9 @@ impl Index {
                 *ticket = Some(Ticket { backlog_end: self.backlog.end(), time: now });
             }
             let due = self.tables.docs.due(ticket.map_or(now, |ticket| ticket.time.min(now)));
-            if due.is_none() && ticket.is_some_and(|ticket| ticket.backlog_end <= self.backlog.taken()) {
+            if due.is_none()
+                && ticket.is_some_and(|ticket| ticket.backlog_end.max(self.required) <= self.backlog.taken())
+            {
                 return true;
             }
             if budget.is_spent() {

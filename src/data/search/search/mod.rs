@@ -13,6 +13,7 @@ mod matcher;
 mod pattern;
 mod plan;
 mod proximity;
+mod reply;
 mod round;
 mod rows;
 mod scan;
@@ -22,7 +23,7 @@ pub use round::{Output, Round};
 
 use crate::request::Request;
 use crate::schema::Schema;
-use coreslot_base::simulation::RarePath;
+use coreslot_base::simulation::SearchPath;
 use coreslot_resp::{Error, Proto, Reply};
 use hits::{Best, Hit};
 use plan::Plan;
@@ -147,7 +148,7 @@ impl Search {
                     }
                 }
                 (Outcome::WinnerChanged, _) => {
-                    RarePath::SearchRepeated.reached();
+                    SearchPath::Repeated.reached();
                     self.loads_eagerly = true;
                     self.start();
                     break;
@@ -172,6 +173,6 @@ impl Search {
     /// Writes the reply, once there is no further round.
     pub fn reply(&self, reply: &mut Reply<'_>) {
         let Phase::Load(hits) = &self.phase else { unreachable!("the search has ended") };
-        rows::write(&self.plan, self.total, hits, reply);
+        reply::write(&self.plan, self.total, hits, reply);
     }
 }

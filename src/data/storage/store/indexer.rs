@@ -109,7 +109,7 @@ impl Observer for Option<Box<dyn Indexer>> {
     }
 }
 
-/// Read access to a store's documents, including those of hidden slots. It has no side effects.
+/// Read access to a store's documents. It has no side effects.
 #[derive(Clone, Copy)]
 pub struct Documents<'s>(&'s Store);
 
@@ -147,7 +147,13 @@ impl Store {
         self.observers.indexer.as_deref()
     }
 
-    /// Runs `work`, which may use, add or remove the indexer.
+    /// Returns read access to the documents.
+    #[doc(hidden)]
+    pub fn documents(&self) -> Documents<'_> {
+        Documents(self)
+    }
+
+    /// Runs `work`, which may use, add or remove the indexer. Its scans include hidden slots.
     #[doc(hidden)]
     pub fn with_indexer<R>(&mut self, work: impl FnOnce(&mut Option<Box<dyn Indexer>>, Documents<'_>) -> R) -> R {
         let (mut indexer, hidden) = (self.observers.indexer.take(), self.observers.hidden.take());
