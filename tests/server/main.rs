@@ -64,6 +64,7 @@ mod resharding;
 mod roles;
 mod saved_config;
 mod script_limits;
+mod search;
 mod search_definitions;
 mod service;
 mod several_cores;

@@ -53,11 +53,11 @@ fn the_cluster_of_the_readme_survives_a_kill() {
 }
 
 /// Joins the code blocks of a page that have this tag.
-fn blocks(page: &str, tag: &str) -> String {
+pub fn blocks(page: &str, tag: &str) -> String {
     page.split("```").filter_map(|block| block.strip_prefix(tag)?.strip_prefix('\n')).collect()
 }
 
-fn assert_output(page: &str, command: &mut Command) {
+pub fn assert_output(page: &str, command: &mut Command) {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8_lossy(&output.stdout);

@@ -1,4 +1,4 @@
-//! Incremental background work: expiry, eviction, lazy freeing, client timeouts and rate sampling.
+//! Incremental background work: expiry, eviction, lazy freeing, indexing, client timeouts and rate sampling.
 //!
 //! The event loop calls [`Plane::tick`] about `hz` times a second and [`Plane::idle_work`] after every turn. Each takes at most a
 //! few hundred microseconds.
@@ -39,7 +39,7 @@ pub struct Cron {
     rates: [[u64; SAMPLES]; 3],
     /// Whether active expiry found enough expired keys to run again soon.
     more_to_expire: bool,
-    /// Whether deleted values may still be waiting to be freed.
+    /// Whether deleted values may still be waiting to be freed, or documents to be indexed.
     more_to_free: bool,
     /// Whether background work was skipped because the shard was locked.
     maintenance_skipped: bool,
@@ -269,6 +269,7 @@ impl Plane {
         if self.cron.more_to_free {
             let store = self.stores.home_mut();
             self.cron.more_to_free = store.reclaim(limits::RECLAIM_PER_TURN) || self.memory.trackers.sweep(store);
+            self.cron.more_to_free |= coreslot_search::maintain(store, now);
         }
         self.propagate_removed();
         self.cron.more_to_expire |= self.serve_timers();

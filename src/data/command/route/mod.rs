@@ -125,6 +125,23 @@ impl Routes {
         if self.cluster { *self.with_data.get_or_init(|| Slot::all().filter(has).count()) } else { SLOTS }
     }
 
+    /// Fails unless this node has the keys of all slots, and may serve reads.
+    #[doc(hidden)]
+    pub fn check_whole_keyspace(&self, topology: &Topology) -> Result<(), Error> {
+        if !self.cluster {
+            return Ok(());
+        }
+        if !topology.cluster_ok() && !self.reads_when_down {
+            return Err(Error::ClusterDown);
+        }
+        if self.slots_with_data(topology) < SLOTS || !topology.migrating.is_empty() || !topology.unsynced.is_empty() {
+            return Err(Error::new(
+                "ERR Search needs all 16384 slots in this node's shard. Use one shard, a group or a standalone node",
+            ));
+        }
+        Ok(())
+    }
+
     /// Replaces the mapping of slots to cores.
     pub fn set_owners(&mut self, owners: OwnerMap) {
         for (slot, serving) in Slot::all().zip(self.serving.iter_mut()) {

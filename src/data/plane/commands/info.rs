@@ -67,6 +67,7 @@ const SECTIONS: &[(&str, &str, Section)] = &[
     }),
     ("tls", "TLS", tls),
     ("cluster", "Cluster", |out, node, _| field(out, "cluster_enabled", u8::from(node.settings.cluster_enabled))),
+    ("search", "Search", search),
     ("keyspace", "Keyspace", keyspace),
     ("coreslot", "Coreslot", coreslot),
 ];
@@ -320,6 +321,15 @@ fn slots_of_cores(node: &NodeState) -> Vec<usize> {
         slots[core.index()] += usize::from(is_here(owner));
     }
     slots
+}
+
+fn search(out: &mut String, _: &NodeState, report: &StatsReport) {
+    let totals = &report.counters.search;
+    field(out, "search_number_of_indexes", totals.indexes);
+    field(out, "search_total_num_docs_in_indexes", totals.documents);
+    field(out, "search_used_memory_indexes", totals.bytes);
+    field(out, "search_errors_indexing_failures", totals.failures);
+    field(out, "search_indexing_backlog", totals.backlog);
 }
 
 fn coreslot(out: &mut String, node: &NodeState, report: &StatsReport) {

@@ -55,6 +55,7 @@ impl Plane {
             && let (None, Some(store)) = (&self.scripts.job, self.stores.at(self.options.core))
         {
             self.stats.store.update(store);
+            self.stats.counters.search = coreslot_search::Totals::of(store);
             self.stats.store.snapshot_bytes += self.replication.snapshots.buffered_bytes() as u64;
         }
         self.stats.counters.hops += self.outbox.take_forwarded();
@@ -150,6 +151,7 @@ pub(super) fn collect(
                 && let Some(store) = plane.stores.at(core)
             {
                 report.store.update(store);
+                report.counters.search = coreslot_search::Totals::of(store);
                 report.update_core_share();
             }
         }

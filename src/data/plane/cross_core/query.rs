@@ -111,10 +111,27 @@ impl Plane {
         task: impl Fn(Shard<'_>) -> T + Send + Sync + 'static,
         next: impl FnOnce(&mut Plane, Vec<T>) -> Done + 'static,
     ) -> Done {
-        let sees_expired = self.is_import_source(at);
-        let run = move |shard: Shard<'_>| Answer::Value(Box::new(task(Shard { sees_expired, ..shard })));
-        let query = StoreQuery::Run(Arc::new(move |plane, core| plane.shard(core).map_or(Answer::Done, &run)));
-        self.ask(at, cores, Query::Store(query), |plane, answers| next(plane, values(answers)))
+        let query = shard_query(self.is_import_source(at), task);
+        self.ask(at, cores, query, |plane, answers| next(plane, values(answers)))
+    }
+
+    /// Like `on_shards`, but even this core answers in a later turn. It suits each further step of a long command, because it lets
+    /// other clients run, and never asks for the command to be retried.
+    pub(crate) fn on_shards_later<T: Send + 'static>(
+        &mut self,
+        at: ClientSlot,
+        cores: impl IntoIterator<Item = ThreadId>,
+        task: impl Fn(Shard<'_>) -> T + Send + Sync + 'static,
+        next: impl FnOnce(&mut Plane, Vec<T>) -> Done + 'static,
+    ) -> Done {
+        let query = shard_query(self.is_import_source(at), task);
+        self.start_query(
+            at,
+            Vec::from_iter(cores),
+            query,
+            true,
+            Box::new(|plane, answers| next(plane, values(answers))),
+        )
     }
 
     /// Runs `task` on every data core, then replies OK.
@@ -130,10 +147,17 @@ impl Plane {
         query: Query,
         next: impl FnOnce(&mut Plane, Vec<Answer>) -> Done + 'static,
     ) -> Done {
-        self.start_query(at, Vec::from_iter(threads), query, Box::new(next))
+        self.start_query(at, Vec::from_iter(threads), query, false, Box::new(next))
     }
 
-    fn start_query(&mut self, at: ClientSlot, asked: Vec<ThreadId>, query: Query, next: Box<Continuation>) -> Done {
+    fn start_query(
+        &mut self,
+        at: ClientSlot,
+        asked: Vec<ThreadId>,
+        query: Query,
+        is_later: bool,
+        next: Box<Continuation>,
+    ) -> Done {
         debug_assert!((1..asked.len()).all(|end| !asked[..end].contains(&asked[end])), "each thread is asked once");
         if let (Query::Store(query), true) = (&query, self.transacting(at)) {
             // A transaction already holds every store that it needs, so answer here instead of asking the owners.
@@ -141,11 +165,11 @@ impl Plane {
             return next(self, answers);
         }
         let must_wait = query.is_for_store() && self.cross_core.lock.is_contended() || self.must_defer_change(&query);
-        if must_wait && asked.contains(&self.core().into()) && !self.transacting(at) {
+        if must_wait && !is_later && asked.contains(&self.core().into()) && !self.transacting(at) {
             return Ok(Flow::Retry(StallReason::Store));
         }
         let number = self.cross_core.queries.next_id();
-        let is_ordered = query.is_for_store() && asked.len() > 1;
+        let is_ordered = query.is_for_store() && (asked.len() > 1 || is_later);
         self.cross_core.queries.needs_order |= is_ordered;
         let mut answers = Vec::from_iter(asked.iter().map(|_| None));
         for (peer, answer) in asked.iter().zip(&mut answers) {
@@ -342,6 +366,11 @@ pub(crate) fn host_of(address: &str) -> &str {
         Some((host, _)) if !host.starts_with(['/', '?']) => host.trim_matches(['[', ']']),
         _ => "",
     }
+}
+
+fn shard_query<T: Send + 'static>(sees_expired: bool, task: impl Fn(Shard<'_>) -> T + Send + Sync + 'static) -> Query {
+    let run = move |shard: Shard<'_>| Answer::Value(Box::new(task(Shard { sees_expired, ..shard })));
+    Query::Store(StoreQuery::Run(Arc::new(move |plane, core| plane.shard(core).map_or(Answer::Done, &run))))
 }
 
 fn values<T: 'static>(answers: Vec<Answer>) -> Vec<T> {

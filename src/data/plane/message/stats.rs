@@ -72,6 +72,9 @@ pub struct Counters {
     /// The number of active cores, when the report was made.
     #[doc(hidden)]
     pub active_cores: usize,
+    /// The search indexes of the core's store, when it was last available.
+    #[doc(hidden)]
+    pub search: coreslot_search::Totals,
     /// The holds that have ended.
     #[doc(hidden)]
     pub holds: HoldTotals,
@@ -106,6 +109,7 @@ impl Counters {
         self.scripts_left_slot += other.scripts_left_slot;
         self.guest_turns += other.guest_turns;
         self.active_cores = self.active_cores.max(other.active_cores);
+        self.search.merge(&other.search);
         self.holds.merge(&other.holds);
     }
 

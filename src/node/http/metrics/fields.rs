@@ -97,6 +97,15 @@ pub(super) const FIELDS: &[Field] = &[
     gauge("lazyfreed_objects", "Values freed in the background."),
     gauge("active_defrag_running", "CPU budget of running defragmentation, in percent; 0 if idle."),
     gauge("migrate_cached_sockets", "Connections kept open for MIGRATE.").named("migrate_cached_sockets_total"),
+    // Search.
+    gauge("search_number_of_indexes", "Search indexes."),
+    gauge("search_total_num_docs_in_indexes", "Indexed documents, counted once for each index."),
+    gauge("search_used_memory_indexes", "Bytes used by search indexes.").named("search_used_memory_indexes_bytes"),
+    gauge(
+        "search_errors_indexing_failures",
+        "Writes that left a document out of a current index, because of a bad value.",
+    ),
+    gauge("search_indexing_backlog", "Estimated number of keys that search indexes have yet to read."),
     // Persistence.
     gauge("loading", "1 while the node loads data.").named("loading_dump_file"),
     gauge("async_loading", "1 while a replica loads a snapshot and serves its previous data."),

@@ -1,6 +1,7 @@
 //! The FT.* commands.
 
 mod definitions;
+mod query;
 
 use crate::request::SessionHandler;
 
@@ -20,4 +21,6 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("ft.create", definitions::create),
     ("ft.drop", definitions::change),
     ("ft.dropindex", definitions::change),
+    ("ft.info", query::info),
+    ("ft.search", query::search),
 ];
