@@ -159,7 +159,7 @@ enum Stored {
     Number(u64),
 }
 
-/// A copy of all that an index uses of a document. TEXT fields come last.
+/// A copy of all that an index uses of a document.
 #[derive(Default)]
 pub(crate) struct Values {
     items: Vec<(FieldId, Stored)>,
@@ -174,11 +174,7 @@ impl Values {
     pub fn read(schema: &Schema, source: Source<'_>, max_bytes: usize) -> Result<Values, Unread> {
         let mut values = Values::default();
         let mut size = 0;
-        let fields = |is_text: bool| {
-            let all = schema.fields.iter().enumerate();
-            all.filter(move |(_, field)| matches!(field.kind, FieldKind::Text { .. }) == is_text)
-        };
-        for (id, field) in fields(false).chain(fields(true)) {
+        for (id, field) in schema.fields.iter().enumerate() {
             let divisor = if matches!(field.kind, FieldKind::Vector { .. }) { 32 } else { 1 };
             let mut keep = |item: Item<'_>| {
                 size += 8 + if let Item::Bytes(bytes) = item { bytes.len() / divisor } else { 0 };

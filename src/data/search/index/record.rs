@@ -100,7 +100,8 @@ impl Record {
 /// A record under construction.
 #[derive(Default)]
 pub(crate) struct Draft {
-    tokens: Vec<u8>,
+    /// The tokens without a position, and the others.
+    tokens: [Vec<u8>; 2],
     numbers: Vec<u8>,
     pub length: u32,
     /// The VECTOR field that last got a value.
@@ -108,12 +109,17 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    pub fn push_token(&mut self, token: Token) {
+    /// Adds a term that has no position.
+    pub fn push_term(&mut self, term: TermId) {
+        self.tokens[0].extend_from_slice(&term.to_le_bytes());
+    }
+
+    pub fn push_text(&mut self, token: Token) {
         let code = match token {
             Token::Term(term) => term,
             Token::Text(field) => MARKER + field as u32,
         };
-        self.tokens.extend_from_slice(&code.to_le_bytes());
+        self.tokens[1].extend_from_slice(&code.to_le_bytes());
     }
 
     pub fn push_number(&mut self, field: FieldId, number: u64) {
@@ -122,7 +128,8 @@ impl Draft {
     }
 
     pub fn finish(&self, key: &[u8]) -> Record {
-        let counts = [(self.tokens.len() / 4) as u32, (self.numbers.len() / NUMBER) as u32, self.length];
-        Record([counts.map(u32::to_le_bytes).as_flattened(), &self.tokens, &self.numbers, key].concat().into())
+        let [terms, text] = &self.tokens;
+        let counts = [((terms.len() + text.len()) / 4) as u32, (self.numbers.len() / NUMBER) as u32, self.length];
+        Record([counts.map(u32::to_le_bytes).as_flattened(), terms, text, &self.numbers, key].concat().into())
     }
 }

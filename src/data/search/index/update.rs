@@ -122,7 +122,7 @@ impl Update {
     }
 
     fn post(&mut self, class: Class, text: &[u8], tables: &mut Tables) {
-        self.draft.push_token(Token::Term(tables.terms.post(class.name(text), self.doc)));
+        self.draft.push_term(tables.terms.post(class.name(text), self.doc));
     }
 
     fn add_tags(&mut self, id: FieldId, field: &Field, text: &[u8], tables: &mut Tables, budget: &mut Budget) -> bool {
@@ -151,11 +151,11 @@ impl Update {
         let field = &schema.fields[id];
         let FieldKind::Text { weight, is_stemmed, .. } = field.kind else { return true };
         if self.offset == 0 {
-            self.draft.push_token(Token::Text(id));
+            self.draft.push_text(Token::Text(id));
         }
         let Update { draft, doc, .. } = self;
         let mut post = |word: &[u8]| {
-            draft.push_token(Token::Term(tables.terms.post_word(word, schema.language, is_stemmed, *doc)));
+            draft.push_text(Token::Term(tables.terms.post_word(word, schema.language, is_stemmed, *doc)));
             draft.length = draft.length.saturating_add(frequency(weight));
         };
         if text.is_empty() && field.indexes_empty {

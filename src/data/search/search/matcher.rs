@@ -23,7 +23,7 @@ const K1: f64 = 1.2;
 struct Occurrence {
     /// The term's position in the vocabulary.
     term: u32,
-    /// 0 for a tag.
+    /// The first word has 2, and a tag has 1.
     position: u32,
     frequency: u32,
     /// Whether it is in one of the fields that the query names.
@@ -33,6 +33,9 @@ struct Occurrence {
 /// The matching parts of a condition.
 #[derive(Default)]
 struct Parts {
+    /// Whether the positions decide a match. Otherwise they only divide a score, and follow Redis in two odd ways: they include
+    /// the fields that the query does not name, and a number or point lies two words before the text.
+    is_strict: bool,
     count: usize,
     /// The positions of those that have any.
     lists: Vec<Positions>,
@@ -158,7 +161,7 @@ impl<'s> Matcher<'s> {
             return;
         }
         let Bound { plan, vocabulary, .. } = self.bound;
-        let (mut field, mut position): (Option<FieldId>, u32) = (None, 0);
+        let (mut field, mut position): (Option<FieldId>, u32) = (None, 1);
         for token in record.tokens() {
             self.work += 1;
             let id = match Token::decode(*token) {
@@ -234,12 +237,18 @@ impl<'s> Matcher<'s> {
         self.work += 10;
         let is_standard = self.bound.plan.request.scorer == Scorer::Bm25Std;
         let filter_score = |matcher: &Self| if is_standard { 0.0 } else { matcher.term_score(1.0, 1.0, record) };
+        if let (Test::Range(..) | Test::Radius(..), Some(parts @ Parts { is_strict: false, .. })) =
+            (&condition.test, &mut parts)
+        {
+            parts.push(Positions::from_slice(&[0]));
+        }
         let score = match &condition.test {
             Test::All => self.term_score(1.0, 1.0, record),
             Test::Nothing => return None,
             Test::Terms(lookups) => self.visit_terms(lookups, record, parts)?,
             Test::And(children, proximity) => {
-                let mut own = (parts.is_some() || proximity.is_some()).then(Parts::default);
+                let is_strict = proximity.is_some() || parts.as_ref().is_some_and(|parts| parts.is_strict);
+                let mut own = (parts.is_some() || is_strict).then(|| Parts { is_strict, ..Parts::default() });
                 let mut sum = 0.0;
                 for child in children {
                     sum += self.visit_part(child, record, own.as_mut())?;
@@ -249,7 +258,7 @@ impl<'s> Matcher<'s> {
                     return None;
                 }
                 if let Some(parts) = parts {
-                    *parts = own;
+                    (parts.count, parts.lists) = (own.count, own.lists);
                 }
                 sum
             }
@@ -263,7 +272,7 @@ impl<'s> Matcher<'s> {
                 sum?
             }
             Test::Not(child) => self.visit(child, record, None).is_none().then_some(0.0)?,
-            Test::Optional(child) => self.visit(child, record, parts).unwrap_or(0.0),
+            Test::Optional(child) => self.visit_part(child, record, parts).unwrap_or(0.0),
             Test::Range(field, range) => {
                 self.work += record.numbers().len();
                 record.numbers_of(*field).any(|number| range.contains(&number)).then(|| filter_score(self))?
@@ -283,7 +292,7 @@ impl<'s> Matcher<'s> {
     /// Visits a child, and adds it to `parts` if it holds.
     fn visit_part(&mut self, child: &Condition, record: &Record, parts: Option<&mut Parts>) -> Option<f64> {
         let Some(parts) = parts else { return self.visit(child, record, None) };
-        let mut own = Parts::default();
+        let mut own = Parts { is_strict: parts.is_strict, ..Parts::default() };
         let score = self.visit(child, record, Some(&mut own))?;
         let positions = own.merged();
         self.work += (2 + positions.len()) * VISIT;
@@ -301,7 +310,7 @@ impl<'s> Matcher<'s> {
                 continue;
             }
             // As in Redis, the occurrences in other fields add to the score.
-            let (term, is_tag) = (&self.bound.vocabulary.terms[same[0].term as usize], same[0].position == 0);
+            let (term, is_tag) = (&self.bound.vocabulary.terms[same[0].term as usize], same[0].position == 1);
             let frequency = if is_tag { 1.0 } else { same.iter().map(|it| f64::from(it.frequency)).sum() };
             // As in Redis, a pattern scores only the first of its terms that the document has.
             if scored.replace(term.lookup) != Some(term.lookup) {
@@ -309,7 +318,8 @@ impl<'s> Matcher<'s> {
                 sum = self.either(sum, weight * self.term_score(term.rarity, frequency, record));
             }
             if let Some(parts) = &mut parts {
-                parts.push(same.iter().filter(|it| it.is_wanted && !is_tag).map(|it| it.position).collect());
+                let counted = same.iter().filter(|it| !is_tag && (it.is_wanted || !parts.is_strict));
+                parts.push(counted.map(|it| it.position).collect());
             }
         }
         sum
