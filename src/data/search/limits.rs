@@ -54,3 +54,6 @@ pub const MAX_STEMMED_LENGTH: usize = 256;
 
 /// The terms that a query's prefixes, wildcards and fuzzy words select. Each step of a search looks them up again.
 pub const MAX_EXPANSIONS: usize = 4096;
+
+/// The bytes of the fields in one reply. They are held until it is written, and `RETURN` can repeat a large field many times.
+pub const MAX_REPLY_BYTES: usize = 512 << 20;

@@ -20,7 +20,11 @@ use std::sync::Arc;
 
 // A step visits a few documents, and a document of more than some words is large.
 coreslot_base::before_main!(simulation::install(Hooks {
-    threshold: |threshold| if threshold == Threshold::ExpirePerTurn { 3 } else { threshold.standard() },
+    threshold: |threshold| match threshold {
+        Threshold::ExpirePerTurn => 3,
+        Threshold::ScriptReply => threshold.minimum(),
+        _ => threshold.standard(),
+    },
     reached: |_| {},
 }));
 
@@ -381,4 +385,18 @@ fn many_documents_span_windows_and_are_freed() {
     world.settle();
     world.settle();
     assert!(world.stores[0].indexer().is_none());
+}
+
+#[test]
+fn reply_has_a_limit() {
+    let mut world = World::new(1, 0);
+    world.install();
+    let doc = Doc { words: vec!["x".repeat(100_000).leak()], deadline: None, ..world.random_doc() };
+    world.put("d:1", Some(doc));
+    let copies = |count: usize| {
+        format!("RETURN {} {}", count * 3, String::from_iter((0..count).map(|n| format!("text AS {n} "))))
+    };
+    assert_eq!(world.search("*", &copies(2), |_| {}).unwrap().1.len(), 5);
+    let error = world.search("*", &copies(300), |_| {}).unwrap_err();
+    assert!(error.to_string().contains("results exceed"), "{error}");
 }

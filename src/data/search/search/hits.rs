@@ -100,11 +100,12 @@ impl Eq for Hit {}
 pub(crate) struct Best {
     hits: BinaryHeap<Hit>,
     capacity: usize,
+    row_bytes: usize,
 }
 
 impl Best {
     pub fn new(capacity: usize) -> Best {
-        Best { hits: BinaryHeap::new(), capacity }
+        Best { hits: BinaryHeap::new(), capacity, row_bytes: 0 }
     }
 
     /// Returns the place that a new hit must beat, once there is no room.
@@ -113,11 +114,18 @@ impl Best {
     }
 
     pub fn offer(&mut self, hit: Hit) {
+        let size = |hit: &Hit| hit.row.as_ref().map_or(0, |row| row.bytes.len());
         if self.hits.len() < self.capacity {
+            self.row_bytes += size(&hit);
             self.hits.push(hit);
         } else if let Some(mut last) = self.hits.peek_mut().filter(|last| hit < **last) {
+            self.row_bytes = self.row_bytes + size(&hit) - size(&last);
             *last = hit;
         }
+    }
+
+    pub fn row_bytes(&self) -> usize {
+        self.row_bytes
     }
 
     /// Returns the hits in no order.

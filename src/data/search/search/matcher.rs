@@ -15,8 +15,8 @@ use std::ops::Range;
 
 /// The positions between two values of one field, so that a phrase does not span them.
 const VALUE_GAP: u32 = 99;
-/// BM25's saturation of term frequency.
-const K1: f64 = 1.2;
+/// BM25's saturation of term frequency. Redis has it in single precision, and clients compare scores exactly.
+const K1: f64 = 1.2_f32 as f64;
 
 /// An occurrence of one of the query's terms in the document.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -218,7 +218,7 @@ impl<'s> Matcher<'s> {
         match self.bound.plan.request.scorer {
             Scorer::Bm25Std => {
                 let length = if average > 0.0 { record.length() as f64 / average } else { 1.0 };
-                rarity * frequency * (K1 + 1.0) / (frequency + K1 * (0.25 + 0.75 * length))
+                rarity * frequency * (K1 as f32 + 1.0) as f64 / (frequency + K1 * (0.25 + 0.75 * length))
             }
             Scorer::Bm25 => rarity * frequency / (frequency + K1 * (0.5 + 0.5 * average)),
             Scorer::TfIdf | Scorer::TfIdfDocNorm => rarity * frequency,

@@ -21,9 +21,10 @@ mod survey;
 
 pub use round::{Output, Round};
 
+use crate::limits::MAX_REPLY_BYTES;
 use crate::request::Request;
 use crate::schema::Schema;
-use coreslot_base::simulation::SearchPath;
+use coreslot_base::simulation::{SearchPath, Threshold};
 use coreslot_resp::{Error, Proto, Reply};
 use hits::{Best, Hit};
 use plan::Plan;
@@ -46,6 +47,8 @@ pub struct Search {
     stores: Vec<Progress>,
     phase: Phase,
     total: u64,
+    /// The size of the rows that it holds.
+    row_bytes: usize,
     loads_eagerly: bool,
     restarts: u32,
 }
@@ -54,15 +57,22 @@ impl Search {
     /// Begins a search of the stores that are numbered from 0 to `stores`.
     pub fn new(schema: Arc<Schema>, request: Request, proto: Proto, stores: usize) -> Result<Search, Error> {
         let (plan, stores) = (Arc::new(Plan::new(schema, request, proto)?), vec![Progress::default(); stores]);
-        let mut search =
-            Search { plan, stores, phase: Phase::Load(Vec::new()), total: 0, loads_eagerly: false, restarts: 0 };
+        let mut search = Search {
+            plan,
+            stores,
+            phase: Phase::Load(Vec::new()),
+            total: 0,
+            row_bytes: 0,
+            loads_eagerly: false,
+            restarts: 0,
+        };
         search.start();
         Ok(search)
     }
 
     fn start(&mut self) {
         self.stores.fill(Progress::default());
-        self.total = 0;
+        (self.total, self.row_bytes) = (0, 0);
         if self.plan.needs_survey() {
             self.begin(Phase::Survey(Survey::default()), &Task::Survey(Default::default()));
         } else {
@@ -141,9 +151,11 @@ impl Search {
                     for hit in found.hits {
                         best.offer(hit);
                     }
+                    self.row_bytes = best.row_bytes();
                 }
                 (Outcome::Loaded(rows), Phase::Load(hits)) => {
                     for (position, row) in rows {
+                        self.row_bytes += row.bytes.len();
                         hits[position].row = Some(row);
                     }
                 }
@@ -166,6 +178,13 @@ impl Search {
                 }
                 _ => unreachable!("all stores are in the same phase"),
             }
+        }
+        let limit = Threshold::ScriptReply.scale(MAX_REPLY_BYTES);
+        if self.row_bytes > limit {
+            return Err(Error::new(format!(
+                "ERR the results exceed {} MiB; use a smaller LIMIT, or RETURN fewer fields",
+                limit >> 20
+            )));
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Loads the fields of a hit from its document.
 
 use super::plan::{Order, Plan};
+use crate::limits::MAX_REPLY_BYTES;
 use crate::request::Content;
 use crate::schema::Field;
 use crate::values::{Source, is_null, select};
@@ -32,6 +33,9 @@ impl Row {
                     let path =
                         plan.schema.field_named(&field.source).map_or(&field.source, |id| &plan.schema.fields[id].path);
                     loader.add(&field.name, path);
+                    if loader.reply.position() > MAX_REPLY_BYTES {
+                        break;
+                    }
                 }
             }
         }
