@@ -7,7 +7,7 @@
 //! base <- slot, resp, ring, mesh, tls <- contract <- data | cluster | replication <- cores <- node <- tools <- main
 //! ```
 //!
-//! Each layer below `tools` is a crate, which this one re-exports. [`data`] has four.
+//! Each layer below `tools` is a crate, which this one re-exports. [`data`] has five.
 //!
 //! Imports only go left. Only `ring` uses io_uring, only `mesh` atomics, only `cores` glommio and only `tls` OpenSSL. Sockets
 //! belong to `ring`, `cores` and `node`. `tests/tidy` enforces this.
@@ -27,6 +27,7 @@
 //! | hops, shard locks, transactions, blocking commands | [`data::plane::cross_core`], [`data::plane::message`] |
 //! | eviction and defragmentation | [`data::plane::memory_limit`] |
 //! | replicated objects without keys | `data/plane/catalogue` |
+//! | search indexes and queries | `data/search`, `data/plane/commands/search` |
 //! | Lua | [`data::script`], [`data::plane::scripts`] |
 //! | pub/sub, tracking, MONITOR | [`data::plane::push`] |
 //! | ACLs; the proxy | [`data::acl`]; [`data::plane::proxy`] |

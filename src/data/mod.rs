@@ -1,5 +1,5 @@
 //! The data plane: client handling, command execution and storage on a data core. Its crates form a chain:
-//! `storage <- command <- script <- plane`.
+//! `storage <- command <- script <- plane`. `search` lies between `storage` and `plane`.
 
 #[doc(inline)]
 pub use {
