@@ -148,7 +148,11 @@ fn read_scalar(kind: &FieldKind, node: Node<'_>, visit: &mut impl FnMut(Item<'_>
 fn encode_vector(space: Space, array: Node<'_>, out: &mut Vec<u8>) -> Option<()> {
     out.clear();
     for member in array.is_array().then(|| array.members())?.take(space.dimensions + 1) {
-        space.push(member.value.as_number()?.to_f64(), out);
+        let component = member.value.as_number()?.to_f64();
+        if !space.accepts(component) {
+            return None;
+        }
+        space.push(component, out);
     }
     (out.len() == space.size()).then_some(())
 }

@@ -294,9 +294,6 @@ fn parse_vector(args: &mut Args<'_>) -> Result<FieldKind, Error> {
     let (mut m, mut ef_construction, mut ef_runtime, mut epsilon) = (16, 200, 10, 0.01);
     while let Some(parameter) = args.take() {
         match shown(parameter).to_ascii_uppercase().as_str() {
-            "TYPE" if args.accept("INT8") || args.accept("UINT8") => {
-                return Err(error("A vector of INT8 or UINT8 is not supported: use FLOAT16 or a wider type"));
-            }
             "TYPE" => element = Some(choice(&mut args, "TYPE", &ELEMENTS)?),
             "DIM" => dimensions = Some(args.positive("DIM")?),
             "DISTANCE_METRIC" => metric = Some(choice(&mut args, "DISTANCE_METRIC", &METRICS)?),

@@ -91,11 +91,13 @@ pub enum Algorithm {
 const KEY_TYPES: [(&str, KeyType); 2] = [("HASH", KeyType::Hash), ("JSON", KeyType::Json)];
 
 /// In the order of their numbers in Redis's files.
-const ELEMENTS: [(&str, Element); 4] = [
+const ELEMENTS: [(&str, Element); 6] = [
     ("FLOAT32", Element::Float32),
     ("FLOAT64", Element::Float64),
     ("BFLOAT16", Element::BFloat16),
     ("FLOAT16", Element::Float16),
+    ("INT8", Element::Int8),
+    ("UINT8", Element::UInt8),
 ];
 
 /// In the order of their numbers in Redis's files.

@@ -251,11 +251,7 @@ impl Reader<'_> {
             self.unsigned()?;
         }
         let mut parameters = Command::default();
-        let element = match self.unsigned()? {
-            4 => "INT8",
-            5 => "UINT8",
-            number => numbered(&ELEMENTS, number)?,
-        };
+        let element = numbered(&ELEMENTS, self.unsigned()?)?;
         parameters.push("TYPE").push(element).push("DIM").integer(self.unsigned()?);
         parameters.push("DISTANCE_METRIC").push(numbered(&METRICS, self.unsigned()?)?);
         // Says whether the path selects several vectors.

@@ -86,7 +86,6 @@ fn errors_say_what_is_wrong() {
         ("i SCHEMA a TEXT PHONETIC dm:en", "PHONETIC is not supported"),
         ("i SCHEMA a GEOSHAPE", "GEOSHAPE is not supported"),
         ("i SCHEMA v VECTOR SVS-VAMANA 0", "SVS-VAMANA is not supported"),
-        ("i SCHEMA v VECTOR FLAT 2 TYPE INT8", "INT8 or UINT8 is not supported"),
     ] {
         let error = parse(args).unwrap_err().to_string();
         assert!(error.contains(expected), "{args:.80}: {error}");

@@ -19,6 +19,8 @@ pub fn visit<V: Visitor>(space: Space, vector: &[u8], visitor: V) -> V::Output {
     match (space.element, space.rounds_unit_vectors()) {
         (Element::Float64, _) => visitor.visit(vector.as_chunks().0, f64::from_le_bytes),
         (Element::Float32, _) => visitor.visit(vector.as_chunks().0, |bytes| f32::from_le_bytes(bytes).into()),
+        (Element::Int8, _) => visitor.visit(vector.as_chunks().0, |bytes| i8::from_le_bytes(bytes).into()),
+        (Element::UInt8, _) => visitor.visit(vector.as_chunks().0, |bytes| u8::from_le_bytes(bytes).into()),
         (Element::Float16, false) => visitor.visit(halves, |bytes| read_float16(bytes).into()),
         (Element::BFloat16, false) => visitor.visit(halves, |bytes| read_bfloat16(bytes).into()),
         (Element::Float16, true) => {

@@ -21,6 +21,8 @@ pub enum Element {
     Float64,
     Float16,
     BFloat16,
+    Int8,
+    UInt8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,11 +50,17 @@ impl Space {
             Element::Float64 => 8,
             Element::Float32 => 4,
             Element::Float16 | Element::BFloat16 => 2,
+            Element::Int8 | Element::UInt8 => 1,
         };
         element * self.dimensions
     }
 
-    /// Appends the encoding of one component. Like Redis, it rounds to 32 bits before it rounds to 16.
+    /// Returns whether a number can be a component. The integer types take no fractions.
+    pub fn accepts(self, component: f64) -> bool {
+        !matches!(self.element, Element::Int8 | Element::UInt8) || component.fract() == 0.0
+    }
+
+    /// Appends the encoding of one component. Like Redis, it rounds to 32 bits before it rounds to 16, and integers wrap.
     pub fn push(self, component: f64, out: &mut Vec<u8>) {
         let single = component as f32;
         match self.element {
@@ -60,6 +68,7 @@ impl Space {
             Element::Float32 => out.extend(single.to_le_bytes()),
             Element::Float16 => out.extend(half::f16::from_f32(components::round_to_float16(single)).to_le_bytes()),
             Element::BFloat16 => out.extend(half::bf16::from_f32(single).to_le_bytes()),
+            Element::Int8 | Element::UInt8 => out.push(component as i64 as u8),
         }
     }
 

@@ -8,11 +8,12 @@ use proptest::sample::select;
 
 use super::*;
 
-const ELEMENTS: [Element; 4] = [Element::Float32, Element::Float64, Element::Float16, Element::BFloat16];
+const FLOATS: [Element; 4] = [Element::Float32, Element::Float64, Element::Float16, Element::BFloat16];
+const INTEGERS: [Element; 2] = [Element::Int8, Element::UInt8];
 const METRICS: [Metric; 3] = [Metric::L2, Metric::InnerProduct, Metric::Cosine];
 
 fn spaces(dimensions: usize) -> Vec<Space> {
-    ELEMENTS.into_iter().flat_map(|element| METRICS.map(|metric| Space { element, dimensions, metric })).collect()
+    FLOATS.into_iter().flat_map(|element| METRICS.map(|metric| Space { element, dimensions, metric })).collect()
 }
 
 fn encode(space: Space, components: &[f64]) -> Vec<u8> {
@@ -58,13 +59,21 @@ fn embedding(seed: u64, dimensions: usize) -> Vec<f64> {
 
 #[test]
 fn distances_follow_their_definitions() {
-    for element in ELEMENTS {
+    for element in FLOATS {
         assert_eq!(distance(element, Metric::L2, &[1.0, 2.0, -3.0], &[0.5, 4.0, 1.0]), 20.25);
         assert_eq!(distance(element, Metric::InnerProduct, &[1.0, 2.0, -3.0], &[0.5, 4.0, 1.0]), -4.5);
         assert_eq!(distance(element, Metric::Cosine, &[3.0; 4], &[0.0, -7.0, 0.0, 0.0]), 1.5);
         assert_eq!(distance(element, Metric::L2, &[2.0; 37], &[-1.0; 37]), 333.0);
         assert!(distance(element, Metric::Cosine, &[1.0, 2.0], &[0.0, 0.0]).is_nan());
     }
+}
+
+#[test]
+fn only_int8_has_a_sign() {
+    assert_eq!(distance(Element::Int8, Metric::L2, &[-128.0, 1.0], &[127.0, 3.0]), 65029.0);
+    assert_eq!(distance(Element::UInt8, Metric::L2, &[128.0, 1.0], &[127.0, 3.0]), 5.0);
+    assert_eq!(distance(Element::UInt8, Metric::InnerProduct, &[255.0, 1.0], &[2.0, 3.0]), -512.0);
+    assert_eq!(distance(Element::Int8, Metric::Cosine, &[3.0; 4], &[0.0, -7.0, 0.0, 0.0]), 1.5);
 }
 
 #[test]
@@ -225,6 +234,16 @@ proptest! {
     #[test]
     fn any_bytes_are_bounded(space in select(spaces(3)), query in any::<[u8; 24]>(), stored in any::<[u8; 24]>()) {
         assert_bounded(space, &query[..space.size()], &stored[..space.size()]);
+    }
+
+    #[test]
+    fn integers_are_bounded(
+        element in select(&INTEGERS[..]),
+        metric in select(&METRICS[..]),
+        pairs in vec(any::<(u8, u8)>(), 1..20),
+    ) {
+        let (query, stored): (Vec<u8>, Vec<u8>) = pairs.into_iter().unzip();
+        assert_bounded(Space { element, dimensions: query.len(), metric }, &query, &stored);
     }
 
     #[test]
