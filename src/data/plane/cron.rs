@@ -54,6 +54,12 @@ impl Cron {
         Rates { commands, input, output }
     }
 
+    /// Makes this core poll briefly for the next slot migration step instead of sleeping. A step passes through three or more
+    /// threads, and waking a sleeping CPU would take longer than each thread's share of the work.
+    pub(crate) fn expect_next_step(&mut self, now_ns: u64) {
+        self.awake_until = now_ns + limits::NEXT_STEP_NS;
+    }
+
     fn has_more(&self) -> bool {
         self.more_to_expire || self.more_to_free
     }
@@ -116,12 +122,6 @@ impl Plane {
                 self.release_held(bump);
             }
         }
-    }
-
-    /// Makes this core poll briefly for the next slot migration step instead of sleeping. A step passes through three or more
-    /// threads, and waking a sleeping CPU would take longer than each thread's share of the work.
-    pub(crate) fn expect_next_step(&mut self) {
-        self.cron.awake_until = self.now.mono_ns + limits::NEXT_STEP_NS;
     }
 
     /// Publishes what this core is waiting for, and since when. `withheld_ns` is when the event loop began withholding the oldest

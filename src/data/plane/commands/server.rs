@@ -174,7 +174,7 @@ fn set_slot(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     // Keep this core awake, because the next command of the slot migration should arrive soon. SETSLOT NODE is an exception: it
     // is sent to all primaries, and most of them take no further part in the migration.
     if !request.args[3].eq_ignore_ascii_case(b"node") {
-        plane.expect_next_step();
+        plane.cron.expect_next_step(plane.now.mono_ns);
     }
     to_bus(plane, at, request)
 }

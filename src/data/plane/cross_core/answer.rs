@@ -54,7 +54,7 @@ impl Plane {
             Query::PauseWrites(Some(until)) => self.hold_until(Reason::Failover, holds::Scope::Writes, *until),
             Query::PauseWrites(None) => self.lift(Reason::Failover),
             Query::PauseSlots(Some(slots)) => {
-                self.expect_next_step();
+                self.cron.expect_next_step(self.now.mono_ns);
                 self.hold(Reason::SlotMigration, holds::Scope::SlotWrites(slots.clone()));
             }
             Query::PauseSlots(None) => self.lift(Reason::SlotMigration),

@@ -50,7 +50,7 @@ fn migrate(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let cores = plane.routes.owners().of_all(&args.slots());
     let issuer = Issuer { client, db, is_in_atomic_work, on_replica: plane.role.state().replica };
     let number = plane.cross_core.migrations.start(issuer, args)?;
-    plane.expect_next_step();
+    plane.cron.expect_next_step(plane.now.mono_ns);
     if is_in_atomic_work {
         return Ok(plane.migration_has_stores(at, number, &[]).0);
     }
