@@ -56,6 +56,12 @@ impl Store {
         result
     }
 
+    /// Returns the slots whose keys are hidden.
+    #[doc(hidden)]
+    pub fn hidden_slots(&self) -> Option<Arc<SlotSet>> {
+        self.observers.hidden.as_ref().map(|hidden| hidden.slots.clone())
+    }
+
     /// Returns whether the keys of a slot are hidden.
     pub fn is_hidden(&self, slot: usize) -> bool {
         let slot = Slot::new(slot as u16);
