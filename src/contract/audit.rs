@@ -14,6 +14,8 @@ pub struct Data<'a> {
     pub stores: &'a mut dyn Any,
     /// The source code of its function libraries.
     pub libraries: Vec<&'a [u8]>,
+    /// The commands that recreate its search indexes and aliases.
+    pub definitions: Vec<Vec<Vec<u8>>>,
     /// Whether later changes are reported as [`Event::Logged`] or [`Event::Applied`].
     pub is_tracked: bool,
     /// Whether the node is loading its own files, and serves no clients.

@@ -11,7 +11,7 @@ use super::operator::Operation;
 use super::oracle::{self, Place};
 use super::plan::{DATABASES, Persistence};
 use super::round::{Round, TAGS, slot_of, slots_of};
-use super::workload::ledger;
+use super::workload::{ledger, search};
 use crate::chance::Chance;
 use crate::kernel::{self, MS, SECOND};
 use std::collections::BTreeMap;
@@ -236,6 +236,9 @@ impl Checkpoints {
         self.settled.push(values);
         fleet.nodes().for_each(|node| check_clients_are_freed(fleet, node));
         check_call_counts(fleet);
+        if plan.has_indexes {
+            search::check(fleet, &layout, chance);
+        }
         if has_bad_disk {
             // A slow fsync can outlast its fault.
             kernel::sleep(SLOWEST_DISK_CALL.saturating_sub(round.time_since_healed()));

@@ -3,7 +3,7 @@
 
 use super::plan::DATABASES;
 use super::round::{SLOTS_PER_TAG, TAGS, slots_of};
-use coreslot::base::simulation::{Conversion, RarePath};
+use coreslot::base::simulation::{Conversion, RarePath, SearchPath};
 use coreslot::data::command::spec::{self, Spec, flag};
 use coreslot::data::types::value::Kind;
 use coreslot::slot::Slot;
@@ -25,6 +25,8 @@ pub enum Goal {
     Path(usize),
     /// The conversion with this index was made, and whether that was during a snapshot.
     Conversion(usize, bool),
+    /// The path of indexing or searching with this index was taken.
+    Search(usize),
     /// This command has changed data.
     Write(&'static str),
     Type(Phase, &'static str),
@@ -39,11 +41,15 @@ const CONVERSIONS: [Conversion; 6] = {
     [Packed, Resized, Outgrown, Displaced, Defragmented, Transferred]
 };
 
+/// In the order of their discriminants.
+const SEARCH_PATHS: [SearchPath; 3] = [SearchPath::Deferred, SearchPath::Suspended, SearchPath::Repeated];
+
 static COUNTS: Mutex<BTreeMap<Goal, u64>> = Mutex::new(BTreeMap::new());
 
 pub static GOALS: LazyLock<Vec<Goal>> = LazyLock::new(|| {
     let writes = spec::all().iter().filter(|spec| spec.is(flag::WRITE)).map(Spec::full_name);
     let mut goals = Vec::from_iter((0..RarePath::ALL.len()).map(Goal::Path).chain(writes.map(Goal::Write)));
+    goals.extend(SEARCH_PATHS.map(|path| Goal::Search(path as usize)));
     for conversion in CONVERSIONS {
         goals.push(Goal::Conversion(conversion as usize, false));
         // Slots do not move between cores during a snapshot.
@@ -64,6 +70,7 @@ impl std::fmt::Debug for Goal {
             Goal::Path(index) => format!("{:?}", RarePath::ALL[*index]),
             Goal::Conversion(index, false) => format!("{:?}", CONVERSIONS[*index]),
             Goal::Conversion(index, true) => format!("Snapshot: {:?}", CONVERSIONS[*index]),
+            Goal::Search(index) => format!("Search: {:?}", SEARCH_PATHS[*index]),
             Goal::Write(name) => format!("{} writes", name.to_uppercase()),
             Goal::Type(phase, kind) => format!("{phase:?}: {kind}"),
             Goal::Database(phase, db) => format!("{phase:?}: database {db}"),

@@ -108,6 +108,7 @@ pub fn install(plan: &Plan) {
     simulation::Conversion::install(|it, is_in_snapshot| {
         _ = coverage::count(Goal::Conversion(it as usize, is_in_snapshot))
     });
+    simulation::SearchPath::install(|path| _ = coverage::count(Goal::Search(path as usize)));
     SNAPSHOT_STEP_TIME.store(plan.snapshot_step_time, Ordering::Relaxed);
     audit::install(on_event);
     log::set_logger(&Logger).expect("the only logger");

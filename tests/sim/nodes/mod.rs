@@ -67,6 +67,9 @@ fn simulate(seed: u64, is_tracing: bool) -> ! {
         let mut layout = checkpoint::converge(&fleet);
         for number in 0..fleet.plan.rounds {
             workload::records::populate(&fleet, &layout, &mut chance).expect("idle nodes answer");
+            if fleet.plan.has_indexes {
+                workload::search::populate(&fleet, &layout, &mut chance).expect("idle nodes answer");
+            }
             let round = Arc::new(Round::choose(number, fleet.clone(), layout, &mut chance));
             hooks::begin_round(&round);
             let clients = workload::start(&round, &mut chance);

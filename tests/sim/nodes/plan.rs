@@ -104,6 +104,8 @@ pub struct Plan {
     pub has_proxy: bool,
     pub has_core_ports: bool,
     pub fails_over_on_sigterm: bool,
+    /// Whether clients define and query search indexes.
+    pub has_indexes: bool,
     /// Whether buffers are small, and many rounds transfer a snapshot on a slow link.
     pub has_slow_links: bool,
     /// How long a core takes for one step of a snapshot. Other computation takes no simulated time.
@@ -136,6 +138,7 @@ impl Plan {
             has_core_ports: is_cluster && chance.once_in(3),
             has_slow_links,
             fails_over_on_sigterm: is_cluster && chance.once_in(4),
+            has_indexes: chance.below(4) < if shards > 1 { 1 } else { 2 },
             snapshot_step_time: chance.pick(&[0, 100 * US, 500 * US]),
             node_timeout_ms: if chance.once_in(3) { chance.pick(&[600, 1500]) } else { LONG_NODE_TIMEOUT_MS },
             open_files: chance.pick(&[400, 65_536]),
@@ -147,6 +150,10 @@ impl Plan {
         if chance.once_in(if shards > 1 { 2 } else { 3 }) {
             plan.ack_policy = plan.any_ack_policy(chance);
             plan.has_lease_reads = shards > 1 && plan.ack_policy.waits_for_replicas() && chance.once_in(2);
+        }
+        if plan.has_indexes {
+            // There are few documents, so a step must be short for a search to take several.
+            plan.thresholds[Threshold::ExpirePerTurn as usize] = chance.pick(&[1, 2, 4, 16]);
         }
         let common = plan.common_config(chance);
         plan.configs = (0..plan.nodes()).map(|_| common.clone() + &choose_tunables(chance)).collect();

@@ -12,6 +12,7 @@
 //!
 //! It runs inside the nodes' threads, and takes no simulated time.
 
+mod definitions;
 mod epochs;
 mod files;
 mod journal;
@@ -247,19 +248,21 @@ impl Machine {
     }
 
     fn inspect(&mut self, host: HostId, occasion: Occasion, data: Data<'_>, past: &Past) {
-        let (stores, libraries) = (data.stores.downcast_mut::<Stores>().expect("stores"), &data.libraries);
+        let definitions = Vec::from_iter(data.definitions.iter().map(|command| definitions::entry(command)));
+        let catalogue = &Vec::from_iter(data.libraries.iter().copied().chain(definitions.iter().map(Vec::as_slice)));
+        let stores = data.stores.downcast_mut::<Stores>().expect("stores");
         match occasion {
-            Occasion::Tick if data.is_tracked => self.process.compare(stores, libraries),
+            Occasion::Tick if data.is_tracked => self.process.compare(stores, catalogue),
             Occasion::Tick => {}
-            Occasion::Cut(number) => self.process.cut(number, stores, libraries, data.is_tracked),
-            Occasion::Visibility => self.process.compare_imports(stores, libraries, past),
+            Occasion::Cut(number) => self.process.cut(number, stores, catalogue, data.is_tracked),
+            Occasion::Visibility => self.process.compare_imports(stores, catalogue, past),
             Occasion::Loaded => {
-                let state = State::read(stores, libraries);
+                let state = State::read(stores, catalogue);
                 let is_startup = std::mem::take(&mut self.is_starting) && data.is_loading;
                 let file = is_startup.then(|| with_expired_keys(host, &state)).flatten();
                 past.check_snapshot("the loaded snapshot", file.as_ref().unwrap_or(&state), None);
                 self.process
-                    .reset((data.is_tracked || data.is_loading).then(|| Reference::copy(stores, libraries, state)));
+                    .reset((data.is_tracked || data.is_loading).then(|| Reference::copy(stores, catalogue, state)));
                 self.process.record_skipped_keys(file);
                 self.record_promises(Place::Memory);
             }

@@ -115,21 +115,21 @@ impl Process {
     }
 
     /// Compares one core's store with the reference, unless that was done recently.
-    pub fn compare(&mut self, stores: &mut Stores, libraries: &[&[u8]]) {
+    pub fn compare(&mut self, stores: &mut Stores, catalogue: &[&[u8]]) {
         let Some(reference) = self.reference.as_ref().map(Reference::state) else { return };
         let (core, now) = (stores.home_core().index(), kernel::now());
         let is_recent = |(time, digest): &(u64, u64)| now < time + COMPARISON_INTERVAL || *digest == reference.digest();
         if !self.compared.get(&core).is_some_and(is_recent) {
             self.compared.insert(core, (now, reference.digest()));
-            let state = State::read(stores, libraries);
+            let state = State::read(stores, catalogue);
             let names = state.differences(reference, |entry| entry.slot.is_none_or(|slot| stores.holds(slot)));
             self.expected.extend(names.into_iter().map(|name| (name.clone(), state.get(name))));
         }
     }
 
-    pub fn cut(&mut self, number: u64, stores: &mut Stores, libraries: &[&[u8]], is_tracked: bool) {
-        let state = State::read(stores, libraries);
-        let copy = (is_tracked && self.reference.is_none()).then(|| Reference::copy(stores, libraries, state.clone()));
+    pub fn cut(&mut self, number: u64, stores: &mut Stores, catalogue: &[&[u8]], is_tracked: bool) {
+        let state = State::read(stores, catalogue);
+        let copy = (is_tracked && self.reference.is_none()).then(|| Reference::copy(stores, catalogue, state.clone()));
         self.cuts.insert(number, (state, copy));
     }
 
@@ -164,12 +164,12 @@ impl Process {
     }
 
     /// Compares the imported slots that a core has just made visible.
-    pub fn compare_imports(&mut self, stores: &mut Stores, libraries: &[&[u8]], past: &Past) {
+    pub fn compare_imports(&mut self, stores: &mut Stores, catalogue: &[&[u8]], past: &Past) {
         for slots in &mut self.imported {
             let is_visible = |slot| stores.holds(slot) && !stores.home().is_hidden(slot.index());
             let visible: SlotSet = slots.iter().filter(|slot| is_visible(*slot)).collect();
             let difference = past
-                .compare_import(&State::read(stores, libraries), |entry| entry.slot.is_some_and(|it| visible.has(it)));
+                .compare_import(&State::read(stores, catalogue), |entry| entry.slot.is_some_and(|it| visible.has(it)));
             *slots = slots.iter().filter(|slot| !visible.has(*slot)).collect();
             self.damaged.extend(difference.map(|text| (visible, format!("their source: {text}"))));
         }

@@ -1,6 +1,7 @@
 //! A single store that replays a log. It shares the command handlers and the RDB parser with a node, but no routing, ordering,
 //! expiry or snapshot code.
 
+use super::definitions;
 use super::state::{Entry, Name, State, for_each_key};
 use bumpalo::Bump;
 use coreslot::base::ids::Db;
@@ -59,7 +60,7 @@ pub fn parse(mut log: &[u8]) -> impl Iterator<Item = Logged<'_>> {
 
 pub struct Reference {
     stores: Stores,
-    libraries: Vec<Vec<u8>>,
+    catalogue: Vec<Vec<u8>>,
     state: State,
 }
 
@@ -70,15 +71,15 @@ impl Default for Reference {
 }
 
 impl Reference {
-    fn new(store: Store, libraries: Vec<Vec<u8>>) -> Reference {
+    fn new(store: Store, catalogue: Vec<Vec<u8>>) -> Reference {
         let mut stores = Stores::single(store);
-        Reference { state: State::read(&mut stores, &libraries), stores, libraries }
+        Reference { state: State::read(&mut stores, &catalogue), stores, catalogue }
     }
 
     /// Copies a node's data. `state` is its summary.
-    pub fn copy(stores: &mut Stores, libraries: &[&[u8]], state: State) -> Reference {
-        let libraries = libraries.iter().map(|code| code.to_vec()).collect();
-        let mut copy = Reference { libraries, state, ..Reference::default() };
+    pub fn copy(stores: &mut Stores, catalogue: &[&[u8]], state: State) -> Reference {
+        let catalogue = catalogue.iter().map(|entry| entry.to_vec()).collect();
+        let mut copy = Reference { catalogue, state, ..Reference::default() };
         for_each_key(stores, |store, db, handle| {
             let payload = dump::dump(store.value(handle), Style { compressed: false, ..Style::of(&SETTINGS) });
             let deadline = store.deadline(handle).unwrap_or(0).to_string();
@@ -94,7 +95,7 @@ impl Reference {
         let plan = Plan { cores: 1, owners, hasher, seed: 0, now: 1, keep_expired: true, replace: false };
         let mut loader = Loader::new(plan, &SETTINGS);
         let mut loaded = loader.push(rdb).and_then(|_| loader.finish()).map_err(|error| error.to_string())?;
-        Ok((Reference::new(loaded.stores.remove(0), loaded.functions), loaded.facts))
+        Ok((Reference::new(loaded.stores.remove(0), definitions::of_records(&loaded.functions)), loaded.facts))
     }
 
     pub fn state(&self) -> &State {
@@ -150,23 +151,34 @@ impl Reference {
         let mut added = Vec::new();
         match name {
             "multi" | "exec" | "publish" | "spublish" => return Vec::new(),
-            "flushall" => store.flush(None),
-            "flushdb" => store.flush(Some(db)),
+            "flushall" | "flushdb" => {
+                let db = (name == "flushdb").then_some(db);
+                store.flush(db);
+                self.catalogue.retain(|entry| !definitions::is_definition(entry) || db.is_some_and(|db| db != Db(0)));
+            }
             "swapdb" => store.swap(logged.db(1), logged.db(2), 0),
             "function|load" => added.push(last.to_vec()),
-            "function|flush" => self.libraries.clear(),
-            "function|delete" => {
-                self.libraries.retain(|code| Name::library(code) != Name::Library(String::from_utf8_lossy(last).into()))
-            }
+            "function|flush" => self.catalogue.retain(|entry| definitions::is_definition(entry)),
+            "function|delete" => self
+                .catalogue
+                .retain(|code| Name::in_catalogue(code) != Name::Library(String::from_utf8_lossy(last).into())),
             "function|restore" => {
-                self.libraries.retain(|_| !last.eq_ignore_ascii_case(b"flush"));
+                self.catalogue
+                    .retain(|entry| definitions::is_definition(entry) || !last.eq_ignore_ascii_case(b"flush"));
                 added = dump::restore_libraries(logged.args[2]).expect("a valid payload");
             }
+            _ if name.starts_with("ft.") => definitions::apply(&mut self.catalogue, name, &logged.args)
+                .unwrap_or_else(|error| panic!("cannot replay {logged}: {error}")),
             _ => panic!("the reference cannot replay {logged}: add it here"),
         }
-        self.libraries.retain(|old| added.iter().all(|new| Name::library(old) != Name::library(new)));
-        self.libraries.extend(added);
-        let old = std::mem::replace(&mut self.state, State::read(&mut self.stores, &self.libraries));
+        self.catalogue.retain(|old| added.iter().all(|new| Name::in_catalogue(old) != Name::in_catalogue(new)));
+        self.catalogue.extend(added);
+        let old = self.state.clone();
+        if name.starts_with("ft.") {
+            self.state.set_catalogue(&self.catalogue);
+        } else {
+            self.state = State::read(&mut self.stores, &self.catalogue);
+        }
         let change = |name: &Name| Some((name.clone(), self.state.get(name).or(old.get(name))?));
         self.state.differences(&old, |_| true).into_iter().filter_map(change).collect()
     }

@@ -1,7 +1,9 @@
-//! A summary of a node's whole data that does not depend on encodings: values, key and field TTLs, consumer groups and functions.
+//! A summary of a node's whole data that does not depend on encodings: values, key and field TTLs, consumer groups, and the
+//! *catalogue*: the source of each function library, and the command that creates each search index or alias.
 //!
 //! It leaves out what each copy takes from its own clock: access times, delivery times, and the idempotent IDs of streams.
 
+use super::definitions;
 use coreslot::base::ids::Db;
 use coreslot::data::store::{Handle, Store, Stores};
 use coreslot::data::types::list::End;
@@ -19,6 +21,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub enum Name {
     Key(u32, Arc<str>),
     Library(Arc<str>),
+    /// The command and the name of an index or alias.
+    Definition(Arc<str>),
 }
 
 impl Name {
@@ -26,17 +30,20 @@ impl Name {
         Name::Key(db.0, String::from_utf8_lossy(key).into())
     }
 
-    pub fn library(code: &[u8]) -> Name {
-        let code = str::from_utf8(code).expect("a library is text");
-        Name::Library(code.split(['=', '\n']).nth(1).expect("a library has a name").into())
+    pub fn in_catalogue(entry: &[u8]) -> Name {
+        let text = str::from_utf8(entry).expect("the catalogue is text");
+        if definitions::is_definition(entry) {
+            return Name::Definition(Vec::from_iter(text.split(' ').take(2)).join(" ").into());
+        }
+        Name::Library(text.split(['=', '\n']).nth(1).expect("a library has a name").into())
     }
 }
 
-/// The summary of a key or a library. The parts are hashed separately, so that a report shows which one differs.
+/// The summary of a key or an entry of the catalogue. The parts are hashed separately, so that a report shows which one differs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
     pub kind: &'static str,
-    /// `None` for a library.
+    /// `None` in the catalogue.
     pub slot: Option<Slot>,
     pub deadline: Option<u64>,
     /// A hash, except that a string of digits is its own number.
@@ -60,8 +67,8 @@ fn mix_element(seed: u64, element: listpack::Entry<'_>) -> u64 {
 }
 
 impl Entry {
-    pub fn of_library(code: &[u8]) -> Entry {
-        Entry { kind: "library", value: mix(0, code), ..Entry::default() }
+    pub fn in_catalogue(entry: &[u8]) -> Entry {
+        Entry { kind: "catalogue", value: mix(0, entry), ..Entry::default() }
     }
 
     pub fn of_key(store: &Store, handle: Handle) -> Entry {
@@ -115,7 +122,7 @@ impl Entry {
     fn digest(&self, name: &Name) -> u64 {
         let (db, name) = match name {
             Name::Key(db, name) => (u64::from(*db), name),
-            Name::Library(name) => (u64::MAX, name),
+            Name::Library(name) | Name::Definition(name) => (u64::MAX, name),
         };
         let parts = [db, self.deadline.unwrap_or(0), self.value, self.metadata, self.groups, self.pending];
         mix(mix(mix(0, name.as_bytes()), self.kind.as_bytes()), parts.map(u64::to_le_bytes).as_flattened())
@@ -138,16 +145,24 @@ pub struct State {
 }
 
 impl State {
-    pub fn read(stores: &mut Stores, libraries: &[impl AsRef<[u8]>]) -> State {
+    pub fn read(stores: &mut Stores, catalogue: &[impl AsRef<[u8]>]) -> State {
         let mut state = State::default();
         for_each_key(stores, |store, db, handle| {
             let name = Name::key(db, store.key_of(handle));
             assert!(state.set(&name, Some(Entry::of_key(store, handle))).is_none(), "{name:?} is stored twice");
         });
-        for code in libraries.iter().map(AsRef::as_ref) {
-            state.set(&Name::library(code), Some(Entry::of_library(code)));
-        }
+        state.set_catalogue(catalogue);
         state
+    }
+
+    pub fn set_catalogue(&mut self, catalogue: &[impl AsRef<[u8]>]) {
+        let old = Vec::from_iter(self.entries.iter().filter(|(_, it)| it.slot.is_none()).map(|(name, _)| name.clone()));
+        for name in old {
+            self.set(&name, None);
+        }
+        for entry in catalogue.iter().map(AsRef::as_ref) {
+            self.set(&Name::in_catalogue(entry), Some(Entry::in_catalogue(entry)));
+        }
     }
 
     pub fn digest(&self) -> u64 {

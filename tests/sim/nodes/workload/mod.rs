@@ -15,6 +15,7 @@ mod queues;
 mod quitter;
 pub mod records;
 mod script;
+pub mod search;
 mod tracking;
 mod units;
 mod waiters;
@@ -103,10 +104,18 @@ const DURABLE_WORKLOADS: &[Row] = &[
 const STANDALONE_WORKLOADS: &[Row] =
     &[("units", units::run, Target::Primary, 0..=1), ("long", long_replies::run, Target::Primary, 0..=1)];
 
+/// The workloads of the plans that have indexes.
+const SEARCH_WORKLOADS: &[Row] = &[
+    ("searcher", search::run, Target::Primary, 1..=1),
+    ("searcher", search::run, Target::AnyNode, 0..=1),
+    ("definer", search::definitions::run, Target::Primary, 0..=1),
+];
+
 pub fn start(round: &Arc<Round>, chance: &mut Chance) -> Vec<JoinHandle<()>> {
     let mut clients = Vec::new();
     let rows = WORKLOADS.iter().chain(DURABLE_WORKLOADS.iter().filter(|_| !round.erases_all));
     let rows = rows.chain(STANDALONE_WORKLOADS.iter().filter(|_| !round.fleet.plan.is_cluster));
+    let rows = rows.chain(SEARCH_WORKLOADS.iter().filter(|_| round.fleet.plan.has_indexes));
     for (name, workload, target, count) in rows.cloned() {
         for number in 0..chance.within(count) {
             let (round, mut chance) = (round.clone(), chance.split());
