@@ -71,6 +71,10 @@ install_for() {
       install_nextest
       ;;
     valkey) install_pip ;;
+    search-suites)
+      install_pip
+      scripts/check/search-suites --install
+      ;;
     api) scripts/check/api --install ;;
     instructions) command -v valgrind >/dev/null || apt_install valgrind ;;
     order*)
