@@ -404,3 +404,83 @@ fn backups_and_aofs_restore_the_definitions() {
         run(&mut target.connect(), "DBSIZE -> :10; FT.DROPINDEX books DD; DBSIZE -> :0");
     }
 }
+
+#[test]
+fn deprecated_commands_read_and_delete_documents() {
+    let node = start(&[]);
+    let replica = start(&["--replicaof", "127.0.0.1", &node.port().to_string()]);
+    let mut client = node.connect();
+    run(&mut client, "FT.GET books book:1 -> -books: no such index");
+    run(&mut client, DEFINE);
+    let script = "HSET book:1 title a; HSET book:2 title b year 2; HSET other title c; SET book:text x;
+        JSON.SET user:1 $ {}; FT.GET shelf book:1 -> *2 $5 title $1 a; FT.GET users user:1 -> *0;
+        FT.MGET books other book:text book:3 user:1 book:1 -> *5 $-1 $-1 $-1 $-1 *2 $5 title $1 a;
+        FT.MGET former book:1 -> -former: no such index; FT.DEL gone book:1 -> -gone: no such index;
+        FT.DEL books book:1 KEEP -> -ERR syntax error; SELECT 1; HSET book:1 title z; FT.GET books book:1 -> $-1; SELECT 0;
+        ACL SETUSER r on nopass ~book:1 %R~book:2 +@search +auth; AUTH r x; FT.GET books book:2 -> *4;
+        FT.DEL books book:2 -> -NOPERM; FT.MGET books book:1 other -> -NOPERM";
+    run(&mut client, script);
+    eventually("the replica has the documents", || replica.connect().run("FT.GET shelf book:2").contains("year"));
+    run(
+        &mut client,
+        "FT.DEL shelf book:1 DD -> :1; FT.DEL books book:1 -> :0; AUTH default x; FT.SEARCH books * -> *3 :1",
+    );
+    eventually("the replica has deleted one", || replica.connect().run("EXISTS book:1") == ":0\r\n");
+    let stats = replica.connect().run("INFO commandstats");
+    assert!(stats.contains("cmdstat_del:calls=1,") && !stats.contains("ft.del"));
+    run(&mut replica.connect(), "FT.DEL books book:2 -> -READONLY");
+}
+
+#[test]
+fn deprecated_commands_are_routed_by_their_keys() {
+    let nodes = [(); 2].map(|()| Node::start_cluster(&[]));
+    Node::form_cluster(&[&nodes[0], &nodes[1]], 2);
+    let script = "FT.CREATE i SCHEMA t TAG; HSET b t x; FT.GET i b -> *2; FT.GET i a -> -MOVED 15495;
+        FT.DEL i a -> -MOVED 15495; FT.MGET i b c -> -CROSSSLOT; FT.MGET i {b}1 b -> *2 $-1 *2";
+    run(&mut nodes[0].connect(), script);
+}
+
+#[test]
+fn default_dialect_has_two_names() {
+    let others = ["--search-timeout", "500", "--rename-command", "CONFIG", "SETUP"];
+    let node = start(&[&["--loadmodule", "redisearch.so", "NOGC", "DEFAULT_DIALECT", "3"][..], &others].concat());
+    // Only dialect 1 accepts an unknown field.
+    let script = "FT.CONFIG GET * -> *1 *2 +DEFAULT_DIALECT $1 3; FT.CREATE i SCHEMA t TEXT;
+        FT.SEARCH i @x:y DIALECT 1 -> *1 :0; FT.SEARCH i @x:y -> -Unknown field;
+        SETUP SET search-default-dialect 1; FT.SEARCH i @x:y -> *1 :0;
+        MULTI; FT.CONFIG SET default_dialect 2; EXEC -> *1 +OK; FT.EXPLAIN i @x:y -> -Unknown field;
+        FT.CONFIG SET DEFAULT_DIALECT 0 -> -ERR; FT.CONFIG SET DEFAULT_DIALECT 5 -> -ERR;
+        FT.CONFIG SET DEFAULT_DIALECT -> -ERR FT.CONFIG needs; SETUP SET search-timeout 1 -> -ERR Unknown option;
+        FT.CONFIG SET TIMEOUT 1 -> -ERR The option TIMEOUT is not; FT.CONFIG GET TIMEOUT -> -ERR The option TIMEOUT is not;
+        SETUP GET search-* -> *2 $22 search-default-dialect $1 2;
+        ACL SETUSER u on nopass +@search; AUTH u x; FT.CONFIG SET DEFAULT_DIALECT 1 -> -NOPERM;
+        HELLO 3; FT.CONFIG GET DEFAULT_DIALECT -> %1 +DEFAULT_DIALECT $1 2";
+    run(&mut node.connect(), script);
+}
+
+#[test]
+fn explain_shows_the_tree() {
+    let node = start(&[]);
+    let mut client = node.connect();
+    run(
+        &mut client,
+        "FT.CREATE i SCHEMA t TEXT u TEXT NOSTEM g TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2",
+    );
+    let mut explain = |query: &str| {
+        client.call(&["FT.EXPLAIN", "i", query, "DIALECT", "2", "PARAMS", "4", "v", "abcd", "g", "a\r\nb"]).text()
+    };
+    for (query, expected) in [
+        ("*", "<WILDCARD>"),
+        ("Running", "UNION {\n  running\n  +run(expanded)\n  run(expanded)\n}"),
+        ("@u:running -he*", "INTERSECT {\n  @u:running\n  NOT{\n    PREFIX{he*}\n  }\n}"),
+        ("\"one two\"=>{$weight: 2}", "EXACT {\n  one\n  two\n} => { $weight: 2; }"),
+        ("@g:{$g} | @n:[(1 +inf]", "UNION {\n  TAG:@g {\n    a\\r\\nb\n  }\n  NUMERIC {1.000000 < @n <= inf}\n}"),
+        ("%ab%=>[KNN 3 @v $v AS d]", "VECTOR {\n  FUZZY{ab}\n} => {K=3 nearest vectors in @v, yields distance as `d`}"),
+    ] {
+        assert_eq!(explain(query), format!("${}\r\n{expected}\n\r\n", expected.len() + 1));
+    }
+    let deep = "~(".repeat(100) + &"word ".repeat(2000) + &")".repeat(100);
+    assert!(explain(&deep).starts_with("-FT.EXPLAIN is limited"));
+    run(&mut client, "FT.EXPLAINCLI i -@u:x -> *4 +NOT{ +  @u:x +} +; FT.EXPLAIN x * -> -x: no such index");
+    run(&mut client, "ACL SETUSER u on nopass ~a* +@search; AUTH u x; FT.EXPLAIN i * -> -NOPERM");
+}

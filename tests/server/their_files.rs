@@ -369,7 +369,7 @@ fn loadmodule_accepts_only_built_in_modules() {
 #[test]
 fn acl_rules_may_name_the_commands_of_other_servers() {
     let rules = "--user u on nopass +@all -@Cuckoo -@topk +@topk -FT.SUGADD +ts.add";
-    let node = Node::start(&[rules, "--rename-command FT.CONFIG x", "--gopher-enabled no"]);
+    let node = Node::start(&[rules, "--rename-command FT.SUGADD x", "--gopher-enabled no"]);
     let mut client = node.connect();
     assert!(client.run("ACL LIST").contains("+@all -@cuckoo -ft.sugadd\r"));
     for typo in ["-@serach", "-json.sett", "-ft.", "-ft.a +@all"] {

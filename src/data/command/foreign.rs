@@ -36,12 +36,11 @@ pub fn search_refusal(name: &[u8]) -> Option<Error> {
     let feature = match name.strip_prefix(b"FT.")? {
         b"AGGREGATE" | b"CURSOR" => "aggregation",
         b"HYBRID" => "hybrid search",
-        b"PROFILE" | b"EXPLAIN" | b"EXPLAINCLI" => "query plans",
+        b"PROFILE" => "query profiles",
         b"SUGADD" | b"SUGDEL" | b"SUGGET" | b"SUGLEN" => "suggestions",
         b"SPELLCHECK" | b"DICTADD" | b"DICTDEL" | b"DICTDUMP" => "spelling correction",
         b"SYNADD" | b"SYNDUMP" | b"SYNUPDATE" => "synonyms",
         b"TAGVALS" => "listing of tags",
-        b"CONFIG" => "search settings",
         _ => return None,
     };
     Some(Error::new(format!("ERR {} is not supported: coreslot has no {feature}", name.escape_ascii())))

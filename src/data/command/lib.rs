@@ -22,6 +22,8 @@ pub mod list;
 pub mod memory;
 #[doc(hidden)]
 pub mod modules;
+#[doc(hidden)]
+pub mod search;
 pub mod set;
 pub mod sort;
 pub mod stream;
@@ -74,4 +76,5 @@ pub const HANDLERS: &[&[(&str, Handler)]] = &[
     sort::HANDLERS,
     json::HANDLERS,
     bloom::HANDLERS,
+    search::HANDLERS,
 ];

@@ -2,16 +2,22 @@
 
 use crate::budget::Budget;
 use crate::index::Index;
-use crate::schema::Schema;
+use crate::schema::{KeyType, Schema};
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
-use coreslot_storage::store::{Document, Documents, Indexer, Store};
+use coreslot_storage::store::{Coverage, Document, Documents, Indexer, Store};
+use coreslot_storage::types::value::Kind;
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The name of each alias's index.
+pub type Aliases = Arc<BTreeMap<Box<[u8]>, Box<[u8]>>>;
 
 #[derive(Default)]
 pub(crate) struct Indexes {
     live: Vec<Index>,
+    aliases: Aliases,
     /// The indexes that are being freed.
     discarded: Vec<Index>,
     /// The memory of both lists.
@@ -48,6 +54,16 @@ fn measured<R>(bytes: &mut usize, index: &mut Index, work: impl FnOnce(&mut Inde
 impl Indexer for Indexes {
     fn covers(&self, key: &[u8]) -> bool {
         self.live.iter().any(|index| index.schema().covers(key))
+    }
+
+    fn coverage(&self, index: &[u8], key: &[u8]) -> Option<Coverage> {
+        let named = |name: &[u8]| self.live.iter().map(Index::schema).find(|schema| *schema.name == *name);
+        let schema = named(index).or_else(|| named(self.aliases.get(index)?))?;
+        Some(match schema.key_type {
+            _ if !schema.covers(key) => Coverage::Outside,
+            KeyType::Hash => Coverage::Inside(Kind::Hash),
+            KeyType::Json => Coverage::Inside(Kind::Json),
+        })
     }
 
     fn after_change(&mut self, key: &Key<'_>, document: Option<Document<'_>>) {
@@ -104,6 +120,15 @@ pub fn install(store: &mut Store, schemas: &[Arc<Schema>]) {
             }
         }
         indexes.discarded.append(&mut old);
+    });
+}
+
+/// Tells a store the aliases of its installed indexes, for the commands that run on a key's core.
+pub fn install_aliases(store: &mut Store, aliases: &Aliases) {
+    store.with_indexer(|indexer, _| {
+        if let Some(indexes) = Indexes::of(indexer) {
+            indexes.aliases = aliases.clone();
+        }
     });
 }
 

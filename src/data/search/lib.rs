@@ -26,6 +26,6 @@ mod values;
 #[cfg(test)]
 mod model_tests;
 
-pub use indexes::{Totals, install, maintain, some_keys};
+pub use indexes::{Aliases, Totals, install, install_aliases, maintain, some_keys};
 pub use search::{Output, Round, Search};
 pub use status::Status;

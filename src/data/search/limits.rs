@@ -57,3 +57,6 @@ pub const MAX_EXPANSIONS: usize = 4096;
 
 /// The bytes of the fields in one reply. They are held until it is written, and `RETURN` can repeat a large field many times.
 pub const MAX_REPLY_BYTES: usize = 512 << 20;
+
+/// The bytes of FT.EXPLAIN's reply, which is written in one step and repeats the names of a word's fields on each line.
+pub const MAX_EXPLANATION_LENGTH: usize = 1 << 20;

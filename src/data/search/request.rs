@@ -87,9 +87,14 @@ pub enum Scorer {
 impl Request {
     /// Parses the arguments of FT.SEARCH that follow the name of the index.
     pub fn parse(schema: &Schema, args: &[&[u8]]) -> Result<Request, Error> {
+        Request::parse_with_dialect(schema, args, DEFAULT_DIALECT)
+    }
+
+    /// Parses like [`Request::parse`], with `dialect` in place of a missing `DIALECT`.
+    pub fn parse_with_dialect(schema: &Schema, args: &[&[u8]], dialect: u8) -> Result<Request, Error> {
         let mut args = Args(args);
         let text = args.value("FT.SEARCH")?;
-        let mut parser = Parser::new(schema);
+        let mut parser = Parser::new(schema, dialect);
         let mut count = 0;
         while let Some(option) = args.take() {
             // An option may be repeated, so nothing else bounds this loop.
@@ -129,10 +134,10 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn new(schema: &'a Schema) -> Parser<'a> {
+    fn new(schema: &'a Schema, dialect: u8) -> Parser<'a> {
         Parser {
             schema,
-            query: Options { dialect: DEFAULT_DIALECT, ..Options::default() },
+            query: Options { dialect, ..Options::default() },
             filters: Vec::new(),
             language: schema.language,
             has_content: true,

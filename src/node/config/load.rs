@@ -137,7 +137,7 @@ impl Loader<'_> {
         }
         let args = split_args(line).ok_or_else(|| ConfigError::new("Unbalanced quotes in configuration line"))?;
         let Some((name, args)) = args.split_first() else { return Ok(()) };
-        let Some(row) = table::find(name) else { return Err(unknown(name)) };
+        let Some(row) = table::find_for_line(name) else { return Err(unknown(name)) };
         self.config.named.insert(row.name);
         self.config.sizing.record(row.name, args);
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
@@ -269,7 +269,7 @@ fn unknown(name: &[u8]) -> ConfigError {
 /// Returns whether the error is about a directive that this version does not have.
 pub(super) fn is_unknown(error: &ConfigError) -> bool {
     let name = error.line.as_ref().and_then(|(_, line)| line.split_whitespace().next());
-    error.reason == BAD_DIRECTIVE && name.is_some_and(|name| table::find(name.as_bytes()).is_none())
+    error.reason == BAD_DIRECTIVE && name.is_some_and(|name| table::find_for_line(name.as_bytes()).is_none())
 }
 
 fn cannot_open(path: &Path, error: &std::io::Error) -> ConfigError {

@@ -13,8 +13,11 @@ pub fn settings<'a>(path: &[u8], args: &[&'a [u8]]) -> Result<Vec<Setting<'a>>, 
     // A version or platform may follow the name.
     match file.trim_start_matches("lib").split(['.', '-']).next() {
         Some("rejson" | "redisjson" | "json") => Ok(Vec::new()),
-        // Its arguments tune threads, timeouts and garbage collection, which have no counterpart here.
-        Some("redisearch" | "search") => Ok(Vec::new()),
+        // Its other arguments tune threads, timeouts and garbage collection, which have no counterpart here.
+        Some("redisearch" | "search") => {
+            let pairs = args.windows(2).filter(|pair| pair[0].eq_ignore_ascii_case(b"DEFAULT_DIALECT"));
+            Ok(pairs.map(|pair| ("search-default-dialect", pair[1])).collect())
+        }
         Some("redisbloom" | "rebloom") => args.chunks(2).filter_map(|pair| bloom_setting(pair).transpose()).collect(),
         _ => Err("coreslot has no modules other than the built-in JSON (rejson.so, libjson.so), Bloom filters \
                   (redisbloom.so) and search (redisearch.so, libsearch.so). Remove this line if no key or client needs the module"

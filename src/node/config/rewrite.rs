@@ -90,7 +90,7 @@ impl OldFile {
             if let Some(user) = user_of(line) {
                 file.user_indices.entry(user).or_default().push(index);
             } else if line.first().is_some_and(|first| *first != b'#') {
-                match split_args(line).and_then(|args| table::find(args.first()?)) {
+                match split_args(line).and_then(|args| table::find_for_line(args.first()?)) {
                     None => file.invalid.push(index),
                     Some(row) if row.name == "include" => overriding.iter().for_each(|name| file.drop_rest(name)),
                     Some(row) => file.line_indices.entry(row.name).or_default().push_back(index),

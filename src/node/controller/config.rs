@@ -36,6 +36,8 @@ impl Controller {
     pub(super) fn publish_shared_settings(&self) {
         let polls = self.config.number::<u64>(key!("busy-poll-us")) > 0;
         self.resizer.shared().active.set_enabled(self.config.flag(key!("core-packing")) && !polls);
+        let dialect = self.config.number(key!("search-default-dialect"));
+        self.resizer.shared().dialect.update(0, |old| (old != dialect).then_some(dialect));
         self.resizer.shared().admission.set(
             self.config.number(key!("max-new-connections-per-cycle")),
             self.config.number(key!("max-new-tls-connections-per-cycle")),

@@ -248,6 +248,12 @@ impl Controller {
                 (None, reply) => requester.reply(reply, outgoing),
             },
             b"config" => self.config(requester, &command, outgoing)?,
+            // A data core forwards only SET DEFAULT_DIALECT.
+            b"ft.config" => {
+                let mut command = command;
+                command.args[2] = b"search-default-dialect".to_vec();
+                self.config(requester, &command, outgoing)?;
+            }
             b"cluster" => {
                 let call = ClusterCall { requester, keys: command.keys.unwrap_or(0), command };
                 match key_count_query(&call.command) {

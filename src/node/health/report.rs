@@ -9,7 +9,7 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The settings that should be equal on all nodes, because clients would notice a difference after a redirect or a failover.
-const SHARED_SETTINGS: [&str; 23] = [
+const SHARED_SETTINGS: [&str; 24] = [
     "ack-policy",
     "appendfsync",
     "appendonly",
@@ -31,6 +31,7 @@ const SHARED_SETTINGS: [&str; 23] = [
     "proto-max-bulk-len",
     "read-policy",
     "save",
+    "search-default-dialect",
     "tls-cluster",
     "tls-replication",
 ];

@@ -6,9 +6,9 @@ use coreslot_command::spec::access::{ACCESS, DELETE};
 use coreslot_mesh::shared_stats::Counts;
 use coreslot_resp::Error;
 use coreslot_script::functions::Policy;
+use coreslot_search::Aliases;
 use coreslot_search::limits::MAX_NAME_LENGTH;
 use coreslot_search::schema::Schema;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 // Clients compare these texts, which have no error code in Redis either.
@@ -64,8 +64,7 @@ pub(crate) struct Indexes {
     schemas: Vec<Arc<Schema>>,
     /// The instance of each of `schemas`.
     instances: Vec<Instance>,
-    /// The name of each alias's index.
-    aliases: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    aliases: Aliases,
 }
 
 /// Returns whether the command with this name drops an index.
@@ -77,6 +76,11 @@ impl Indexes {
     /// Returns the definitions, ordered by name.
     pub fn schemas(&self) -> &[Arc<Schema>] {
         &self.schemas
+    }
+
+    /// Returns the aliases.
+    pub fn aliases(&self) -> &Aliases {
+        &self.aliases
     }
 
     /// Returns the index with this name or alias.
@@ -142,7 +146,7 @@ impl Indexes {
             "ft._aliasdelifx" if !self.aliases.contains_key(args[1]) => return Ok(false),
             "ft.aliasdel" | "ft._aliasdelifx" => {
                 (author.admit)(self.aliased(args[1]).ok_or(Error::new("Alias does not exist"))?, ACCESS)?;
-                self.aliases.remove(args[1]);
+                Arc::make_mut(&mut self.aliases).remove(args[1]);
             }
             _ => return Err(Error::new(format!("ERR '{name}' does not define an index"))),
         }
@@ -185,7 +189,7 @@ impl Indexes {
             None if matches!(author.attempt, Attempt::First) => self.check_new_alias(alias)?,
             None => {}
         }
-        self.aliases.insert(alias.into(), index.into());
+        Arc::make_mut(&mut self.aliases).insert(alias.into(), index.into());
         self.instances[at].touch(author.now_ms);
         Ok(())
     }
@@ -229,7 +233,7 @@ impl Indexes {
         if let Ok(at) = self.position(name) {
             self.schemas.remove(at);
             self.instances.remove(at);
-            self.aliases.retain(|_, index| **index != *name);
+            Arc::make_mut(&mut self.aliases).retain(|_, index| **index != *name);
         }
     }
 
@@ -249,8 +253,8 @@ impl Indexes {
             }
         }
         if policy != Policy::Flush {
-            for (alias, index) in &old.aliases {
-                self.aliases.entry(alias.clone()).or_insert_with(|| index.clone());
+            for (alias, index) in old.aliases.iter() {
+                Arc::make_mut(&mut self.aliases).entry(alias.clone()).or_insert_with(|| index.clone());
             }
         }
         Ok(())

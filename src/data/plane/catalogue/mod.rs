@@ -43,6 +43,11 @@ pub(crate) enum Edit {
     Indexes(Indexes),
 }
 
+fn install_indexes(store: &mut Store, indexes: &Indexes) {
+    coreslot_search::install(store, indexes.schemas());
+    coreslot_search::install_aliases(store, indexes.aliases());
+}
+
 impl Catalogue {
     /// Returns the source code of the function libraries, ordered by name.
     pub fn libraries(&self) -> impl Iterator<Item = &[u8]> {
@@ -67,7 +72,7 @@ impl Catalogue {
         for code in self.libraries.iter() {
             scripts.follow(Change::Load(code.clone(), false), settings);
         }
-        coreslot_search::install(store, self.indexes.schemas());
+        install_indexes(store, &self.indexes);
     }
 
     /// Returns the edits that load a snapshot's records. `policy` says what happens to the existing objects. Only the first edit can
@@ -108,7 +113,7 @@ impl Plane {
             }
             Edit::Indexes(indexes) => {
                 for (_, store) in self.stores.iter_mut() {
-                    coreslot_search::install(store, indexes.schemas());
+                    install_indexes(store, &indexes);
                 }
                 self.catalogue.indexes = Arc::new(indexes);
                 (Vec::new(), None)

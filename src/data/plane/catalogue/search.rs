@@ -11,6 +11,7 @@ use crate::shard_lock::Purpose;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientSlot, CoreId, Db};
 use coreslot_base::limits::DOCUMENTS_DELETED_PER_STEP;
+use coreslot_command::search::no_such_index;
 use coreslot_command::spec::access::ACCESS;
 use coreslot_command::spec::flag;
 use coreslot_resp::{Error, Proto};
@@ -24,7 +25,7 @@ impl Plane {
         let Some(schema) = self.catalogue.indexes.find(name) else {
             return Err(match command.spec.full_name() {
                 "ft.info" => Error::new(UNKNOWN_INDEX),
-                _ => Error::new(format!("{}: no such index", name[..name.len().min(128)].escape_ascii())),
+                _ => no_such_index(name),
             });
         };
         self.access.admit_prefixes(&self.clients[at], (command, request.args), &schema.prefixes, ACCESS, self.now)?;

@@ -60,6 +60,9 @@ pub struct SharedState {
     /// How many cores are active.
     #[doc(hidden)]
     pub active: ActiveCores,
+    /// `search-default-dialect`, or 0 until the bus core sets it.
+    #[doc(hidden)]
+    pub dialect: Counts,
     /// Shows that the bus core is running.
     #[doc(hidden)]
     pub heartbeat: Heartbeat,
@@ -96,6 +99,7 @@ impl Default for SharedState {
     fn default() -> SharedState {
         let (log_numbers, waiters, awaited) = Default::default();
         SharedState {
+            dialect: Counts::new(1),
             log_numbers,
             denial_numbers: Sequence::default(),
             versions: Versions::default(),
@@ -128,6 +132,11 @@ impl Default for SharedState {
 }
 
 impl SharedState {
+    /// Returns the dialect of a query that names none.
+    pub(crate) fn default_dialect(&self) -> u8 {
+        self.dialect.get(0).max(1) as u8
+    }
+
     /// Publishes a store's size on behalf of its core, which is halted while slots move between cores.
     pub(crate) fn publish_store_size(&self, core: usize, bytes: u64) {
         let mut metrics = self.usage.see(core);

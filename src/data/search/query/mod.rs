@@ -4,6 +4,7 @@
 //! with an index byte for byte.
 
 mod clauses;
+mod explain;
 mod expr;
 mod lexer;
 mod parser;

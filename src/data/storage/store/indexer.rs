@@ -23,10 +23,22 @@ pub struct Document<'s> {
     pub deadline: Option<u64>,
 }
 
+/// How a key's name relates to an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// It has none of the index's prefixes.
+    Outside,
+    /// The key is a document of the index if it has this type.
+    Inside(Kind),
+}
+
 /// Receives every change to a store's documents.
 pub trait Indexer: Any + Send {
     /// Returns whether it needs the changes to this key.
     fn covers(&self, key: &[u8]) -> bool;
+
+    /// Returns whether the index with this name or alias covers a key, or `None` if there is no such index.
+    fn coverage(&self, index: &[u8], key: &[u8]) -> Option<Coverage>;
 
     /// Called with the new state of a key: `None` if it is no longer a document.
     fn after_change(&mut self, key: &Key<'_>, document: Option<Document<'_>>);

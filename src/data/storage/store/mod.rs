@@ -70,7 +70,7 @@ use coreslot_base::ids::Db;
 pub use defrag::HeapCursor;
 pub use eviction::{Rank, Victim};
 #[doc(hidden)]
-pub use indexer::{Document, Documents, Indexer};
+pub use indexer::{Coverage, Document, Documents, Indexer};
 pub use scan::{Stretch, cursor_at, slot_of_cursor};
 pub use snapshot::{Progress, Step};
 pub use stores::{Stores, Withdrawn};

@@ -17,6 +17,7 @@ mod newer;
 mod persistence;
 mod process;
 mod replication;
+mod search;
 mod tls;
 
 use super::directive::Directive;
@@ -32,7 +33,7 @@ pub struct Group {
 }
 
 /// All groups, in the order in which the help text and the reference list them.
-pub static GROUPS: [Group; 14] = [
+pub static GROUPS: [Group; 15] = [
     Group { title: "Cores", rows: cores::ROWS },
     Group { title: "Network", rows: network::ROWS },
     Group { title: "Process and log", rows: process::ROWS },
@@ -40,6 +41,7 @@ pub static GROUPS: [Group; 14] = [
     Group { title: "Memory and expiry", rows: memory::ROWS },
     Group { title: "Encodings", rows: encodings::ROWS },
     Group { title: "Bloom filters", rows: bloom::ROWS },
+    Group { title: "Search", rows: search::ROWS },
     Group { title: "Cluster", rows: cluster::ROWS },
     Group { title: "Replication", rows: replication::ROWS },
     Group { title: "Persistence", rows: persistence::ROWS },
@@ -60,6 +62,11 @@ pub fn find(name: &[u8]) -> Option<&'static Directive> {
         all().flat_map(|row| row.names().chain(row.later_name).map(move |name| (name.as_bytes(), row))).collect()
     });
     BY_NAME.get(name).copied().or_else(|| all().find(|row| row.is_called(name)))
+}
+
+/// Finds the row for a line of a file, which may also have any directive of Redis's search module.
+pub(super) fn find_for_line(name: &[u8]) -> Option<&'static Directive> {
+    find(name).or_else(|| name.to_ascii_lowercase().starts_with(b"search-").then_some(&search::OTHERS))
 }
 
 /// Returns the most similar directive name, if it is close enough to suggest.

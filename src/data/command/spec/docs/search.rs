@@ -1,6 +1,6 @@
 //! Documentation of the search commands.
 
-use super::super::doc::{Arg, Doc, block, doc, double, integer, one_of, string, word};
+use super::super::doc::{Arg, Doc, block, doc, double, integer, key, one_of, string, word};
 
 const FIELD: Arg = block("field").multiple().of(&[
     string("name"),
@@ -31,7 +31,10 @@ const ALTER: &[Arg] = &[string("index"), word("schema", "SCHEMA"), word("add", "
 const DROP: &[Arg] = &[string("index"), word("keepdocs", "KEEPDOCS").optional()];
 const DROP_INDEX: &[Arg] = &[string("index"), word("dd", "DD").optional()];
 const ALIAS: &[Arg] = &[string("alias"), string("index")];
+const EXPLAIN: &[Arg] = &[string("index"), string("query"), string("option").optional().multiple()];
 
+const PARSE: &str = "O(N), where N is the length of the query.";
+const READ: &str = "O(N), where N is the number of fields that are returned.";
 const CHANGE: &str = "O(N), where N is the number of indexes and aliases.";
 const BUILD: &str = "O(N), where N is the number of indexes and aliases. Existing keys are indexed in the background.";
 const DELETION: &str = "O(N), where N is the number of documents that are deleted.";
@@ -63,15 +66,39 @@ pub(in super::super) const DOCS: &[Doc] = &[
     doc("ft.aliasdel", "8.0.0", "Deletes an alias.").complexity(CHANGE).args(&[string("alias")]),
     doc("ft.aliasupdate", "8.0.0", "Adds an alias, or moves it to another index.").complexity(CHANGE).args(ALIAS),
     doc("ft.alter", "8.0.0", "Adds fields to an index.").complexity(BUILD).args(ALTER),
+    doc("ft.config", "8.0.0", "Returns or changes the default dialect.")
+        .complexity("O(1)")
+        .deprecated("8.0.0", "`CONFIG GET` and `CONFIG SET`")
+        .args(&[
+            one_of("action").of(&[word("get", "GET"), word("set", "SET")]),
+            word("option", "DEFAULT_DIALECT"),
+            integer("dialect").optional(),
+        ]),
     doc("ft.create", "8.0.0", "Creates an index of hashes or JSON documents.").complexity(BUILD).args(CREATE),
+    doc("ft.del", "8.0.0", "Deletes a key, if an index exists.")
+        .complexity("O(1)")
+        .deprecated("8.0.0", "`DEL`")
+        .args(&[string("index"), key("key", 0), word("dd", "DD").optional()]),
     doc("ft.drop", "8.0.0", "Deletes an index and its documents.")
         .complexity(DELETION)
         .deprecated("8.0.0", "`FT.DROPINDEX`")
         .args(DROP),
     doc("ft.dropindex", "8.0.0", "Deletes an index, and with DD its documents.").complexity(DELETION).args(DROP_INDEX),
+    doc("ft.explain", "8.0.0", "Returns the syntax tree of a query.").complexity(PARSE).args(EXPLAIN),
+    doc("ft.explaincli", "8.0.0", "Returns the syntax tree of a query as an array of lines.")
+        .complexity(PARSE)
+        .args(EXPLAIN),
+    doc("ft.get", "8.0.0", "Returns the fields of a hash that an index covers.")
+        .complexity(READ)
+        .deprecated("8.0.0", "`HGETALL`")
+        .args(&[string("index"), key("key", 0)]),
     doc("ft.info", "8.0.0", "Returns the definition, size and progress of an index.")
         .complexity("O(N), where N is the number of its fields.")
         .args(&[string("index")]),
+    doc("ft.mget", "8.0.0", "Returns the fields of several hashes that an index covers.")
+        .complexity(READ)
+        .deprecated("8.0.0", "`HGETALL`")
+        .args(&[string("index"), key("key", 0).multiple()]),
     doc("ft.search", "8.0.0", "Returns the documents that match a query.")
         .complexity("O(N), where N is the number of documents that the query has to examine.")
         .args(&[

@@ -2,6 +2,7 @@
 
 mod definitions;
 mod query;
+mod settings;
 
 use crate::request::SessionHandler;
 
@@ -18,9 +19,12 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("ft.aliasdel", definitions::change),
     ("ft.aliasupdate", definitions::change),
     ("ft.alter", definitions::change),
+    ("ft.config", settings::config),
     ("ft.create", definitions::create),
     ("ft.drop", definitions::change),
     ("ft.dropindex", definitions::change),
+    ("ft.explain", query::explain),
+    ("ft.explaincli", query::explain),
     ("ft.info", query::info),
     ("ft.search", query::search),
 ];

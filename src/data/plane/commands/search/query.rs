@@ -1,4 +1,4 @@
-//! FT.SEARCH and FT.INFO. The client's core carries a search's rounds to the stores, and serves other clients between them.
+//! FT.SEARCH, FT.EXPLAIN and FT.INFO. The client's core carries a search's rounds to the stores, and serves other clients between them.
 //!
 //! A search always has a query in flight, so no halt can move slots between its stores.
 
@@ -29,7 +29,8 @@ impl Running {
 
 pub(super) fn search(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let schema = plane.open_index(at, request)?;
-    let request = request::Request::parse(&schema, &request.args[2..])?;
+    let request =
+        request::Request::parse_with_dialect(&schema, &request.args[2..], plane.options.common.default_dialect())?;
     let deadline = request.timeout_ms.map(|ms| plane.now.mono_ns.saturating_add(ms.saturating_mul(1_000_000)));
     let search = Search::new(schema, request, plane.clients[at].session.proto, plane.options.cores)?;
     advance(plane, at, Running { search, deadline, is_suspended: false })
@@ -73,6 +74,22 @@ fn advance(plane: &mut Plane, at: ClientSlot, mut running: Running) -> Done {
 
 fn run(round: &Round, shard: Shard<'_>) -> Output {
     round.run(shard.core.index(), shard.store, shard.now)
+}
+
+pub(super) fn explain(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    let schema = plane.open_index(at, request)?;
+    let parsed =
+        request::Request::parse_with_dialect(&schema, &request.args[2..], plane.options.common.default_dialect())?;
+    let text = parsed.query.explain(&schema, parsed.language)?;
+    if request.admitted().spec.full_name() == "ft.explain" {
+        return plane.respond(at, |reply| reply.bulk(text.as_bytes()));
+    }
+    plane.respond(at, |reply| {
+        reply.array(text.split('\n').count());
+        for line in text.split('\n') {
+            reply.simple(line);
+        }
+    })
 }
 
 pub(super) fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
