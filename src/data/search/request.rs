@@ -15,9 +15,13 @@ use coreslot_resp::Error;
 const DEFAULT_DIALECT: u8 = 1;
 const LAST_DIALECT: u8 = 4;
 const DEFAULT_LIMIT: usize = 10;
+/// The default of Redis's `search-bm25std-tanh-factor`.
+const TANH_FACTOR: f64 = 4.0;
 
-const SCORERS: [(&str, Scorer); 7] = [
-    ("BM25STD", Scorer::Bm25Std),
+const SCORERS: [(&str, Scorer); 9] = [
+    ("BM25STD", Scorer::Bm25Std(Scale::Raw)),
+    ("BM25STD.NORM", Scorer::Bm25Std(Scale::Highest)),
+    ("BM25STD.TANH", Scorer::Bm25Std(Scale::Tanh)),
     ("BM25", Scorer::Bm25),
     ("TFIDF", Scorer::TfIdf),
     ("TFIDF.DOCNORM", Scorer::TfIdfDocNorm),
@@ -74,7 +78,7 @@ pub struct Sort {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scorer {
-    Bm25Std,
+    Bm25Std(Scale),
     Bm25,
     TfIdf,
     TfIdfDocNorm,
@@ -82,6 +86,26 @@ pub enum Scorer {
     DocScore,
     /// Compares payloads. No document has one, so every score is 0.
     Hamming,
+}
+
+/// How a reply shows scores. None of them changes the order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scale {
+    Raw,
+    /// Relative to the highest score of all matches.
+    Highest,
+    Tanh,
+}
+
+impl Scorer {
+    /// Returns the score to show, given the highest one.
+    pub(crate) fn scale(self, score: f64, highest: f64) -> f64 {
+        match self {
+            Scorer::Bm25Std(Scale::Highest) if highest > 0.0 => score / highest,
+            Scorer::Bm25Std(Scale::Tanh) => (score / TANH_FACTOR).tanh(),
+            _ => score,
+        }
+    }
 }
 
 impl Request {
@@ -149,7 +173,7 @@ impl<'a> Parser<'a> {
             with_scores: false,
             with_sort_keys: false,
             with_payloads: false,
-            scorer: Scorer::Bm25Std,
+            scorer: Scorer::Bm25Std(Scale::Raw),
             timeout_ms: None,
         }
     }

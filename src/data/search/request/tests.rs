@@ -25,7 +25,7 @@ fn defaults_are_those_of_redis() {
     assert_eq!((request.dialect, request.offset, request.limit), (1, 0, 10));
     assert_eq!(request.language.name(), "german");
     assert_eq!(request.content, Content::Whole);
-    assert_eq!(request.scorer, Scorer::Bm25Std);
+    assert_eq!(request.scorer, Scorer::Bm25Std(super::Scale::Raw));
     assert_eq!((request.sort, request.keys, request.timeout_ms), (None, None, None));
 }
 
@@ -107,7 +107,7 @@ fn errors_say_what_is_wrong() {
         ("* FILTER n 1", "FILTER needs a field"),
         ("* FILTER t 1 2 DIALECT 2", "no NUMERIC field `t`"),
         ("* GEOFILTER p 1 2 3 yards", "Invalid GeoFilter unit"),
-        ("* SCORER BM25STD.NORM", "`BM25STD.NORM` is not supported"),
+        ("* SCORER BM26", "`BM26` is not supported"),
         ("* HIGHLIGHT", "HIGHLIGHT is not supported"),
         ("* WITHSCORES EXPLAINSCORE", "EXPLAINSCORE is not supported"),
         ("* EXPANDER SYNONYM", "EXPANDER SYNONYM is not supported"),

@@ -216,7 +216,7 @@ impl<'s> Matcher<'s> {
     fn term_score(&self, rarity: f64, frequency: f64, record: &Record) -> f64 {
         let average = self.bound.vocabulary.average_length;
         match self.bound.plan.request.scorer {
-            Scorer::Bm25Std => {
+            Scorer::Bm25Std(_) => {
                 let length = if average > 0.0 { record.length() as f64 / average } else { 1.0 };
                 rarity * frequency * (K1 as f32 + 1.0) as f64 / (frequency + K1 * (0.25 + 0.75 * length))
             }
@@ -235,7 +235,7 @@ impl<'s> Matcher<'s> {
     /// Returns the score of a condition, or `None` if it does not hold. Also lists its `parts`, if they are wanted.
     fn visit(&mut self, condition: &Condition, record: &Record, mut parts: Option<&mut Parts>) -> Option<f64> {
         self.work += 10;
-        let is_standard = self.bound.plan.request.scorer == Scorer::Bm25Std;
+        let is_standard = matches!(self.bound.plan.request.scorer, Scorer::Bm25Std(_));
         let filter_score = |matcher: &Self| if is_standard { 0.0 } else { matcher.term_score(1.0, 1.0, record) };
         if let (Test::Range(..) | Test::Radius(..), Some(parts @ Parts { is_strict: false, .. })) =
             (&condition.test, &mut parts)

@@ -47,6 +47,7 @@ pub struct Search {
     stores: Vec<Progress>,
     phase: Phase,
     total: u64,
+    highest_score: f64,
     /// The size of the rows that it holds.
     row_bytes: usize,
     loads_eagerly: bool,
@@ -62,6 +63,7 @@ impl Search {
             stores,
             phase: Phase::Load(Vec::new()),
             total: 0,
+            highest_score: 0.0,
             row_bytes: 0,
             loads_eagerly: false,
             restarts: 0,
@@ -72,7 +74,7 @@ impl Search {
 
     fn start(&mut self) {
         self.stores.fill(Progress::default());
-        (self.total, self.row_bytes) = (0, 0);
+        (self.total, self.highest_score, self.row_bytes) = (0, 0.0, 0);
         if self.plan.needs_survey() {
             self.begin(Phase::Survey(Survey::default()), &Task::Survey(Default::default()));
         } else {
@@ -96,6 +98,7 @@ impl Search {
     fn begin_load(&mut self, mut hits: Vec<Hit>) {
         if self.plan.nearest.is_some() {
             self.total = hits.len() as u64;
+            self.highest_score = hits.iter().map(|hit| hit.score).fold(0.0, f64::max);
         }
         hits.sort_unstable_by(|a, b| a.sort_value().cmp(b.sort_value()).then_with(|| a.cmp(b)));
         hits.drain(..self.plan.request.offset.min(hits.len()));
@@ -148,6 +151,7 @@ impl Search {
                 (Outcome::Surveyed(part), Phase::Survey(survey)) => survey.merge(&self.plan, part)?,
                 (Outcome::Found(found), Phase::Scan(best)) => {
                     self.total += found.count;
+                    self.highest_score = self.highest_score.max(found.highest_score);
                     for hit in found.hits {
                         best.offer(hit);
                     }
@@ -192,6 +196,6 @@ impl Search {
     /// Writes the reply, once there is no further round.
     pub fn reply(&self, reply: &mut Reply<'_>) {
         let Phase::Load(hits) = &self.phase else { unreachable!("the search has ended") };
-        reply::write(&self.plan, self.total, hits, reply);
+        reply::write(&self.plan, self.total, self.highest_score, hits, reply);
     }
 }

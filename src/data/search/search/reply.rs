@@ -9,7 +9,7 @@ use coreslot_resp::{Proto, Reply};
 /// The significant digits of a distance.
 const DIGITS: u32 = 12;
 
-pub(crate) fn write(plan: &Plan, total: u64, hits: &[Hit], reply: &mut Reply<'_>) {
+pub(crate) fn write(plan: &Plan, total: u64, highest_score: f64, hits: &[Hit], reply: &mut Reply<'_>) {
     let request = &plan.request;
     let is_map = reply.proto() == Proto::Resp3;
     let has_content = request.content != Content::Nothing;
@@ -40,7 +40,7 @@ pub(crate) fn write(plan: &Plan, total: u64, hits: &[Hit], reply: &mut Reply<'_>
         reply.bulk(&hit.place.key);
         if request.with_scores {
             label(reply, "score");
-            reply.double(hit.score);
+            reply.double(request.scorer.scale(hit.score, highest_score));
         }
         if request.with_payloads {
             label(reply, "payload");

@@ -36,6 +36,7 @@ pub(crate) struct Task {
 pub(crate) struct Found {
     /// The number of matches. KNN does not count them.
     pub count: u64,
+    pub highest_score: f64,
     pub hits: Vec<Hit>,
     pub next: Option<DocId>,
 }
@@ -48,6 +49,7 @@ struct Scan<'s> {
     matcher: Matcher<'s>,
     best: Best,
     count: u64,
+    highest_score: f64,
 }
 
 /// Runs one step in the store with the number `store`.
@@ -61,7 +63,7 @@ pub(crate) fn step(
 ) -> Found {
     let bound = &Bound::new(plan, &task.vocabulary, tables);
     let matcher = Matcher::new(bound, documents, now);
-    let mut scan = Scan { plan, task, store, bound, matcher, best: Best::new(plan.kept), count: 0 };
+    let mut scan = Scan { plan, task, store, bound, matcher, best: Best::new(plan.kept), count: 0, highest_score: 0.0 };
     let keys = plan
         .request
         .keys
@@ -85,7 +87,12 @@ pub(crate) fn step(
             break;
         }
     }
-    Found { count: scan.count, hits: scan.best.into_hits(), next: (next < tables.docs.end()).then_some(next) }
+    Found {
+        count: scan.count,
+        highest_score: scan.highest_score,
+        hits: scan.best.into_hits(),
+        next: (next < tables.docs.end()).then_some(next),
+    }
 }
 
 impl Scan<'_> {
@@ -155,6 +162,7 @@ impl Scan<'_> {
         let has_ranges = plan.distances.len() > usize::from(plan.nearest.is_some());
         let score = if is_match && !has_ranges && !plan.needs_scores() { 0.0 } else { self.matcher.score(record)? };
         self.count += 1;
+        self.highest_score = self.highest_score.max(score);
         let rank = match plan.nearest {
             _ if plan.kept == 0 => return None,
             Some(nearest) => Rank::of_number(Some(self.matcher.distance(nearest, record)?), false),

@@ -83,7 +83,7 @@ impl Survey {
     pub fn finish(self, plan: &Plan) -> Vocabulary {
         let all = self.docs as f64;
         let rarity = |docs: f64| match plan.request.scorer {
-            Scorer::Bm25Std => (1.0 + (all.max(docs) - docs + 0.5) / (docs + 0.5)).ln(),
+            Scorer::Bm25Std(_) => (1.0 + (all.max(docs) - docs + 0.5) / (docs + 0.5)).ln(),
             _ => (1.0 + (all + 1.0) / docs.max(1.0)).log2().floor(),
         };
         let terms =
