@@ -173,6 +173,22 @@ fn answers_stay_right_while_documents_change_and_slots_move() {
 }
 
 #[test]
+fn normalized_scores_are_relative_to_the_best_match_off_the_page() {
+    let node = start("3", &[]);
+    let mut client = node.connect();
+    client.run_all(&format!("{CREATE}; HSET d:1 text red,red n 2; HSET d:2 text red,blue n 1; HSET d:3 text blue"));
+    let mut first_score = |options: &str| {
+        let reply = client.run(&format!("FT.SEARCH i red WITHSCORES NOCONTENT LIMIT 0 1 {options}")).text();
+        reply.lines().last().unwrap().parse::<f64>().unwrap()
+    };
+    let (best, other) = (first_score("SCORER BM25STD"), first_score("SORTBY n"));
+    assert!(other < best);
+    assert_eq!(first_score("SCORER BM25STD.NORM"), 1.0);
+    assert_eq!(first_score("SCORER BM25STD.NORM SORTBY n"), other / best);
+    assert_eq!(first_score("SCORER BM25STD.TANH"), (best / 4.0).tanh());
+}
+
+#[test]
 fn query_needs_permission_for_all_prefixes() {
     let node = start("2", &[]);
     let mut client = node.connect();
@@ -180,4 +196,9 @@ fn query_needs_permission_for_all_prefixes() {
     assert!(client.run("FT.SEARCH i *").contains("NOPERM"));
     node.connect().run_all("ACL SETUSER u %R~d:*");
     assert_eq!(count(&mut client, "*"), 0);
+    node.connect().run_all("ACL SETUSER u -@all +@read +@write");
+    assert_eq!(count(&mut client, "*"), 0);
+    for command in ["FT.INFO i", "FT._LIST"] {
+        assert!(client.run(command).contains("NOPERM"), "{command}");
+    }
 }

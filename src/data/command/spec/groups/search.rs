@@ -1,7 +1,7 @@
 //! Search commands. The names that start with `ft._`, except `ft._list`, are those that a Redis primary replicates.
 
 use crate::spec::flags::access::{ACCESS, DELETE, RM, RO};
-use crate::spec::flags::acl::{DANGEROUS, SEARCH};
+use crate::spec::flags::acl::{self, DANGEROUS, SEARCH};
 use crate::spec::flags::flag::{ADMIN, DENYOOM, LOADING, NOSCRIPT, READONLY, STALE, WRITE};
 use crate::spec::row::{Row, at, from, row};
 
@@ -12,7 +12,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("ft._createifnx", -5, WRITE | DENYOOM).acl(SEARCH),
     row("ft._dropifx", -2, WRITE).acl(SEARCH | DANGEROUS),
     row("ft._dropindexifx", -2, WRITE).acl(SEARCH | DANGEROUS),
-    row("ft._list", 1, READONLY).acl(SEARCH),
+    row("ft._list", 1, 0).acl(SEARCH | acl::ADMIN),
     row("ft.aliasadd", 3, WRITE | DENYOOM).acl(SEARCH),
     row("ft.aliasdel", 2, WRITE).acl(SEARCH),
     row("ft.aliasupdate", 3, WRITE | DENYOOM).acl(SEARCH),
@@ -25,7 +25,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("ft.explain", -3, READONLY).acl(SEARCH),
     row("ft.explaincli", -3, READONLY).acl(SEARCH),
     row("ft.get", 3, READONLY).acl(SEARCH).keys(&[at(2, RO | ACCESS)]),
-    row("ft.info", 2, READONLY).acl(SEARCH).tips(&["nondeterministic_output"]),
+    row("ft.info", 2, 0).acl(SEARCH).tips(&["nondeterministic_output"]),
     row("ft.mget", -3, READONLY).acl(SEARCH).keys(&[from(2, RO | ACCESS)]),
     row("ft.search", -3, READONLY).acl(SEARCH),
 ];
