@@ -25,7 +25,7 @@ fn defaults_are_those_of_redis() {
     assert_eq!((request.dialect, request.offset, request.limit), (1, 0, 10));
     assert_eq!(request.language.name(), "german");
     assert_eq!(request.content, Content::Whole);
-    assert_eq!(request.scorer, Scorer::Bm25Std(super::Scale::Raw));
+    assert_eq!(request.scorer, Scorer::Bm25Std(Scale::Raw));
     assert_eq!((request.sort, request.keys, request.timeout_ms), (None, None, None));
 }
 
