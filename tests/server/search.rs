@@ -33,14 +33,13 @@ fn count(client: &mut Client, query: &str) -> usize {
 #[test]
 fn example_of_the_manual_runs() {
     let node = Node::start_cluster(&["--data-cores", "2"]);
-    Node::form_cluster(&[&node], 1);
     let page = read("docs/search.md").replace("-p 7000", &format!("-p {}", node.port()));
     assert_output(&page, &mut shell(&blocks(&page, "sh")));
 }
 
 #[test]
 fn cluster_of_several_shards_rejects_queries() {
-    let nodes = [(); 2].map(|()| Node::start_cluster(&[]));
+    let nodes = [(); 2].map(|()| Node::start(&["--cluster-enabled", "yes"]));
     Node::form_cluster(&[&nodes[0], &nodes[1]], 2);
     let mut client = nodes[0].connect();
     client.run_all(CREATE);

@@ -433,7 +433,7 @@ fn deprecated_commands_read_and_delete_documents() {
 
 #[test]
 fn deprecated_commands_are_routed_by_their_keys() {
-    let nodes = [(); 2].map(|()| Node::start_cluster(&[]));
+    let nodes = [(); 2].map(|()| Node::start(&["--cluster-enabled", "yes"]));
     Node::form_cluster(&[&nodes[0], &nodes[1]], 2);
     let script = "FT.CREATE i SCHEMA t TAG; HSET b t x; FT.GET i b -> *2; FT.GET i a -> -MOVED 15495;
         FT.DEL i a -> -MOVED 15495; FT.MGET i b c -> -CROSSSLOT; FT.MGET i {b}1 b -> *2 $-1 *2";
@@ -480,7 +480,7 @@ fn explain_shows_the_tree() {
         assert_eq!(explain(query), format!("${}\r\n{expected}\n\r\n", expected.len() + 1));
     }
     let deep = "~(".repeat(100) + &"word ".repeat(2000) + &")".repeat(100);
-    assert!(explain(&deep).starts_with("-FT.EXPLAIN is limited"));
+    assert!(explain(&deep).starts_with("-ERR FT.EXPLAIN is limited"));
     run(&mut client, "FT.EXPLAINCLI i -@u:x -> *4 +NOT{ +  @u:x +} +; FT.EXPLAIN x * -> -x: no such index");
     run(&mut client, "ACL SETUSER u on nopass ~a* +@search; AUTH u x; FT.EXPLAIN i * -> -NOPERM");
 }

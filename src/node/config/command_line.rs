@@ -205,9 +205,12 @@ impl GroupedArgs {
     fn for_clap(&self) -> Vec<OsString> {
         let mut args = vec![OsString::from("coreslot")];
         args.extend(self.switches.iter().cloned());
-        let directives =
-            self.directives.iter().map(|directive| [b"--", &directive.name[..], b"=", &directive.rest].concat());
-        args.extend(directives.map(OsString::from_vec));
+        for DirectiveArg { name, rest } in &self.directives {
+            // clap knows a family of directives only by the name of its row.
+            let family = table::find_for_line(name).filter(|_| table::find(name).is_none());
+            let name = family.map_or(&name[..], |row| row.name.as_bytes());
+            args.push(OsString::from_vec([b"--", name, b"=", rest].concat()));
+        }
         if let Some(file) = &self.file {
             args.push("--".into());
             args.push(OsString::from_vec(file.clone()));
