@@ -6,6 +6,9 @@ use hashbrown::HashTable;
 use std::collections::BTreeMap;
 use std::ptr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static IS_SIMULATED: AtomicBool = AtomicBool::new(false);
 
 /// A value that owns heap allocations.
 pub trait Defrag {
@@ -24,6 +27,12 @@ pub struct Relocator {
 }
 
 impl Relocator {
+    /// Makes a debug build relocate nothing. The simulator needs that, because the state of a slab depends on addresses.
+    #[doc(hidden)]
+    pub fn simulate() {
+        IS_SIMULATED.store(true, Ordering::Relaxed);
+    }
+
     /// Returns the number of allocations that were checked.
     pub fn visited(&self) -> u64 {
         self.visited
@@ -108,8 +117,9 @@ impl Relocator {
     /// # Safety
     /// Unless `size` is zero, `pointer` must lie in the first 4 KiB of a live heap allocation.
     unsafe fn should_move<T>(&mut self, pointer: *const T, size: usize) -> bool {
+        let is_simulated = cfg!(debug_assertions) && IS_SIMULATED.load(Ordering::Relaxed);
         // SAFETY: guaranteed by the caller.
-        let moves = size > 0 && unsafe { is_in_sparse_slab(pointer.cast()) };
+        let moves = size > 0 && !is_simulated && unsafe { is_in_sparse_slab(pointer.cast()) };
         self.visited += u64::from(size > 0);
         if moves {
             self.moved += 1;

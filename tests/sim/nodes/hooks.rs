@@ -93,6 +93,7 @@ pub fn install(plan: &Plan) {
     }
     // Disable jemalloc's background thread. It is a real thread, and would call the simulated clock and locks.
     coreslot::base::heap::give_back_in_background(false);
+    coreslot::base::heap::Relocator::simulate();
     THRESHOLDS.get_or_init(|| plan.thresholds.clone());
     simulation::install(Hooks {
         threshold: |threshold| THRESHOLDS.get().expect("set above")[threshold as usize],
