@@ -188,6 +188,24 @@ fn normalized_scores_are_relative_to_the_best_match_off_the_page() {
 }
 
 #[test]
+fn eviction_keeps_the_documents_that_fit() {
+    let node = start("1", &["--maxmemory-policy", "allkeys-random"]);
+    let mut client = node.connect();
+    client.run_all(&format!("{CREATE} v VECTOR FLAT 6 TYPE INT8 DIM 200 DISTANCE_METRIC L2"));
+    fill(&mut client, 12_000);
+    let vector = "v".repeat(200);
+    for n in 0..12_000 {
+        client.call(&["HSET", &format!("d:{n}"), "v", &vector]).int();
+    }
+    let used = || node.info("used_memory").parse::<usize>().unwrap();
+    let limit = used() / 4;
+    client.run_all(&format!("CONFIG SET maxmemory {limit}"));
+    eventually("the node is within its limit", || used() <= limit + limit / 20);
+    let left = count(&mut client, "*");
+    assert!(left > 2000, "{left}");
+}
+
+#[test]
 fn query_needs_permission_for_all_prefixes() {
     let node = start("2", &[]);
     let mut client = node.connect();

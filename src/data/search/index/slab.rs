@@ -11,6 +11,7 @@ pub(crate) struct Slab<T> {
     blocks: Vec<Vec<T>>,
     free: RoaringBitmap,
     end: u32,
+    used: u32,
 }
 
 impl<T: Default> Slab<T> {
@@ -29,6 +30,7 @@ impl<T: Default> Slab<T> {
     }
 
     pub fn insert(&mut self, value: T) -> u32 {
+        self.used += 1;
         if let Some(id) = self.free.min() {
             self.free.remove(id);
             self[id] = value;
@@ -45,6 +47,7 @@ impl<T: Default> Slab<T> {
     pub fn remove(&mut self, id: u32) -> T {
         let is_new = self.free.insert(id);
         debug_assert!(is_new, "an ID is freed once");
+        self.used -= 1;
         std::mem::take(&mut self[id])
     }
 
@@ -58,13 +61,14 @@ impl<T: Default> Slab<T> {
     pub fn drop_block(&mut self) -> bool {
         let Some(block) = self.blocks.pop() else { return false };
         self.end -= block.len() as u32;
-        self.free.remove_range(self.end..);
+        self.used -= block.len() as u32 - self.free.remove_range(self.end..) as u32;
         true
     }
 
+    /// Free entries do not count, as in the store's arena. Eviction could not release them, and would go on until no key is left.
     pub fn bytes(&self) -> usize {
         let spare = self.blocks.last().map_or(0, |block| block.capacity() - block.len());
-        (self.end as usize + spare) * size_of::<T>()
+        (self.used as usize + spare) * size_of::<T>()
     }
 }
 

@@ -24,6 +24,10 @@ struct Block {
 }
 
 impl Block {
+    fn has(&self, position: usize) -> bool {
+        self.present[position / 64] >> (position % 64) & 1 == 1
+    }
+
     fn bytes(&self) -> usize {
         size_of::<Block>() + self.codes.len() + size_of_val(&*self.headers)
     }
@@ -37,6 +41,8 @@ pub struct Codes {
     shift: u32,
     blocks: Vec<Option<Box<Block>>>,
     block_bytes: usize,
+    /// The number of documents with a code.
+    count: usize,
     /// The components of the vector that is being inserted.
     scratch: Vec<f32>,
 }
@@ -44,7 +50,7 @@ pub struct Codes {
 impl Codes {
     pub fn new(space: Space) -> Codes {
         let docs = (MAX_BLOCK_BYTES / quantize::code_size(space).max(1)).clamp(1, MAX_BLOCK_DOCS);
-        Codes { space, shift: docs.ilog2(), blocks: Vec::new(), block_bytes: 0, scratch: Vec::new() }
+        Codes { space, shift: docs.ilog2(), blocks: Vec::new(), block_bytes: 0, count: 0, scratch: Vec::new() }
     }
 
     /// Returns a document's block, and its position in it.
@@ -72,6 +78,7 @@ impl Codes {
             self.block_bytes += block.bytes();
             Box::new(block)
         });
+        self.count += usize::from(!block.has(position));
         block.present[position / 64] |= 1 << (position % 64);
         let code = &mut block.codes[position * size..][..size];
         let scratch = &mut self.scratch;
@@ -89,6 +96,7 @@ impl Codes {
     pub fn remove(&mut self, doc: u32) {
         let (number, position) = self.locate(doc);
         let Some(Some(block)) = self.blocks.get_mut(number) else { return };
+        self.count -= usize::from(block.has(position));
         block.headers[position] = Header::UNKNOWN;
         block.present[position / 64] &= !(1 << (position % 64));
         if block.present.iter().all(|&bits| bits == 0) {
@@ -97,9 +105,12 @@ impl Codes {
         }
     }
 
-    /// Returns the allocated memory.
+    /// Returns the memory in use. Beyond one block, free positions do not count, because eviction could not release them.
     pub fn bytes(&self) -> usize {
-        self.block_bytes + self.blocks.capacity() * size_of::<usize>() + self.scratch.capacity() * size_of::<f32>()
+        let dense = (self.count + (1 << self.shift)) * (quantize::code_size(self.space) + size_of::<Header>());
+        self.block_bytes.min(dense)
+            + self.blocks.capacity() * size_of::<usize>()
+            + self.scratch.capacity() * size_of::<f32>()
     }
 
     /// Frees a bounded part of the codes. Returns false once nothing is left.
