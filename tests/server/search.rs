@@ -5,6 +5,7 @@ use crate::common::client::{Client, encode};
 use crate::common::{Node, eventually};
 use crate::manual::{assert_output, blocks, read, shell};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: SCHEMA text TEXT tag TAG n NUMERIC";
 
@@ -203,6 +204,18 @@ fn eviction_keeps_the_documents_that_fit() {
     eventually("the node is within its limit", || used() <= limit + limit / 20);
     let left = count(&mut client, "*");
     assert!(left > 2000, "{left}");
+}
+
+#[test]
+fn temporary_index_outlives_its_uses() {
+    let node = start("1", &[]);
+    let mut client = node.connect();
+    client.run_all("FT.CREATE i TEMPORARY 1 SCHEMA text TEXT; HSET d:0 text a; CLIENT PAUSE 60000 WRITE");
+    std::thread::sleep(Duration::from_millis(1500));
+    client.run_all("MULTI; FT.INFO i; CLIENT UNPAUSE; EXEC");
+    assert_eq!(count(&mut client, "*"), 1);
+    assert_eq!(client.run("DBSIZE").int(), 1);
+    eventually("the index expires", || client.run("DBSIZE").int() == 0);
 }
 
 #[test]

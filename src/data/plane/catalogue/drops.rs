@@ -29,6 +29,11 @@ pub(crate) struct Job {
 }
 
 impl Job {
+    /// Returns whether it is the expiry of an index, and has not taken a step yet.
+    pub fn is_new_expiry(&self) -> bool {
+        self.client.is_none() && self.passes == 0
+    }
+
     /// Returns the number of documents that the next step may delete.
     pub fn budget(&self) -> usize {
         DOCUMENTS_DELETED_PER_STEP << self.passes.saturating_sub(1).min(MAX_DOUBLINGS)

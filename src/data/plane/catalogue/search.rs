@@ -114,13 +114,18 @@ impl Plane {
         let locked = cores.clone();
         let step = move |plane: &mut Plane| {
             let state = plane.role.state();
-            match plane.catalogue.indexes.schema_of(&job.instance).cloned() {
+            let (indexes, now_ms) = (&plane.catalogue.indexes, plane.now.mono_ns / 1_000_000);
+            match indexes.schema_of(&job.instance).cloned() {
                 _ if state.loading => job.result = Some(Err(Error::Loading)),
                 _ if plane.role.is_read_only() || state.replica && job.client.is_none() => {
                     job.result = Some(Err(Error::ReadOnly));
                 }
                 None => job.result = Some(Err(Error::new(UNKNOWN_INDEX))),
                 Some(_) if plane.holds.is_paused() => {}
+                // The index may have been used while its expiry waited for this first step.
+                Some(_) if job.is_new_expiry() && !indexes.expired(now_ms).any(|it| *it == job.instance) => {
+                    job.result = Some(Ok(()));
+                }
                 Some(schema) => {
                     let now = plane.lock_time(&locked);
                     let (deleted, is_empty) = plane.delete_documents(&schema, &locked, job.budget(), now);

@@ -72,6 +72,10 @@ impl Search {
         Ok(search)
     }
 
+    pub fn index_name(&self) -> &[u8] {
+        &self.plan.schema.name
+    }
+
     fn start(&mut self) {
         self.stores.fill(Progress::default());
         (self.total, self.highest_score, self.row_bytes) = (0, 0.0, 0);
