@@ -219,6 +219,27 @@ fn temporary_index_outlives_its_uses() {
 }
 
 #[test]
+fn query_ends_with_its_connection() {
+    let node = start("1", &[]);
+    let mut client = node.connect();
+    fill(&mut client, 20_000);
+    client.run_all(CREATE);
+    // Each fuzzy word is compared with every term, which would take minutes.
+    let query = Vec::from_iter((0..8000).map(|n| format!("%%other{n}%%"))).join("|");
+    for is_killed in [true, false] {
+        let mut searcher = node.connect();
+        searcher.send(&encode(&["FT.SEARCH", "i", &query, "DIALECT", "2"]));
+        eventually("the query runs", || client.run("CLIENT LIST").contains("ft.search"));
+        if is_killed {
+            assert_eq!(client.run("CLIENT KILL TYPE normal").int(), 1);
+        } else {
+            drop(searcher);
+        }
+        eventually("the query ends", || !client.run("CLIENT LIST").contains("ft.search"));
+    }
+}
+
+#[test]
 fn query_needs_permission_for_all_prefixes() {
     let node = start("2", &[]);
     let mut client = node.connect();

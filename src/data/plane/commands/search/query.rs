@@ -55,6 +55,10 @@ fn advance(plane: &mut Plane, at: ClientSlot, mut running: Running) -> Done {
         let is_local = cores == [plane.core()] && !running.is_suspended && plane.can_ask_stores(at);
         if !is_local && !plane.transacting(at) {
             if running.is_suspended {
+                let client = &plane.clients[at];
+                if client.ended || client.session.closing {
+                    return Err(Error::new("ERR The search was stopped, because its connection is closing"));
+                }
                 SearchPath::Suspended.reached();
             }
             let threads = cores.into_iter().map(ThreadId::from);
