@@ -240,6 +240,22 @@ fn query_ends_with_its_connection() {
 }
 
 #[test]
+fn proxy_of_a_replica_searches_on_the_primary() {
+    let [primary, replica] = [(); 2].map(|()| start("2", &["--cluster-enabled", "yes"]));
+    Node::form_cluster(&[&primary, &replica], 1);
+    replica.connect().run_all(&format!("CLUSTER REPLICATE {}", primary.connect().run("CLUSTER MYID").bulk()));
+    let mut client = replica.connect();
+    client.run_all(&format!("CLIENT ROUTE proxy; {CREATE}; FT.INFO i"));
+    for n in 1..=200 {
+        client.send(&encode(&["HSET", &format!("d:{n}"), "n", "1"]));
+        client.send(&encode(&["FT.SEARCH", "i", "*", "LIMIT", "0", "0"]));
+        assert_eq!([(); 2].map(|()| client.reply().text()), [":1\r\n".to_owned(), format!("*1\r\n:{n}\r\n")]);
+    }
+    client.run_all("FT.DROPINDEX i DD");
+    assert_eq!(client.run("DBSIZE").int(), 0);
+}
+
+#[test]
 fn query_needs_permission_for_all_prefixes() {
     let node = start("2", &[]);
     let mut client = node.connect();

@@ -101,6 +101,12 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
         "monitor" | "sync" | "psync" | "clusterscan" => {
             return Err(Error::new(format!("ERR '{name}' would show one node only: use each node's own port")));
         }
+        // A query may take long, so it gets a link of its own.
+        "ft.search" => Plan::Primaries(Merge::All, Kind::Blocking),
+        "ft.info" | "ft._list" | "ft.explain" | "ft.explaincli" => Plan::Primaries(Merge::All, Kind::Read),
+        _ if name.starts_with("ft.") && command.spec.is(flag::WRITE) && !command.spec.has_keys() => {
+            Plan::Primaries(Merge::All, Kind::Write)
+        }
         _ if !command.spec.has_keys() => Plan::Here,
         _ => {
             let kind = match name {
