@@ -44,7 +44,10 @@ fn cluster_of_several_shards_rejects_queries() {
     Node::form_cluster(&[&nodes[0], &nodes[1]], 2);
     let mut client = nodes[0].connect();
     client.run_all(CREATE);
-    assert!(client.run("FT.SEARCH i *").contains("needs all 16384 slots"));
+    for command in ["FT.SEARCH i *", "FT.INFO i", "FT.DROPINDEX i DD", "EVAL return(redis.call('FT.DROP','i')) 0"] {
+        assert!(client.run(command).contains("needs all 16384 slots"), "{command}");
+    }
+    client.run_all("FT.DROPINDEX i");
 }
 
 #[test]

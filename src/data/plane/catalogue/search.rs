@@ -56,6 +56,9 @@ impl Plane {
         let Some(removal) = self.catalogue.indexes.removal(name, args, author.admit)? else { return Ok(()) };
         let Some(schema) = self.catalogue.indexes.schema_of(&removal.instance).cloned() else { return Ok(()) };
         if removal.deletes_documents {
+            if client.is_some() {
+                self.routes.check_whole_keyspace(&self.topology)?;
+            }
             let now = if self.replication.applying { 0 } else { self.now.unix_ms };
             self.delete_documents(&schema, &self.options.all_cores(), usize::MAX, now);
         }

@@ -27,6 +27,7 @@ pub(super) fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -
             |schema: &Schema, access| plane.access.admit_prefixes(client, line, &schema.prefixes, access, now);
         let removal = plane.catalogue.indexes.removal(command.spec.full_name(), request.args, &mut admit)?;
         if let Some(removal) = removal.filter(|removal| removal.deletes_documents) {
+            plane.routes.check_whole_keyspace(&plane.topology)?;
             plane.drops.start(removal.instance, Some(client.reference));
             return Ok(Flow::Wait);
         }

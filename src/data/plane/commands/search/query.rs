@@ -99,6 +99,7 @@ pub(super) fn explain(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) 
 
 pub(super) fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     let schema = plane.open_index(at, request)?;
+    plane.routes.check_whole_keyspace(&plane.topology)?;
     let measured = schema.clone();
     let measure = move |shard: Shard<'_>| Status::of(shard.store, &measured, shard.now);
     plane.on_shards(at, plane.data_cores(), measure, move |plane, parts| {
