@@ -259,6 +259,21 @@ fn proxy_of_a_replica_searches_on_the_primary() {
 }
 
 #[test]
+fn build_pauses_above_maxmemory() {
+    let node = start("2", &[]);
+    let mut client = node.connect();
+    fill(&mut client, 20_000);
+    let used = || node.info("used_memory").parse::<usize>().unwrap();
+    let limit = used() + 200_000;
+    client.run_all(&format!("CONFIG SET maxmemory {limit}; {CREATE}"));
+    assert!(client.run("FT.SEARCH i *").contains("OOM The index does not fit"));
+    assert!(used() < limit * 3 / 2, "{} of {limit}", used());
+    client.run_all("CONFIG SET maxmemory 0");
+    eventually("the build ends", || !client.run("FT.SEARCH i *").contains("OOM"));
+    assert_eq!(count(&mut client, "*"), 20_000);
+}
+
+#[test]
 fn query_needs_permission_for_all_prefixes() {
     let node = start("2", &[]);
     let mut client = node.connect();

@@ -269,7 +269,11 @@ impl Plane {
         if self.cron.more_to_free {
             let store = self.stores.home_mut();
             self.cron.more_to_free = store.reclaim(limits::RECLAIM_PER_TURN) || self.memory.trackers.sweep(store);
-            self.cron.more_to_free |= coreslot_search::maintain(store, now);
+            if store.indexer().is_some() {
+                let has_room =
+                    self.role.ignores_maxmemory() || self.with_evictor(|_, memory| memory.has_room_to_index());
+                self.cron.more_to_free |= coreslot_search::maintain(self.stores.home_mut(), now, has_room);
+            }
         }
         self.propagate_removed();
         self.cron.more_to_expire |= self.serve_timers();

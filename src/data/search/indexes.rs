@@ -132,22 +132,27 @@ pub fn install_aliases(store: &mut Store, aliases: &Aliases) {
     });
 }
 
-/// Runs one step of background indexing. Returns whether more remains. `Store::reclaim` does the freeing.
+/// Runs one step of background indexing. Returns whether more can be done. `Store::reclaim` does the freeing. Without
+/// room, builds pause until a later call has it.
 #[inline]
-pub fn maintain(store: &mut Store, now: u64) -> bool {
-    store.indexer().is_some() && store.with_indexer(|indexer, documents| step(indexer, documents, now))
+pub fn maintain(store: &mut Store, now: u64, has_room: bool) -> bool {
+    store.indexer().is_some() && store.with_indexer(|indexer, documents| step(indexer, documents, now, has_room))
 }
 
-fn step(indexer: &mut Option<Box<dyn Indexer>>, documents: Documents<'_>, now: u64) -> bool {
+fn step(indexer: &mut Option<Box<dyn Indexer>>, documents: Documents<'_>, now: u64, has_room: bool) -> bool {
     let Some(Indexes { live, discarded, bytes, next, .. }) = Indexes::of(indexer) else { return false };
     if live.is_empty() && discarded.is_empty() {
         *indexer = None;
         return false;
     }
+    for index in live.iter_mut() {
+        index.set_room(has_room);
+    }
     let mut budget = Budget::step();
     (0..live.len()).any(|_| {
         *next = (*next + 1) % live.len();
-        !measured(bytes, &mut live[*next], |index| index.catch_up(documents, now, &mut None, &mut budget))
+        let index = &mut live[*next];
+        !measured(bytes, index, |index| index.catch_up(documents, now, &mut None, &mut budget)) && !index.is_paused()
     })
 }
 
@@ -170,6 +175,8 @@ pub fn some_keys(store: &mut Store, schema: &Arc<Schema>, now: u64, limit: usize
     let hidden = store.hidden_slots();
     let is_visible = |key: &&[u8]| hidden.as_ref().is_none_or(|hidden| !hidden.has(Slot::of_key(key)));
     with_index(store, schema, |index, documents| {
+        // The deletions make room.
+        index.set_room(true);
         let mut budget = Budget::step();
         if !index.catch_up(documents, now, &mut None, &mut budget) {
             return Some(Vec::new());

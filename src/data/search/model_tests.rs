@@ -159,7 +159,7 @@ impl World {
                 self.stores[owner].set_string(DB, &key, b"no document", Deadline::Clear, 0);
             }
             2 => self.now += 1,
-            3 | 4 => _ = (maintain(&mut self.stores[owner], self.now), self.stores[owner].reclaim(1)),
+            3 | 4 => _ = (maintain(&mut self.stores[owner], self.now, true), self.stores[owner].reclaim(1)),
             5 => {
                 // A transaction deletes two documents and restores them.
                 let docs = [&name, &other].map(|name| self.model.get(name).cloned());
@@ -238,7 +238,7 @@ impl World {
 
     fn settle(&mut self) {
         for store in &mut self.stores {
-            while maintain(store, self.now) | store.reclaim(1) {}
+            while maintain(store, self.now, true) | store.reclaim(1) {}
             with_index(store, &self.schema, |index, _| index.check());
         }
     }

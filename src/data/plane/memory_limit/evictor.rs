@@ -75,6 +75,14 @@ impl Memory<'_> {
         if self.settings.maxmemory == 0 { 0 } else { total.saturating_sub(self.settings.maxmemory) }
     }
 
+    /// Returns whether indexes may be built. A full node must be able to rebuild those that it had, so there is a margin of 10%.
+    pub(crate) fn has_room_to_index(&mut self) -> bool {
+        let home = self.stores.home_core();
+        self.excess(home) <= self.settings.maxmemory / 10
+            || self.usage.of(home).coldest.is_some()
+            || self.usage.others().coldest.is_some()
+    }
+
     /// Returns the coldest core with evictable keys, other than `core` and those in the bit set `excluded`.
     fn coldest_except(&mut self, core: CoreId, excluded: u128) -> Option<(Rank, CoreId)> {
         if excluded == 0 && core == self.stores.home_core() {

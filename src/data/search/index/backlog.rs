@@ -76,6 +76,11 @@ impl Backlog {
         !self.unscanned.is_empty() || self.departed.is_some()
     }
 
+    /// Returns whether the next work is to scan the store.
+    pub fn has_only_unscanned(&self) -> bool {
+        !self.unscanned.is_empty() && self.departed.is_none() && self.queue.is_empty()
+    }
+
     /// Returns the value that `taken` has once the keys now in the queue have left it.
     pub fn end(&self) -> u64 {
         self.taken + self.queue.len() as u64

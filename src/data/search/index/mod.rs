@@ -63,6 +63,8 @@ pub(crate) struct Index {
     failures: Failures,
     /// The Unix time in milliseconds of the last step.
     time: u64,
+    /// While this is false, no further keys of the store are scanned.
+    has_room: bool,
 }
 
 impl Index {
@@ -70,7 +72,7 @@ impl Index {
     pub fn new(schema: Arc<Schema>, generation: u64, scans: bool) -> Index {
         let (tables, failures) = (Tables::new(&schema), Failures::default());
         let backlog = if scans { Backlog::whole() } else { Backlog::default() };
-        Index { schema, tables, backlog, update: None, required: 0, generation, failures, time: 0 }
+        Index { schema, tables, backlog, update: None, required: 0, generation, failures, time: 0, has_room: true }
     }
 
     pub fn schema(&self) -> &Arc<Schema> {
@@ -92,6 +94,15 @@ impl Index {
     /// Estimates how many keys remain to be read.
     pub fn unread(&self, documents: Documents<'_>) -> usize {
         self.backlog.len(documents) + usize::from(self.update.is_some())
+    }
+
+    pub fn set_room(&mut self, has_room: bool) {
+        self.has_room = has_room;
+    }
+
+    /// Returns whether its build cannot continue for lack of memory.
+    pub fn is_paused(&self) -> bool {
+        !self.has_room && self.update.is_none() && self.backlog.has_only_unscanned()
     }
 
     pub fn bytes(&self) -> usize {
@@ -202,7 +213,7 @@ impl Index {
             {
                 return true;
             }
-            if budget.is_spent() {
+            if budget.is_spent() || self.is_paused() {
                 return false;
             }
             match due.map(|doc| self.tables.docs.record(doc).key().into()).or_else(|| self.backlog.pop()) {

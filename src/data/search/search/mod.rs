@@ -181,6 +181,11 @@ impl Search {
                 (Outcome::StoreChanged, _) => {
                     return Err(Error::new("TRYAGAIN The data was replaced during the search"));
                 }
+                (Outcome::NoRoom, _) => {
+                    return Err(Error::new(
+                        "OOM The index does not fit: raise maxmemory, delete keys or drop the index",
+                    ));
+                }
                 (Outcome::NoIndex, _) => {
                     return Err(Error::new("TRYAGAIN The index was dropped or altered during the search"));
                 }

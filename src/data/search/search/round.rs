@@ -39,6 +39,8 @@ pub(crate) struct Progress {
 pub(crate) enum Outcome {
     /// The index was not ready.
     Waited,
+    /// The index will not be ready until memory is freed.
+    NoRoom,
     Surveyed(Survey),
     Found(Found),
     Loaded(Vec<(usize, Row)>),
@@ -101,7 +103,7 @@ impl Round {
             && !index.catch_up(documents, now, &mut progress.ticket, budget)
         {
             progress.generation = progress.ticket.map(|_| index.generation());
-            return Outcome::Waited;
+            return if index.is_paused() { Outcome::NoRoom } else { Outcome::Waited };
         }
         progress.generation = Some(index.generation());
         match progress.task.take().expect("the store takes part") {

@@ -27,7 +27,8 @@ use std::collections::BTreeSet;
 const SHARDED: &str = "ERR Search needs all";
 
 /// The other errors that a query may get, besides a rejection.
-const EXCUSES: [&str; 4] = ["no such index", "during the search", "UNCONFIRMED", "cluster-confine-scripts is on"];
+const EXCUSES: [&str; 5] =
+    ["The index does not fit", "no such index", "during the search", "UNCONFIRMED", "cluster-confine-scripts is on"];
 
 /// The number of random queries for each index of an idle node.
 const IDLE_QUERIES: usize = 4;
