@@ -213,8 +213,8 @@ fn eviction_keeps_the_documents_that_fit() {
 fn temporary_index_outlives_its_uses() {
     let node = start("1", &[]);
     let mut client = node.connect();
-    client.run_all("FT.CREATE i TEMPORARY 1 SCHEMA text TEXT; HSET d:0 text a; CLIENT PAUSE 60000 WRITE");
-    std::thread::sleep(Duration::from_millis(1500));
+    client.run_all("FT.CREATE i TEMPORARY 3 SCHEMA text TEXT; HSET d:0 text a; CLIENT PAUSE 60000 WRITE");
+    std::thread::sleep(Duration::from_millis(3500));
     client.run_all("MULTI; FT.INFO i; CLIENT UNPAUSE; EXEC");
     assert_eq!(count(&mut client, "*"), 1);
     assert_eq!(client.run("DBSIZE").int(), 1);
@@ -246,7 +246,7 @@ fn query_ends_with_its_connection() {
 fn proxy_of_a_replica_searches_on_the_primary() {
     let [primary, replica] = [(); 2].map(|()| start("2", &["--cluster-enabled", "yes"]));
     Node::form_cluster(&[&primary, &replica], 1);
-    replica.connect().run_all(&format!("CLUSTER REPLICATE {}", primary.connect().run("CLUSTER MYID").bulk()));
+    replica.connect().run_all(&format!("CLUSTER REPLICATE {}", primary.id()));
     let mut client = replica.connect();
     client.run_all(&format!("CLIENT ROUTE proxy; {CREATE}; FT.INFO i"));
     for n in 1..=200 {
