@@ -2,7 +2,7 @@
 //!
 //! 1. `survey`: the stores report the query's terms and their statistics, if scores or patterns need them.
 //! 2. `scan`: they report their best matches, and count all.
-//! 3. The stores of the hits on the page load their fields. If one has changed meanwhile, the search starts again, and loads the
+//! 3. `page`: the stores of the hits on the page load their fields. If one has changed meanwhile, the search starts again, and loads the
 //!    fields of each hit as it is found. That costs more, but cannot fail.
 //!
 //! No slot may move between stores during a search.
@@ -10,6 +10,7 @@
 mod candidates;
 mod hits;
 mod matcher;
+mod page;
 mod pattern;
 mod plan;
 mod proximity;
@@ -27,6 +28,7 @@ use crate::schema::Schema;
 use coreslot_base::simulation::{SearchPath, Threshold};
 use coreslot_resp::{Error, Proto, Reply};
 use hits::{Best, Hit};
+use page::Page;
 use plan::Plan;
 use round::{Outcome, Progress, Task, Winner};
 use std::sync::Arc;
@@ -38,8 +40,7 @@ const MAX_RESTARTS: u32 = 8;
 enum Phase {
     Survey(Survey),
     Scan(Best),
-    /// Has the hits of the page.
-    Load(Vec<Hit>),
+    Page(Page),
 }
 
 pub struct Search {
@@ -61,7 +62,7 @@ impl Search {
         let mut search = Search {
             plan,
             stores,
-            phase: Phase::Load(Vec::new()),
+            phase: Phase::Page(Page::default()),
             total: 0,
             highest_score: 0.0,
             row_bytes: 0,
@@ -99,24 +100,20 @@ impl Search {
         self.begin(Phase::Scan(Best::new(self.plan.kept)), &Task::Scan(task));
     }
 
-    fn begin_load(&mut self, mut hits: Vec<Hit>) {
-        if self.plan.nearest.is_some() {
-            self.total = hits.len() as u64;
-            self.highest_score = hits.iter().map(|hit| hit.score).fold(0.0, f64::max);
+    /// Asks the stores for the rows of a batch of the page.
+    fn begin_load(stores: &mut [Progress], batch: &[Hit]) {
+        let mut winners = Vec::from_iter(stores.iter().map(|_| Vec::new()));
+        for (position, hit) in batch.iter().enumerate() {
+            winners[hit.store].push(Winner { position, key: hit.place.key.clone(), fingerprint: hit.fingerprint });
         }
-        hits.sort_unstable_by(|a, b| a.sort_value().cmp(b.sort_value()).then_with(|| a.cmp(b)));
-        hits.drain(..self.plan.request.offset.min(hits.len()));
-        hits.truncate(self.plan.request.limit);
-        if self.plan.needs_content() && !self.loads_eagerly {
-            let mut winners = Vec::from_iter(self.stores.iter().map(|_| Vec::new()));
-            for (position, hit) in hits.iter().enumerate() {
-                winners[hit.store].push(Winner { position, key: hit.place.key.clone(), fingerprint: hit.fingerprint });
-            }
-            for (store, winners) in self.stores.iter_mut().zip(winners).filter(|(_, winners)| !winners.is_empty()) {
-                store.task = Some(Task::Load(winners.into(), 0));
-            }
+        for (store, winners) in stores.iter_mut().zip(winners).filter(|(_, winners)| !winners.is_empty()) {
+            store.task = Some(Task::Load(winners.into(), 0));
         }
-        self.phase = Phase::Load(hits);
+    }
+
+    /// Returns whether its own work is not done yet, so that its core should serve other clients before the next round.
+    pub fn is_suspended(&self) -> bool {
+        matches!(&self.phase, Phase::Page(page) if page.has_more())
     }
 
     /// Returns the next round, or `None` once the reply is ready.
@@ -129,9 +126,19 @@ impl Search {
                 }
                 Phase::Scan(best) => {
                     let hits = std::mem::take(best).into_hits();
-                    self.begin_load(hits);
+                    self.phase = Phase::Page(Page::new(&self.plan, hits, self.total, self.highest_score));
                 }
-                Phase::Load(_) => return None,
+                Phase::Page(page) if page.is_complete() => return None,
+                Phase::Page(page) => {
+                    page.step(&self.plan);
+                    if self.plan.needs_content() && !self.loads_eagerly {
+                        Search::begin_load(&mut self.stores, page.batch());
+                    }
+                    if page.has_more() {
+                        // Even with nothing to load, there must be a round before the next step.
+                        self.stores[0].task.get_or_insert_with(|| Task::Load(Arc::default(), 0));
+                    }
+                }
             }
         }
         let mut stores = self.stores.clone();
@@ -161,10 +168,10 @@ impl Search {
                     }
                     self.row_bytes = best.row_bytes();
                 }
-                (Outcome::Loaded(rows), Phase::Load(hits)) => {
+                (Outcome::Loaded(rows), Phase::Page(page)) => {
                     for (position, row) in rows {
                         self.row_bytes += row.bytes.len();
-                        hits[position].row = Some(row);
+                        page.batch()[position].row = Some(row);
                     }
                 }
                 (Outcome::WinnerChanged, _) => {
@@ -204,7 +211,7 @@ impl Search {
 
     /// Writes the reply, once there is no further round.
     pub fn reply(&self, reply: &mut Reply<'_>) {
-        let Phase::Load(hits) = &self.phase else { unreachable!("the search has ended") };
-        reply::write(&self.plan, self.total, self.highest_score, hits, reply);
+        let Phase::Page(page) = &self.phase else { unreachable!("the search has ended") };
+        page.reply(&self.plan, reply);
     }
 }

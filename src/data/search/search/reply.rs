@@ -9,60 +9,67 @@ use coreslot_resp::{Proto, Reply};
 /// The significant digits of a distance.
 const DIGITS: u32 = 12;
 
-pub(crate) fn write(plan: &Plan, total: u64, highest_score: f64, hits: &[Hit], reply: &mut Reply<'_>) {
+/// Returns the number of elements of a row, with its key.
+fn parts(plan: &Plan) -> usize {
+    let request = &plan.request;
+    let optional =
+        [request.with_scores, request.with_payloads, request.with_sort_keys, request.content != Content::Nothing];
+    1 + optional.into_iter().filter(|is_wanted| *is_wanted).count()
+}
+
+/// Writes the reply around `count` encoded rows.
+pub(crate) fn write(plan: &Plan, total: u64, (count, rows): (usize, &[u8]), reply: &mut Reply<'_>) {
+    if reply.proto() != Proto::Resp3 {
+        reply.array(1 + count * parts(plan));
+        reply.int(total as i64);
+        reply.raw(rows);
+        return;
+    }
+    reply.map(5);
+    reply.simple("attributes");
+    reply.array(0);
+    reply.simple("format");
+    reply.simple("STRING");
+    reply.simple("results");
+    reply.array(count);
+    reply.raw(rows);
+    reply.simple("total_results");
+    reply.int(total as i64);
+    reply.simple("warning");
+    reply.array(0);
+}
+
+pub(crate) fn write_row(plan: &Plan, hit: &Hit, highest_score: f64, reply: &mut Reply<'_>) {
     let request = &plan.request;
     let is_map = reply.proto() == Proto::Resp3;
-    let has_content = request.content != Content::Nothing;
-    let optional = [request.with_scores, request.with_payloads, request.with_sort_keys, has_content];
-    let parts = 1 + optional.into_iter().filter(|is_wanted| *is_wanted).count();
     let label = |reply: &mut Reply<'_>, name: &str| {
         if is_map {
             reply.simple(name);
         }
     };
     if is_map {
-        reply.map(5);
-        reply.simple("attributes");
-        reply.array(0);
-        reply.simple("format");
-        reply.simple("STRING");
-        reply.simple("results");
-        reply.array(hits.len());
-    } else {
-        reply.array(1 + hits.len() * parts);
-        reply.int(total as i64);
+        reply.map(parts(plan) + 1);
     }
-    for hit in hits {
-        if is_map {
-            reply.map(parts + 1);
-        }
-        label(reply, "id");
-        reply.bulk(&hit.place.key);
-        if request.with_scores {
-            label(reply, "score");
-            reply.double(request.scorer.scale(hit.score, highest_score));
-        }
-        if request.with_payloads {
-            label(reply, "payload");
-            reply.null();
-        }
-        if request.with_sort_keys {
-            label(reply, "sortkey");
-            reply.bulk_or_null(request.sort.as_ref().and_then(|_| sort_key(hit.sort_value())).as_deref());
-        }
-        if has_content {
-            label(reply, "extra_attributes");
-            write_fields(plan, hit, reply);
-        }
-        if is_map {
-            reply.simple("values");
-            reply.array(0);
-        }
+    label(reply, "id");
+    reply.bulk(&hit.place.key);
+    if request.with_scores {
+        label(reply, "score");
+        reply.double(request.scorer.scale(hit.score, highest_score));
+    }
+    if request.with_payloads {
+        label(reply, "payload");
+        reply.null();
+    }
+    if request.with_sort_keys {
+        label(reply, "sortkey");
+        reply.bulk_or_null(request.sort.as_ref().and_then(|_| sort_key(hit.sort_value())).as_deref());
+    }
+    if request.content != Content::Nothing {
+        label(reply, "extra_attributes");
+        write_fields(plan, hit, reply);
     }
     if is_map {
-        reply.simple("total_results");
-        reply.int(total as i64);
-        reply.simple("warning");
+        reply.simple("values");
         reply.array(0);
     }
 }

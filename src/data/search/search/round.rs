@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// A hit whose row is needed.
 pub(crate) struct Winner {
-    /// Its position on the page.
+    /// Its position in the batch.
     pub position: usize,
     pub key: Box<[u8]>,
     pub fingerprint: u64,

@@ -47,6 +47,7 @@ fn advance(plane: &mut Plane, at: ClientSlot, mut running: Running) -> Done {
         let Some(round) = running.search.next_round() else {
             return plane.respond(at, |reply| running.search.reply(reply));
         };
+        running.is_suspended |= running.search.is_suspended();
         plane.catalogue.indexes.touch(running.search.index_name(), plane.now.mono_ns / 1_000_000);
         if running.is_suspended && running.deadline.is_some_and(|deadline| (plane.options.clock)() > deadline) {
             return Err(Error::new("Timeout limit was reached: raise TIMEOUT, or make the query more selective"));
