@@ -6,6 +6,7 @@
 use super::record::{Draft, Record};
 use super::slab::{Slab, allocation_bytes, tree_bytes};
 use super::window::{Bits, DocId, WINDOW};
+use coreslot_base::prefetch::prefetch;
 use coreslot_storage::key::Key;
 use roaring::RoaringBitmap;
 use std::collections::BTreeSet;
@@ -66,6 +67,16 @@ impl Docs {
     #[inline]
     pub fn record(&self, doc: DocId) -> &Record {
         &self.docs[doc].record
+    }
+
+    /// Prefetches records. Finding one is a cache miss too, so that comes first, for all.
+    pub fn prefetch(&self, docs: &[DocId]) {
+        for doc in docs {
+            prefetch(self.record(*doc));
+        }
+        for doc in docs {
+            self.record(*doc).prefetch();
+        }
     }
 
     pub fn is_live(&self, doc: DocId) -> bool {

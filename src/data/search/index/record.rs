@@ -10,6 +10,7 @@
 
 use super::terms::TermId;
 use crate::schema::FieldId;
+use coreslot_base::prefetch::{prefetch, prefetch_lines};
 
 const HEADER: usize = 12;
 const NUMBER: usize = 10;
@@ -91,8 +92,9 @@ impl Record {
     }
 
     pub fn prefetch(&self) {
-        if let Some(first) = self.0.first() {
-            coreslot_base::prefetch::prefetch(first);
+        prefetch_lines(&self.0, 3);
+        if let Some(last) = self.0.last() {
+            prefetch(last);
         }
     }
 }

@@ -57,7 +57,7 @@ impl Page {
             reply::write_row(plan, &hit, self.highest_score, reply);
             self.rows += 1;
         }
-        let size = Threshold::ExpirePerTurn.scale(BATCH).max(1);
+        let size = Threshold::ExpirePerTurn.scale(BATCH);
         for hit in self.unsorted.drain(self.unsorted.len().saturating_sub(size)..) {
             self.highest_score = self.highest_score.max(hit.score);
             self.sorted.push(Earliest(hit));

@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 /// The candidates whose vector codes are scanned together.
 const CODES_AT_ONCE: usize = 256;
-/// How many candidates ahead records are prefetched.
-const PREFETCHED: usize = 8;
+/// The candidates whose records are prefetched together.
+const PREFETCHED: usize = 64;
 
 /// What the next step of one store does.
 #[derive(Clone)]
@@ -127,8 +127,8 @@ impl Scan<'_> {
                     self.visit(*doc, candidates.is_exact, budget);
                 }
             } else {
-                if let Some(later) = docs.get(index + PREFETCHED) {
-                    self.bound.tables.docs.record(*later).prefetch();
+                if index % PREFETCHED == 0 {
+                    self.bound.tables.docs.prefetch(&docs[index..docs.len().min(index + PREFETCHED)]);
                 }
                 self.visit(*doc, candidates.is_exact, budget);
             }
