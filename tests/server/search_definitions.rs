@@ -446,9 +446,9 @@ fn default_dialect_has_two_names() {
     let node = start(&[&["--loadmodule", "redisearch.so", "NOGC", "DEFAULT_DIALECT", "3"][..], &others].concat());
     // Only dialect 1 accepts an unknown field.
     let script = "FT.CONFIG GET * -> *1 *2 +DEFAULT_DIALECT $1 3; FT.CREATE i SCHEMA t TEXT;
-        FT.SEARCH i @x:y DIALECT 1 -> *1 :0; FT.SEARCH i @x:y -> -Unknown field;
+        FT.SEARCH i @x:y DIALECT 1 -> *1 :0; FT.SEARCH i @x:y -> -ERR Unknown field;
         SETUP SET search-default-dialect 1; FT.SEARCH i @x:y -> *1 :0;
-        MULTI; FT.CONFIG SET default_dialect 2; EXEC -> *1 +OK; FT.EXPLAIN i @x:y -> -Unknown field;
+        MULTI; FT.CONFIG SET default_dialect 2; EXEC -> *1 +OK; FT.EXPLAIN i @x:y -> -ERR Unknown field;
         FT.CONFIG SET DEFAULT_DIALECT 0 -> -ERR; FT.CONFIG SET DEFAULT_DIALECT 5 -> -ERR;
         FT.CONFIG SET DEFAULT_DIALECT -> -ERR FT.CONFIG needs; SETUP SET search-timeout 1 -> -ERR Unknown option;
         FT.CONFIG SET TIMEOUT 1 -> -ERR The option TIMEOUT is not; FT.CONFIG GET TIMEOUT -> -ERR The option TIMEOUT is not;
