@@ -212,7 +212,7 @@ impl<'a> Parser<'a> {
         match id.map(|id| self.schema.fields[id].kind.name() == type_name) {
             Some(true) => Ok(id),
             _ if self.is_dialect_1 => Ok(None),
-            Some(false) => Err(error_at(&format!("Expected a {type_name} field"), token)),
+            Some(false) => Err(error_at(&format!("Syntax error: Expected a {type_name} field"), token)),
             None => Err(error_at("Unknown field", token)),
         }
     }
