@@ -4,12 +4,10 @@ once, not one error allowed.
 
   scripts/check/clients.py [--cores 3]      $CORESLOT selects the binary (default: target/release/coreslot)
 
-ioredis needs node and npm.
+ioredis is installed by scripts/lib/node-js.
 """
 
 import argparse
-import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -18,7 +16,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from lib.gate.results import record  # noqa: E402
-from lib.node import Node, binary, end_on_sigterm, free_port, make_certificate, node_command, require, target_dir  # noqa: E402
+from lib.node import NODE_JS, Node, binary, end_on_sigterm, free_port, make_certificate, node_command, require  # noqa: E402
 
 redis = require("redis")
 THREADS = 16
@@ -184,14 +182,10 @@ def functions(client):
 
 def ioredis(port, cluster):
     """Runs ioredis's checks; yields whether each went well, and its line."""
-    modules = target_dir() / "node"
-    if not (modules / "node_modules" / "ioredis").exists():
-        npm = ["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", str(modules), "ioredis@6.2.0"]
-        subprocess.run(npm, check=True, stdout=sys.stderr)
+    subprocess.run([NODE_JS], check=True)
     script = Path(__file__).resolve().with_name("ioredis.cjs")
-    command = ["node", str(script), str(port), "cluster" if cluster else "plain"]
-    environment = {**os.environ, "NODE_PATH": str(modules / "node_modules")}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
+    command = [NODE_JS, "node", str(script), str(port), "cluster" if cluster else "plain"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     lines = done.stdout.splitlines()
     if done.returncode and not any(line.startswith("FAIL ") for line in lines):
         lines.append(f"FAIL all: {done.stderr.strip()[-300:]}")
@@ -204,8 +198,6 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--cores", type=int, default=3, help="data cores of the node (default 3)")
     args = parser.parse_args()
-    if not (shutil.which("node") and shutil.which("npm")):
-        sys.exit("ioredis needs node and npm: apt-get install nodejs npm")
     end_on_sigterm()
     failed = passed = 0
     certificates = tempfile.TemporaryDirectory()

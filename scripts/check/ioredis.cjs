@@ -1,6 +1,6 @@
 // Runs examples from the ioredis documentation, for each type and feature, against a node. Any error fails the check.
 //
-//   NODE_PATH=.../node_modules node scripts/check/ioredis.cjs PORT plain|cluster      (scripts/check/clients.py runs it)
+//   scripts/lib/node-js node scripts/check/ioredis.cjs PORT plain|cluster      (scripts/check/clients.py runs it)
 //
 // Prints a line "ok NAME" or "FAIL NAME: why" for each check.
 "use strict";

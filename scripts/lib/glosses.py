@@ -13,7 +13,7 @@ from lib.node import ROOT, target_dir
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
 DIMENSIONS = 384
-PACKAGES = ("numpy==2.2.6", "onnxruntime==1.22.1", "tokenizers==0.22.1", "huggingface-hub==0.35.3")
+PACKAGES = ("numpy==2.4.6", "onnxruntime==1.32.0", "tokenizers==1.0.1", "huggingface-hub==2.9.0")
 BATCH = 16
 FOLDER = target_dir().resolve() / "glosses"
 

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
+NODE_JS = str(ROOT / "scripts/lib/node-js")
 START_SECONDS = 20
 LOADING_SECONDS = 100
 SLOTS = 16384

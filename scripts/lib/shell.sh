@@ -61,7 +61,7 @@ conda_install() {
       return
     fi
   done
-  pip_install "$rattler" py-rattler==0.30.0 || return
+  pip_install "$rattler" py-rattler==0.30.2 || return
   PYTHONPATH=$rattler python3 - "$@" <<'END'
 import asyncio, sys
 import rattler

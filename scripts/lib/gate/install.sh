@@ -22,8 +22,6 @@ install_promtool() {
   rm -rf "$tools/prometheus"
 }
 
-install_npm() { command -v npm >/dev/null || apt_install nodejs npm; }
-
 install_pip() { python3 -m pip --version >/dev/null 2>&1 || apt_install python3-pip; }
 
 install_redis() { apt_install redis-server redis-tools openssl procps; }
@@ -37,9 +35,8 @@ install_for() {
   case $1 in
     lints)
       install_pip
-      install_npm
       pip_install "$tools/linters" ruff==0.17.8 mypy==2.5.0
-      npm install --silent --no-fund --no-audit --prefer-offline --prefix "$tools/typescript" typescript@5.9.3
+      scripts/lib/node-js
       ;;
     shell) command -v shellcheck >/dev/null || apt_install shellcheck ;;
     chart)
@@ -85,7 +82,7 @@ install_for() {
     interrupt*) apt_install iproute2 openssl ;;
     clients | group-clients)
       install_pip
-      install_npm
+      scripts/lib/node-js
       apt_install openssl
       ;;
     soak* | interop)

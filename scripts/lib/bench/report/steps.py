@@ -81,7 +81,7 @@ def plan(args: argparse.Namespace) -> list[Step]:
     return [
         *plan_sweeps(args, rounds),
         step("production", "production", 0.4, f"{measure}/production ROUNDS --only '{REQUESTS}'"),
-        step("job queues", "production", 0.3, f"{measure}/production ROUNDS --only BullMQ,Celery", "npm"),
+        step("job queues", "production", 0.3, f"{measure}/production ROUNDS --only BullMQ,Celery"),
         step("offered load", "offered-load", 0.9, f"{measure}/offered-load ROUNDS --seconds 1"),
         step("commands", "commands", 0.4, f"{suite} types,values,tls ROUNDS --only '{','.join(COMMANDS)}'", "openssl"),
         step("cross-core", "cross-core", 0.3, f"{suite} cross-core ROUNDS"),
