@@ -6,7 +6,7 @@
 # Arguments after the image name are directives, a configuration file or a subcommand. Without a file or `--requirepass SECRET`,
 # anyone who can reach the port has full access. Docker blocks io_uring by default, so the node uses epoll. To enable io_uring, add
 # `--security-opt seccomp=tuning/seccomp.json`. For a cluster, see tuning/compose.yaml and docs/kubernetes.md.
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libssl-dev pkg-config
 WORKDIR /source
 COPY . .

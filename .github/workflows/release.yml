@@ -12,7 +12,7 @@ jobs:
       minutes: 90
   package:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
       - name: Check that the tag names the version

@@ -12,7 +12,7 @@ jobs:
     timeout-minutes: ${{ inputs.minutes }}
     container:
       # Debian 12 has Redis 7.0. The tests use io_uring, network namespaces and loop devices.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --ulimit memlock=-1
     steps:
       - uses: actions/checkout@v4

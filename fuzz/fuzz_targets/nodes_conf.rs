@@ -39,7 +39,7 @@ fn load(text: &str) -> Result<Cluster, coreslot::cluster::load::LoadError> {
 /// Mutates the valid file. Each mutation is a two-byte offset and a byte to write or insert; a byte above 0x7F deletes instead.
 fn changed(changes: &[u8]) -> String {
     let mut text = VALID_FILE.as_bytes().to_vec();
-    for change in changes.chunks_exact(3) {
+    for change in changes.as_chunks::<3>().0 {
         let offset = usize::from(u16::from_be_bytes([change[0], change[1]]));
         let (offset, insert) = (offset % text.len(), offset & 0x8000 != 0);
         match change[2] {

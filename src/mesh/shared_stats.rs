@@ -75,7 +75,7 @@ impl Counts {
     /// all that preceded the earlier updates.
     #[doc(hidden)]
     pub fn update(&self, index: usize, change: impl Fn(u64) -> Option<u64>) -> Option<u64> {
-        self.0[index].fetch_update(Ordering::AcqRel, Ordering::Acquire, &change).ok().and_then(change)
+        self.0[index].try_update(Ordering::AcqRel, Ordering::Acquire, &change).ok().and_then(change)
     }
 
     /// Returns a counter's value.
@@ -132,7 +132,7 @@ impl Quota {
     /// Adds one, unless that would exceed `limit`. Returns whether it did.
     pub fn try_take(&self, limit: usize) -> bool {
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit as u64).then(|| count + 1))
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit as u64).then(|| count + 1))
             .is_ok()
     }
 

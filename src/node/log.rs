@@ -258,9 +258,9 @@ impl Sink {
 
     /// Formats a record, and also sends it to syslog if that is enabled.
     fn record(&self, time: Timestamp, mark: char, text: &str) -> String {
-        let time = time.to_zoned(self.zone.clone());
+        let time = time.to_zoned_datetime(self.zone.clone());
         if let Some(syslog) = &self.syslog {
-            syslog.tell(&time, mark, text);
+            syslog.record(&time, mark, text);
         }
         self.form.line(&time, self.role, mark, text)
     }

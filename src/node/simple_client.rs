@@ -82,7 +82,7 @@ impl Reply {
 
     /// Returns the value of `name` in a list of alternating names and values.
     pub fn field(&self, name: &str) -> Option<&Reply> {
-        self.list().chunks_exact(2).find(|pair| pair[0].bytes() == name.as_bytes()).map(|pair| &pair[1])
+        self.list().as_chunks::<2>().0.iter().find(|pair| pair[0].bytes() == name.as_bytes()).map(|pair| &pair[1])
     }
 
     /// Returns the elements of an array reply; empty for other types.

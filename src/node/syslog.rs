@@ -4,13 +4,16 @@
 
 use super::config::{Config, key};
 use coreslot_base::escape;
-use jiff::Zoned;
+use jiff::ZonedDateTime;
+use std::fmt::Display;
 use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
 /// The socket of the syslog daemon.
 const SOCKET: &str = "/dev/log";
+/// Source: RFC 3164, 4.1.2.
+const TIME_FORMAT: &str = "%b %e %H:%M:%S";
 
 /// A syslog client.
 pub struct Syslog {
@@ -51,14 +54,24 @@ impl Syslog {
     }
 
     /// Sends a record. `mark` is its level character.
-    pub fn tell(&self, time: &Zoned, mark: char, text: &str) {
+    pub(crate) fn record(&self, time: &ZonedDateTime, mark: char, text: &str) {
+        self.send(time.strftime(TIME_FORMAT), mark, text);
+    }
+
+    /// Sends a record with a time of jiff 0.2.
+    #[deprecated(since = "0.5.0", note = "use the `log` crate: the node copies its records to syslog")]
+    pub fn tell(&self, time: &jiff_0_2::Zoned, mark: char, text: &str) {
+        self.send(time.strftime(TIME_FORMAT), mark, text);
+    }
+
+    fn send(&self, time: impl Display, mark: char, text: &str) {
         let severity = match mark {
             '#' => 4,
             '*' => 5,
             '-' => 6,
             _ => 7,
         };
-        let (priority, time) = (self.facility * 8 + severity, time.strftime("%b %e %H:%M:%S"));
+        let priority = self.facility * 8 + severity;
         let record = format!("<{priority}>{time} {}[{}]: {}", self.name, std::process::id(), escape::line(text));
         // Ignore a failed send: the record is still in the node's own log.
         let _ = self.socket.send_to(record.as_bytes(), &self.path);
@@ -80,7 +93,7 @@ mod tests {
     #[test]
     fn a_record_arrives_with_its_facility_level_time_name_and_process() {
         let (daemon, syslog, _folder) = connected();
-        syslog.tell(&"2026-12-08T03:04:05+02[+02]".parse().unwrap(), '#', "trouble");
+        syslog.record(&"2026-12-08T03:04:05+02[+02]".parse().unwrap(), '#', "trouble");
         let mut bytes = [0; 200];
         let length = daemon.recv(&mut bytes).unwrap();
         let expected = format!("<156>Dec  8 03:04:05 node[{}]: trouble", std::process::id());
@@ -92,10 +105,10 @@ mod tests {
         let (daemon, syslog, _folder) = connected();
         drop(daemon);
         std::fs::remove_file(&syslog.path).unwrap();
-        syslog.tell(&Zoned::now(), '*', "lost");
+        syslog.record(&ZonedDateTime::now(), '*', "lost");
         let daemon = UnixDatagram::bind(&syslog.path).unwrap();
         daemon.set_nonblocking(true).unwrap();
-        syslog.tell(&Zoned::now(), '*', "delivered");
+        syslog.record(&ZonedDateTime::now(), '*', "delivered");
         let mut bytes = [0; 200];
         let length = daemon.recv(&mut bytes).unwrap();
         assert!(bytes[..length].ends_with(b"delivered"));
@@ -104,7 +117,7 @@ mod tests {
     #[test]
     fn stalled_daemon_does_not_block() {
         let (_daemon, syslog, _folder) = connected();
-        let now = Zoned::now();
-        (0..10_000).for_each(|_| syslog.tell(&now, '*', "more than a socket takes"));
+        let now = ZonedDateTime::now();
+        (0..10_000).for_each(|_| syslog.record(&now, '*', "more than a socket takes"));
     }
 }

@@ -86,8 +86,11 @@ impl Layout {
     /// Reverses [`encode`](Layout::encode), and ignores padding. Returns `None` if the layout is invalid.
     pub fn decode(bytes: &[u8]) -> Option<Layout> {
         let (count, entries) = bytes.split_first_chunk()?;
-        let entries = entries.get(..3 * usize::from(u16::from_be_bytes(*count)))?.chunks_exact(3);
-        Layout::checked(entries.map(|it| (u16::from_be_bytes([it[0], it[1]]), it[2])).collect(), MAX_CORES)
+        let entries = entries.get(..3 * usize::from(u16::from_be_bytes(*count)))?.as_chunks().0;
+        Layout::checked(
+            entries.iter().map(|&[high, low, core]| (u16::from_be_bytes([high, low]), core)).collect(),
+            MAX_CORES,
+        )
     }
 
     fn checked(ranges: Arc<[(u16, u8)]>, cores: usize) -> Option<Layout> {

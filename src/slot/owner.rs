@@ -60,7 +60,7 @@ impl OwnerMap {
         // correlated for numbered hash tags (`q:0`, `q:1`, ...), so some cores would get 45% more than their share. Shuffle the
         // stripes to prevent that. With per-core ports the map cannot be shuffled, because other nodes compute it too.
         if !core_ports && cores.is_multiple_of(4) {
-            for (group, owners) in (0_u64..).zip(Arc::make_mut(&mut map.owners).chunks_exact_mut(4 * STRIPE)) {
+            for (group, owners) in (0_u64..).zip(Arc::make_mut(&mut map.owners).as_chunks_mut::<{ 4 * STRIPE }>().0) {
                 let mix = |bits: u64| (bits ^ bits >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
                 // The rotation is independent of the core count, so that doubling the count moves only half of the slots.
                 owners.rotate_left(((mix(mix(group)) >> 32) as usize & 2) * STRIPE);

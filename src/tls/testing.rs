@@ -30,7 +30,7 @@ impl Certificates {
         let authority = sign("authority", None);
         write("ca.crt", authority.0.to_pem().expect("failed to encode PEM"));
         for name in ["node", "client", "stranger", "expiring", "expired", "future", "server-only"] {
-            let (certificate, key) = sign(name, Some(&authority).filter(|_| name != "stranger"));
+            let (certificate, key) = sign(name, (name != "stranger").then_some(&authority));
             write(&format!("{name}.crt"), certificate.to_pem().expect("failed to encode PEM"));
             write(&format!("{name}.key"), key.private_key_to_pem_pkcs8().expect("failed to encode PEM"));
             if name == "node" {

@@ -36,7 +36,7 @@ fn check_replies(node: &Node, name: &str) {
     let recording = fs::read_to_string(sample(&format!("{name}.txt"))).expect("the recorded replies");
     let lines: Vec<&str> = recording.lines().collect();
     let mut client = node.connect();
-    for pair in lines.chunks_exact(2) {
+    for pair in lines.as_chunks::<2>().0 {
         let reply = client.run(pair[0]).text().replace("\r\n", " ");
         assert_eq!(format!("< {}", reply.trim_end()), pair[1], "{name}: {}", pair[0]);
     }

@@ -42,7 +42,7 @@ pub fn restores(bytes: &[u8]) {
 /// value truncates the payload there.
 fn mutate(payload: &[u8], bytes: &[u8]) -> Vec<u8> {
     let mut payload = payload.to_vec();
-    for change in bytes.chunks_exact(3) {
+    for change in bytes.as_chunks::<3>().0 {
         let offset = usize::from(u16::from_be_bytes([change[0] & 0x7F, change[1]])) % payload.len().max(1);
         match (payload.get_mut(offset), change[0] & 0x80) {
             (Some(byte), 0) => *byte = change[2],

@@ -41,8 +41,7 @@ impl Ambient {
             own.set(next(own.get()));
             return own.get();
         }
-        let (Ok(old) | Err(old)) = self.random.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| Some(next(it)));
-        next(old)
+        next(self.random.update(Ordering::Relaxed, Ordering::Relaxed, next))
     }
 
     pub fn reset_json(&self, is_function: bool) {

@@ -83,7 +83,7 @@ impl Manifest {
         let fields = split_args(line.trim_ascii()).filter(|fields| fields.len() >= 6 && fields.len() % 2 == 0);
         let fields = fields.ok_or(INVALID)?;
         let (mut name, mut number, mut kind) = (String::new(), 0, 0);
-        for pair in fields.chunks_exact(2) {
+        for pair in fields.as_chunks::<2>().0 {
             let value = String::from_utf8_lossy(&pair[1]).into_owned();
             match pair[0].to_ascii_lowercase().as_slice() {
                 b"file" if value.contains('/') => return Err("File can't be a path, just a filename"),

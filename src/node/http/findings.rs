@@ -72,7 +72,7 @@ fn zones(slots: &[u8]) -> HashMap<&str, &str> {
     let zone_of = |node| {
         let [_host, _port, id, metadata] = Vec::from_iter(elements(node))[..] else { return None };
         let metadata = Vec::from_iter(elements(metadata).map(text));
-        text(id).zip(metadata.chunks_exact(2).find(|pair| pair[0] == Some("availability-zone"))?[1])
+        text(id).zip(metadata.as_chunks::<2>().0.iter().find(|pair| pair[0] == Some("availability-zone"))?[1])
     };
     elements(slots).flat_map(|range| elements(range).skip(2)).filter_map(zone_of).collect()
 }

@@ -3,7 +3,7 @@
 //! Lines for the systemd journal have a priority prefix, which the journal strips.
 
 use crate::config::{Config, key};
-use jiff::Zoned;
+use jiff::ZonedDateTime;
 use std::os::unix::fs::MetadataExt;
 
 /// The formatting options for log lines.
@@ -48,7 +48,7 @@ impl LineForm {
     }
 
     /// Formats a line. `mark` is the level character, and `role` the node's role letter.
-    pub fn line(self, time: &Zoned, role: char, mark: char, text: &str) -> String {
+    pub fn line(self, time: &ZonedDateTime, role: char, mark: char, text: &str) -> String {
         let time = match self.time {
             TimeForm::Legacy => time.strftime("%d %b %Y %H:%M:%S.%3f").to_string(),
             TimeForm::Iso8601 => time.strftime("%Y-%m-%dT%H:%M:%S.%3f%:z").to_string(),
@@ -105,7 +105,7 @@ mod tests {
     fn line(options: &str, role: char, mark: char, text: &str) -> String {
         let mut config = Config::default();
         config.load_text(options.as_bytes()).unwrap();
-        let time = Timestamp::from_millisecond(1_795_364_214_123).unwrap().to_zoned(TimeZone::UTC);
+        let time = Timestamp::from_millisecond(1_795_364_214_123).unwrap().to_zoned_datetime(TimeZone::UTC);
         let form = LineForm { for_journal: options.is_empty(), ..LineForm::of(&config) };
         form.line(&time, role, mark, text).replace(&std::process::id().to_string(), "PID")
     }

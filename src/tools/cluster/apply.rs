@@ -311,7 +311,7 @@ impl Run<'_> {
             Action::Change(entry, mut layout, step) => {
                 print(format!("{} {step}", if is_dry { "would" } else { "next:" }));
                 self.change(&entry, &layout, &step)?;
-                let mut planned = Some(step).filter(|_| is_dry && self.goal.may_remove);
+                let mut planned = (is_dry && self.goal.may_remove).then_some(step);
                 while let Some(step) = planned {
                     layout.perform(&step);
                     planned = layout.next(shape(self.options)).inspect(|next| print(format!("would then {next}")));

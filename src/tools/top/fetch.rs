@@ -86,7 +86,9 @@ fn hot_slots(client: &mut SimpleClient) -> io::Result<Vec<[String; 3]>> {
     let reply = if by_time.list().is_empty() { ask(b"KEY-COUNT")? } else { by_time };
     let slots = reply.list().iter().filter_map(|entry| {
         let [slot, stats] = entry.list() else { return None };
-        let stat = |name| stats.list().chunks_exact(2).find(|pair| pair[0].text() == name).map(|pair| pair[1].text());
+        let stat = |name| {
+            stats.list().as_chunks::<2>().0.iter().find(|pair| pair[0].text() == name).map(|pair| pair[1].text())
+        };
         Some([slot.text(), stat("key-count")?, stat("cpu-usec").unwrap_or_default()])
     });
     Ok(slots.filter(|[_, keys, time]| keys != "0" || !matches!(time.as_str(), "" | "0")).collect())

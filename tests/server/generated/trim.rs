@@ -53,7 +53,7 @@ fn may_delete(call: &Call, id: Id, keeper: &Value, streams: [&Value; 2]) -> bool
 fn without(contents: &Value, entries: &BTreeSet<Id>, fields: &[&str]) -> Value {
     let mut contents = contents.clone();
     contents.walk(&|value| {
-        for pair in value.items_mut().chunks_exact_mut(2) {
+        for pair in value.items_mut().as_chunks_mut::<2>().0 {
             let is_entry_list = matches!(pair[0].text(), "entries" | "pending");
             if fields.contains(&pair[0].text()) {
                 pair[1] = Value::note("ignored");

@@ -67,7 +67,7 @@ impl Value {
     }
 
     pub fn pairs(&self) -> impl Iterator<Item = (&str, &Value)> {
-        self.items().chunks_exact(2).map(|pair| (pair[0].text(), &pair[1]))
+        self.items().as_chunks::<2>().0.iter().map(|pair| (pair[0].text(), &pair[1]))
     }
 
     pub fn field(&self, name: &str) -> Option<&Value> {

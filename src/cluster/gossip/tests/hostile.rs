@@ -260,8 +260,8 @@ proptest! {
         }
         network.set(1, Machine::Dead);
         network.run(500);
-        for member in 0..4 {
-            let cluster = &network.members[member].cluster;
+        for member in &network.members[..4] {
+            let cluster = &member.cluster;
             let text = cluster.nodes_conf();
             let again = crate::Cluster::load(
                 crate::options::Options { port: 7000, ..quick() },

@@ -15,7 +15,7 @@ impl Polygon {
         let split = (count >= 3).then(|| args.split_at_checked(2 * count as usize)).flatten();
         let (vertices, rest) =
             split.ok_or_else(|| Error::new("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
-        let vertices = vertices.chunks_exact(2).map(|pair| Point::parse(pair[0], pair[1]));
+        let vertices = vertices.as_chunks().0.iter().map(|[longitude, latitude]| Point::parse(longitude, latitude));
         Ok((Polygon(vertices.collect::<Result<_, _>>()?), rest))
     }
 

@@ -53,7 +53,7 @@ pub fn hscan(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         let unexpired = hash.at(now);
         hash.scan(cursor, |field, value| {
             if !unexpired.hides(field) {
-                visit(field, Some(value).filter(|_| with_values));
+                visit(field, with_values.then_some(value));
             }
         })
     })

@@ -175,7 +175,7 @@ pub fn hsetex(exec: &mut Exec<'_>, args: &[&[u8]]) -> Result<(), Error> {
         if !options.allow(hash, now) {
             return ((false, false), false);
         }
-        for pair in pairs.chunks_exact(2) {
+        for pair in pairs.as_chunks::<2>().0 {
             if hash.drop_dead(pair[0], now) { &mut new } else { &mut old }.extend(pair);
             change.set(hash, pair, encoding);
         }

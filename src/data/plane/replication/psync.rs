@@ -72,7 +72,7 @@ fn replconf(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
     if request.args.len().is_multiple_of(2) {
         return Err(Error::Syntax);
     }
-    for pair in request.args[1..].chunks_exact(2) {
+    for pair in request.args[1..].as_chunks::<2>().0 {
         let value = String::from_utf8_lossy(pair[1]);
         let info = plane.clients[at].session.replica_info.get_or_insert_default();
         match pair[0].to_ascii_lowercase().as_slice() {

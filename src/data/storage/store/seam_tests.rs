@@ -147,7 +147,7 @@ fn apply([store, other]: [&mut Store; 2], (operation, db, name, size): (u8, u32,
             store.set_object(db, &key, Object::Hash(hash), Deadline::Keep, now);
         }
         10..14 => _ = store.edit(db, &key, now, set_field),
-        14 => _ = store.set_deadline(db, &key, Some(soon).filter(|_| size % 2 == 0), now),
+        14 => _ = store.set_deadline(db, &key, (size % 2 == 0).then_some(soon), now),
         15 => _ = store.remove(db, &key, now),
         16 => _ = store.take(db, &key, now).map(|value| store.put(Db(0), &sibling, value, now)),
         17 => _ = store.expire_some(now, 10),

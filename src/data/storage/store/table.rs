@@ -24,7 +24,7 @@
 use crate::store::cells::arena::{Arena, GRANULE, RUN, cell_size, class_of, offset};
 use coreslot_base::prefetch::prefetch;
 use coreslot_base::simulation::Threshold;
-use wide::{CmpEq, i16x16};
+use wide::i16x16;
 
 /// Approximate table overhead per entry, in bytes.
 pub const BYTES_PER_ENTRY: usize = 8;
@@ -449,8 +449,8 @@ fn u32_at(line: &Line, at: usize) -> u32 {
 /// Returns a bitmask of the positions in `line` whose tag is `tag`, including vacant ones.
 #[inline(always)]
 fn matching(line: &Line, tag: u16) -> u32 {
-    let tags = i16x16::new(std::array::from_fn(|index| tag_at(line, index as u32) as i16));
-    tags.cmp_eq(i16x16::splat(tag as i16)).move_mask() as u32 & OCCUPANCY_MASK
+    let tags = i16x16::from_array(std::array::from_fn(|index| tag_at(line, index as u32) as i16));
+    tags.simd_eq(i16x16::splat(tag as i16)).to_bitmask() & OCCUPANCY_MASK
 }
 
 #[cfg(test)]

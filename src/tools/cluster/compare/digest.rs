@@ -173,10 +173,11 @@ impl Digest {
     fn add_page(&mut self, key: &[u8], reply: &Reply) -> Option<Request> {
         let (items, bytes) = (reply.list(), reply.bytes());
         // Hash the parsed scores instead of their text, because servers format them differently.
-        let scored =
-            |pair: &[Reply]| hash((&pair[0], pair[1].text().parse().map(|score: f64| (score + 0.0).to_bits()).ok()));
+        let scored = |[member, score]: &[Reply; 2]| {
+            hash((member, score.text().parse().map(|score: f64| (score + 0.0).to_bits()).ok()))
+        };
         let page = match (self.kind.as_str(), bytes) {
-            ("zset", _) => hash(Vec::from_iter(items.chunks_exact(2).map(scored))),
+            ("zset", _) => hash(Vec::from_iter(items.as_chunks::<2>().0.iter().map(scored))),
             // Bytes 8 to 15 of a HyperLogLog cache its cardinality. PFCOUNT updates them, even on a replica.
             (_, [b'H', b'Y', b'L', b'L', encoding @ (0 | 1), 0, 0, 0, rest @ ..])
                 if self.pages == 0 && rest.len() > 8 =>

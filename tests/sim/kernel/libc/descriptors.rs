@@ -131,12 +131,12 @@ fn control(fd: c_int, command: c_int, argument: c_int) -> Result<c_int, Errno> {
 }
 
 replace! {
-    fn read(fd: c_int, buffer: *mut u8, length: usize) -> isize {
-        read_from(fd, bytes_mut(buffer, length))
+    fn read(fd: c_int, buffer: *mut libc::c_void, length: usize) -> isize {
+        read_from(fd, bytes_mut(buffer.cast(), length))
     }
 
-    fn write(fd: c_int, buffer: *const u8, length: usize) -> isize {
-        write_to(fd, bytes(buffer, length))
+    fn write(fd: c_int, buffer: *const libc::c_void, length: usize) -> isize {
+        write_to(fd, bytes(buffer.cast(), length))
     }
 
     fn writev(fd: c_int, vectors: *const iovec, count: c_int) -> isize {

@@ -137,12 +137,15 @@ unsafe fn write_text(text: &[u8], out: *mut c_char) -> *mut c_char {
     out
 }
 
+#[unsafe(no_mangle)]
+unsafe extern "C" fn open(path: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+    let has_mode = flags & O_CREAT != 0 || flags & O_TMPFILE == O_TMPFILE;
+    // SAFETY: the caller passes a mode with those flags, and `open64` has the same contract.
+    unsafe { open64(path, flags, if has_mode { rest.next_arg() } else { 0 }) }
+}
+
 replace! {
     fn open64(path: *const c_char, flags: c_int, mode: u32) -> c_int {
-        open_path(text(path), flags)
-    }
-
-    fn open(path: *const c_char, flags: c_int, mode: u32) -> c_int {
         open_path(text(path), flags)
     }
 

@@ -1,8 +1,8 @@
 //! The C library's functions, as simulated threads see them.
 //!
-//! The linker prefers these definitions to the library's. Variadic functions are declared with fixed arguments. That works on
-//! both x86-64 and AArch64, where variadic arguments are passed in the same registers as fixed ones. Each function's C contract
-//! guarantees that its pointer arguments are valid.
+//! The linker prefers these definitions to the library's. `replace!` declares variadic functions with fixed arguments. That
+//! works on both x86-64 and AArch64, where variadic arguments are passed in the same registers as fixed ones. Each function's C
+//! contract guarantees that its pointer arguments are valid.
 
 use super::{Errno, Kernel, US, spend, with};
 use libc::{c_char, c_int, c_void};

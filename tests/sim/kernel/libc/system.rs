@@ -66,6 +66,15 @@ impl Start {
     }
 }
 
+#[unsafe(no_mangle)]
+unsafe extern "C" fn exit(status: c_int) -> ! {
+    if kernel::fiber::is_current() {
+        kernel::exit(status)
+    }
+    // SAFETY: this is the signature of `exit`.
+    unsafe { real!(exit(c_int) -> !)(status) }
+}
+
 replace! {
     fn clock_gettime(clock: libc::clockid_t, time: *mut timespec) -> c_int {
         // Use the real coarse clock. jemalloc reads it with its locks held, at moments that depend on memory addresses, so
@@ -150,10 +159,6 @@ replace! {
     fn sigaltstack(new: *const libc::stack_t, old: *mut libc::stack_t) -> c_int {
         old.as_mut().into_iter().for_each(|old| old.ss_flags = 0);
         Ok(0)
-    }
-
-    fn exit(status: c_int) -> c_int {
-        kernel::exit(status)
     }
 
     // Treat `pause` as an exit. `std::process::exit` lets only its first caller in the real process call `exit`, and makes every

@@ -70,7 +70,7 @@ impl Aof {
                 self.data = Reference::load(&bytes).unwrap_or_else(|error| panic!("{view:?} {name}: {error}")).0;
                 bytes.len()
             } else {
-                self.replay(name, &bytes, Some(past).filter(|_| !is_base))
+                self.replay(name, &bytes, (!is_base).then_some(past))
             };
             if is_base {
                 past.check_snapshot(name, self.state(), None);

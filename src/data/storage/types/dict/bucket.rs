@@ -15,7 +15,7 @@ use coreslot_base::heap::{Defrag, Relocator, rounded};
 use coreslot_base::prefetch::{prefetch, prefetch_lines};
 use std::marker::PhantomData;
 use std::ops::Range;
-use wide::{CmpEq, CmpGt, i16x8, u8x16};
+use wide::{i16x8, u8x16};
 
 /// Maximum length of a key or value stored inline. A few items of this size are still cheap to move.
 pub const LONGEST: usize = u8::MAX as usize - TIME;
@@ -130,16 +130,17 @@ impl<V: Value> Bucket<V> {
         // The lengths of the earlier items, summed by lane.
         let mut passed = i16x8::splat(0);
         for (number, bytes) in self.0.as_chunks::<16>().0[..count.div_ceil(8)].iter().enumerate() {
-            let heads = i16x8::new(std::array::from_fn(|at| i16::from_le_bytes([bytes[2 * at], bytes[2 * at + 1]])));
+            let heads =
+                i16x8::from_array(std::array::from_fn(|at| i16::from_le_bytes([bytes[2 * at], bytes[2 * at + 1]])));
             let lengths: i16x8 = (heads >> 8_u32) & i16x8::splat(0xFF);
-            let mut matches = heads.cmp_eq(wanted).move_mask();
+            let mut matches = heads.simd_eq(wanted).to_bitmask();
             while matches != 0 {
                 let lane = matches.trailing_zeros() as usize;
                 matches &= matches - 1;
                 if 8 * number + lane >= count {
                     break;
                 }
-                let is_earlier = i16x8::splat(lane as i16).cmp_gt(i16x8::new([0, 1, 2, 3, 4, 5, 6, 7]));
+                let is_earlier = i16x8::splat(lane as i16).simd_gt(i16x8::from_array([0, 1, 2, 3, 4, 5, 6, 7]));
                 let end = self.0.len() - (passed + (lengths & is_earlier)).reduce_add() as usize;
                 let body = end - key.len()..end;
                 if are_equal(&self.0[body.clone()], key) {
@@ -158,6 +159,7 @@ impl<V: Value> Bucket<V> {
     }
 
     /// Like `parts`, but faster, given the number of items.
+    #[expect(clippy::chunks_exact_to_as_chunks, reason = "`HEAD` depends on `V`, so it cannot be a const argument")]
     pub fn parts_of(&self, count: usize) -> (&[u8], &[u8]) {
         let heads = &self.0[..count * Self::HEAD];
         let length = |head: &[u8]| usize::from(head[1]) + V::SIZE.unwrap_or_else(|| head[Self::HEAD - 1].into());
@@ -171,7 +173,7 @@ impl<V: Value> Bucket<V> {
         let Some(([low, high], _)) = self.0.first_chunk::<32>().map(|first| first.as_chunks()) else { return true };
         let marks_equal_to = |value: u8| {
             let mask =
-                |bytes| (u8x16::new(bytes) & u8x16::splat(Self::TAG)).cmp_eq(u8x16::splat(value)).move_mask() as u32;
+                |bytes| (u8x16::from_array(bytes) & u8x16::splat(Self::TAG)).simd_eq(u8x16::splat(value)).to_bitmask();
             (mask(*low) | mask(*high) << 16) & Self::MARKS
         };
         // No head has the mark 0, so a match after the first zero mark lies beyond the heads and is ignored.

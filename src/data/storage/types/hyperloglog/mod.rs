@@ -213,13 +213,12 @@ pub(super) fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     const R: u32 = 47;
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
-        let mut word = u64::from_le_bytes(word.try_into().expect("each chunk has 8 bytes")).wrapping_mul(M);
+    let (words, rest) = bytes.as_chunks();
+    for word in words {
+        let mut word = u64::from_le_bytes(*word).wrapping_mul(M);
         word ^= word >> R;
         hash = (hash ^ word.wrapping_mul(M)).wrapping_mul(M);
     }
-    let rest = words.remainder();
     if !rest.is_empty() {
         let mut word = [0; 8];
         word[..rest.len()].copy_from_slice(rest);

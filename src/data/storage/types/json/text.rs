@@ -9,7 +9,7 @@ const BLOCK: usize = 16;
 #[inline(always)]
 fn block_at(text: &[u8], at: usize) -> u8x16 {
     let rest = &text[at..];
-    u8x16::new(match (rest.first_chunk(), text.last_chunk()) {
+    u8x16::from_array(match (rest.first_chunk(), text.last_chunk()) {
         (Some(block), _) => *block,
         (None, Some(last)) => (u128::from_le_bytes(*last) >> (8 * (BLOCK - rest.len()))).to_le_bytes(),
         (None, None) => rest.iter().rfold(0, |block, byte| block << 8 | u128::from(*byte)).to_le_bytes(),
@@ -19,7 +19,7 @@ fn block_at(text: &[u8], at: usize) -> u8x16 {
 /// Returns a bit mask of the positions in `block` that hold `byte`.
 #[inline(always)]
 fn mask(block: u8x16, byte: u8) -> u32 {
-    block.cmp_eq(u8x16::splat(byte)).move_mask() as u32
+    block.simd_eq(u8x16::splat(byte)).to_bitmask()
 }
 
 /// Returns the position after the string that starts at `start`.

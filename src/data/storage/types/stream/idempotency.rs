@@ -72,11 +72,11 @@ impl Idempotency {
     /// the same IID, so a retry is still detected after a switch between Redis and coreslot.
     pub fn iid_of(pairs: &[&[u8]]) -> [u8; 16] {
         let (mut low, mut high, mut xor) = (0_u64, 0_u64, 0_u128);
-        for pair in pairs.chunks_exact(2) {
+        for [field, value] in pairs.as_chunks().0 {
             let mut hasher = Xxh3Default::new();
-            hasher.update(pair[0]);
-            hasher.update(&(pair[0].len() as u64).to_le_bytes());
-            hasher.update(pair[1]);
+            hasher.update(field);
+            hasher.update(&(field.len() as u64).to_le_bytes());
+            hasher.update(value);
             let hash = hasher.digest128();
             (low, high, xor) = (low.wrapping_add(hash as u64), high.wrapping_add((hash >> 64) as u64), xor ^ hash);
         }
