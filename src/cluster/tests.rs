@@ -9,6 +9,7 @@ use coreslot_resp::{Proto, Reply};
 use coreslot_slot::owner::OwnerMap;
 use proptest::prelude::*;
 use rand_xoshiro::rand_core::SeedableRng;
+use std::assert_matches;
 
 const PEER: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 
@@ -159,7 +160,7 @@ fn restart_preserves_id_epochs_and_slots() {
 fn a_change_is_saved_before_it_is_published() {
     let mut node = Node::alone();
     node.reply_to("CLUSTER ADDSLOTS 5");
-    assert!(matches!(node.actions[..], [Action::SaveConfig, Action::PublishTopology(_)]));
+    assert_matches!(node.actions[..], [Action::SaveConfig, Action::PublishTopology(_)]);
     assert!(node.published().unwrap().is_mine(slot(5)));
     assert!(node.saved().unwrap().contains(" connected 5\n"));
     node.reply_to("CLUSTER NODES");
@@ -305,14 +306,14 @@ fn emptied_primary_replicates_new_owner() {
     let mut node = Node::with_peer();
     node.reply_to("CLUSTER DELSLOTS 1 2 3 4 5 6 7 8 9");
     node.reply_to(&format!("CLUSTER SETSLOT 0 NODE {PEER}"));
-    assert!(matches!(&node.actions[2], Action::Replicate { ip, port: 7000 } if ip == "10.0.0.2"));
+    assert_matches!(&node.actions[2], Action::Replicate { ip, port: 7000 } if ip == "10.0.0.2");
     let topology = node.published().unwrap();
     assert!(topology.myself().is_replica());
     assert!(topology.is_my_primarys(slot(0)));
     assert_eq!(node.reply_to("CLUSTER SETSLOT 0 STABLE"), "-ERR Please use SETSLOT only with masters.|");
     node.facts.keys = 1;
     assert_eq!(node.reply_to("CLUSTER RESET"), "+OK|", "a replica with keys can be reset");
-    assert!(matches!(node.actions[..2], [Action::StopReplication, Action::FlushAll]));
+    assert_matches!(node.actions[..2], [Action::StopReplication, Action::FlushAll]);
     assert!(!node.published().unwrap().myself().is_replica());
 }
 

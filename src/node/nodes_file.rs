@@ -266,6 +266,7 @@ fn is_at(file: &File, path: &Path) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     const OLD: &str = "node\nvars currentEpoch 1 lastVoteEpoch 0\n";
     const NEW: &str = "node [7->-other]\nvars currentEpoch 1 lastVoteEpoch 0\n";
@@ -441,8 +442,8 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_opened_or_read_is_an_error() {
         let directory = Directory::new("bad");
-        assert!(matches!(NodesFile::open(&directory.0), Err(NodesFileError::Open(..))));
+        assert_matches!(NodesFile::open(&directory.0), Err(NodesFileError::Open(..)));
         fs::write(directory.conf(), b"\xff\xfe").unwrap();
-        assert!(matches!(NodesFile::open(&directory.conf()), Err(NodesFileError::Read(..))));
+        assert_matches!(NodesFile::open(&directory.conf()), Err(NodesFileError::Read(..)));
     }
 }

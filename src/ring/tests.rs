@@ -1,6 +1,7 @@
 //! Tests both backends with real sockets.
 
 use super::*;
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::net::TcpStream;
@@ -116,7 +117,7 @@ fn short_planned_send_reports_length(backend: Backend) {
             break sent;
         }
     };
-    assert!(matches!(sent, Completion::Sent(to, _, Ok(())) if to == socket));
+    assert_matches!(sent, Completion::Sent(to, _, Ok(())) if to == socket);
     assert_eq!(reader.join().unwrap(), size - written);
 }
 
@@ -176,7 +177,7 @@ fn cancelled_receive_can_be_rearmed(backend: Backend) {
     );
     ring.receive(socket);
     peer.write_all(b"x").unwrap();
-    assert!(matches!(turn(&mut ring, &SendBuffer::default())[..], [Completion::Received(_, _, 1)]));
+    assert_matches!(turn(&mut ring, &SendBuffer::default())[..], [Completion::Received(_, _, 1)]);
 }
 
 fn blocked_send_can_be_cancelled(backend: Backend) {
@@ -255,7 +256,7 @@ fn eof_after_data_is_reported(backend: Backend) {
     drop(peer);
     ring.receive(socket);
     let completions: Vec<_> = (0..2).flat_map(|_| turn(&mut ring, &SendBuffer::default())).collect();
-    assert!(matches!(completions[..], [Completion::Received(_, _, 4), Completion::ReceiveEnded(_, Ok(()))]));
+    assert_matches!(completions[..], [Completion::Received(_, _, 4), Completion::ReceiveEnded(_, Ok(()))]);
 }
 
 macro_rules! on_both_backends {

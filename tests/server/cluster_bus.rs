@@ -8,6 +8,7 @@ use crate::common::{Node, eventually};
 use coreslot::cluster::wire::codec::{decode, encode, need};
 use coreslot::cluster::wire::{Body, Extensions, GossipKind, Header, MessageFlags, Packet};
 use coreslot::contract::topology::{NodeFlags, NodeId};
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
@@ -154,7 +155,7 @@ fn packet_format_is_compatible_with_redis() {
     assert_eq!(extensions.hostname.as_deref(), Some("redis.example"));
     assert!(entries.iter().all(|entry| entry.port == other.port()));
     let mut inbound = Link::new(bus_listener.accept().unwrap().0);
-    assert!(matches!(inbound.receive().body, Body::Gossip { kind: GossipKind::Ping, .. }));
+    assert_matches!(inbound.receive().body, Body::Gossip { kind: GossipKind::Ping, .. });
     inbound.send(&mock_packet(bus_port, GossipKind::Pong));
 
     // The mock node is now a cluster member: Redis lists its ID and hostname, and forwards published messages to it.

@@ -6,6 +6,7 @@ use crate::wire::{Body, Packet};
 use crate::{Action, Cluster, Replication};
 use coreslot_contract::topology::{DownReason, NodeFlags};
 use coreslot_slot::Slot;
+use std::assert_matches;
 
 /// Creates primaries 0, 1 and 2, with replicas 3, 4 and 5 respectively.
 pub fn three_shards(options: Options) -> Network {
@@ -374,7 +375,7 @@ fn resumed_primary_rejects_writes() {
         Action::PublishTopology(topology) => Some(topology.down),
         _ => None,
     });
-    assert!(matches!(down, Some(Some(DownReason::Rejoining | DownReason::SlotsUncovered | DownReason::Minority))));
+    assert_matches!(down, Some(Some(DownReason::Rejoining | DownReason::SlotsUncovered | DownReason::Minority)));
     network.act(0, actions);
     network.run_until(6000, |network| !is_primary(network, 0));
 }
@@ -400,10 +401,10 @@ fn a_manual_failover_waits_for_the_offset_of_the_paused_primary() {
     network.run_until(300, |network| all_agree(network, 3));
     network.run(300);
     assert!(!is_primary(&network, 0));
-    assert!(matches!(
+    assert_matches!(
         network.members[0].data.iter().rev().find(|action| matches!(action, Action::PauseWrites(_))),
         Some(Action::PauseWrites(None))
-    ));
+    );
 }
 
 #[test]

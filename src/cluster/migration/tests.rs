@@ -9,6 +9,7 @@ use coreslot_contract::topology::NodeFlags;
 use coreslot_resp::{Proto, Reply};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
+use std::assert_matches;
 
 const A: NodeIx = NodeIx(0);
 const B: NodeIx = NodeIx(1);
@@ -213,7 +214,7 @@ fn timers_of_a_grant() {
     assert!(handover.handle(view, Event::Replied(C)) && !handover.is_handed_over(slot(0)));
     view.pending.outgoing.clear();
     [0, 1, 500].into_iter().for_each(|ms| _ = handover.tick(view, at(LATER.mono_ms + ms)));
-    assert!(matches!(view.pending.outgoing[..], [Action::HandedOver(1, false)]));
+    assert_matches!(view.pending.outgoing[..], [Action::HandedOver(1, false)]);
     assert_eq!([0, 1, 1].map(|number| handover.acknowledge(number)), [false, true, false]);
 }
 

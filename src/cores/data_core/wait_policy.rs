@@ -138,15 +138,16 @@ fn batch_wait(settings: &Settings) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn an_idle_core_spins_only_for_other_cores_and_never_sleeps_on_postponed_requests() {
         let settings = Settings { hop_spin_us: 5, busy_poll_us: 1, ..Settings::default() };
         let decide = |outstanding, now| WaitPolicy::default().decide(&outstanding, &settings, now, Duration::MAX);
-        assert!(matches!(decide(Outstanding::default(), 999), (0, Wait::Poll)));
-        assert!(matches!(decide(Outstanding::default(), 1000), (0, Wait::AtMost(_))));
-        assert!(matches!(decide(Outstanding { short_hop: true, ..Default::default() }, 1000), (5000, Wait::AtMost(_))));
-        assert!(matches!(decide(Outstanding { postponed: true, ..Default::default() }, 1000), (0, Wait::Poll)));
+        assert_matches!(decide(Outstanding::default(), 999), (0, Wait::Poll));
+        assert_matches!(decide(Outstanding::default(), 1000), (0, Wait::AtMost(_)));
+        assert_matches!(decide(Outstanding { short_hop: true, ..Default::default() }, 1000), (5000, Wait::AtMost(_)));
+        assert_matches!(decide(Outstanding { postponed: true, ..Default::default() }, 1000), (0, Wait::Poll));
     }
 
     #[test]

@@ -291,6 +291,7 @@ mod tests {
     use super::*;
     use crate::client::table::Clients;
     use coreslot_command::spec::lookup;
+    use std::assert_matches;
 
     #[test]
     fn user_change_rechecks_and_deletion_closes() {
@@ -307,7 +308,7 @@ mod tests {
 
         users.set(b"worker", &[b"resetkeys"], false).unwrap();
         access.install(users.clone().into(), 2);
-        assert!(matches!(access.recheck(grant, spec, args), Err(Denied::Key(1))));
+        assert_matches!(access.recheck(grant, spec, args), Err(Denied::Key(1)));
         assert!(access.renew(client, false) && access.admit(client, spec, args, now).is_err());
         assert_eq!([Reason::Auth, Reason::Key, Reason::Command].map(|it| access.denied()[it as usize]), [1, 1, 0]);
 

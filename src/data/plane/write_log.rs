@@ -444,6 +444,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     fn text(batch: &LogBatch) -> String {
         String::from_utf8_lossy(&batch.bytes).replace("\r\n", " ")
@@ -498,8 +499,8 @@ mod tests {
             (Vec::from_iter(log.take()), share.round.spread())
         };
         let [(punctual, spread), (late, late_spread)] = [9, 7].map(&mut run);
-        assert!(matches!(punctual[..], [LogEntry::Whole(_, 9, Some(_))]));
-        assert!(matches!(late[..], [LogEntry::Begin(_, 7), LogEntry::Batch(_), LogEntry::End(_)]));
+        assert_matches!(punctual[..], [LogEntry::Whole(_, 9, Some(_))]);
+        assert_matches!(late[..], [LogEntry::Begin(_, 7), LogEntry::Batch(_), LogEntry::End(_)]);
         assert_eq!((spread, late_spread), (None, Some((7, 9))));
     }
 }

@@ -235,6 +235,7 @@ fn number(text: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::assert_matches;
 
     fn encode(line: &str) -> String {
         let args: Vec<&str> = line.split(' ').collect();
@@ -287,9 +288,9 @@ mod tests {
         assert!(units.len() == 1 && valid == whole.len() as u64 && matches!(fault, Some(Fault::Unfinished)));
         let (units, valid, fault) = scan(&(whole.clone() + &encode("SET b 1")[..12]));
         assert!(units.len() == 1 && valid == whole.len() as u64 && matches!(fault, Some(Fault::Short)));
-        assert!(matches!(scan(&(whole.clone() + "!!!\r\n")).2, Some(Fault::Format)));
-        assert!(matches!(scan("*1\r\n*1\r\n").2, Some(Fault::Format)));
-        assert!(matches!(scan(&encode("BAD 1")).2, Some(Fault::Unknown(name, _)) if name == b"BAD"));
+        assert_matches!(scan(&(whole.clone() + "!!!\r\n")).2, Some(Fault::Format));
+        assert_matches!(scan("*1\r\n*1\r\n").2, Some(Fault::Format));
+        assert_matches!(scan(&encode("BAD 1")).2, Some(Fault::Unknown(name, _)) if name == b"BAD");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
+use std::assert_matches;
 
 type Commands = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
@@ -166,7 +167,7 @@ fn fragmented_line_is_scanned_once() {
     let (mut state, mut out, mut input) = (ParseState::default(), Args::new(), Vec::new());
     for len in 1..=1000 {
         input.push(b'x');
-        assert!(matches!(parse(&input, &mut state, &authenticated(), &mut out), Parsed::Incomplete { .. }));
+        assert_matches!(parse(&input, &mut state, &authenticated(), &mut out), Parsed::Incomplete { .. });
         assert_eq!(state.searched, len);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::common::{Node, eventually};
 use crate::http::get;
+use std::assert_matches;
 
 const OK: &str = "+OK\r\n";
 const CLUSTER: [&str; 4] = ["--cluster-enabled", "yes", "--data-cores", "2"];
@@ -61,7 +62,7 @@ fn unconfirmed_writes_are_counted() {
     let mut client = node.connect();
     assert!(client.run("SET a 1").starts_with(b"-UNCONFIRMED"));
     let names = ["ack_waiting", "ack_waits_total", "ack_unconfirmed_total", "ack_wait_usec_total"];
-    assert!(matches!(scrape(&node, names), [0, 1, 1, 1..=u64::MAX]));
+    assert_matches!(scrape(&node, names), [0, 1, 1, 1..=u64::MAX]);
     assert_eq!(scrape(&node, ["ack_policy_info{policy=\"replicas 1\"}"]), [1]);
     assert_eq!(client.run("CONFIG RESETSTAT"), OK);
     assert_eq!(scrape(&node, names), [0; 4]);

@@ -10,6 +10,7 @@ use crate::{Action, Cluster};
 use coreslot_slot::Slot;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::SeedableRng;
+use std::assert_matches;
 
 fn slot(number: u16) -> Slot {
     Slot::new(number).unwrap()
@@ -69,7 +70,7 @@ fn claim_with_higher_epoch_wins_immediately() {
     let winner = network.id(3).to_string();
     assert!((0..6).all(|member| owner(&network, member, 5) == Some(winner.clone())));
     assert!(line(&mut network, 0, 0).contains(&format!(" myself,slave {winner} ")));
-    assert!(matches!(&network.members[0].data[..], [Action::Replicate { ip, .. }] if ip == "10.0.0.4"));
+    assert_matches!(&network.members[0].data[..], [Action::Replicate { ip, .. }] if ip == "10.0.0.4");
     network.run(3000);
     assert!(line(&mut network, 5, 0).contains(&format!(" slave {winner} ")));
     assert!(network.members[0].topology.as_ref().unwrap().cluster_ok());

@@ -8,6 +8,7 @@ use crate::wire::{Body, GossipKind, Header, MessageFlags, Packet};
 use coreslot_contract::topology::NodeFlags;
 use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;
+use std::assert_matches;
 
 fn slots(numbers: &[u16]) -> SlotSet {
     numbers.iter().copied().filter_map(Slot::new).collect()
@@ -157,7 +158,7 @@ fn a_reply_ends_a_grant_only_after_the_lease_has_expired() {
     }
     assert_eq!(handover.tick(&mut view, at(ASK_AFTER_MS)), Some(target));
     assert!(handover.handle(&mut view, Event::Replied(target)));
-    assert!(matches!(view.pending.outgoing[..], [Action::HandoverIsLate, Action::HandedOver(1, false)]));
+    assert_matches!(view.pending.outgoing[..], [Action::HandoverIsLate, Action::HandedOver(1, false)]);
     assert!(!handover.is_idle() && handover.acknowledge(1) && handover.is_idle());
 }
 

@@ -6,6 +6,7 @@ use crate::recorded::replay;
 use crate::testing::{Bench, run};
 use coreslot_resp::Proto;
 use coreslot_storage::types::value::{Kind, Value};
+use std::assert_matches;
 
 fn bench() -> Bench {
     Bench::new(&[HANDLERS, generic::HANDLERS, crate::string::HANDLERS])
@@ -252,5 +253,5 @@ fn copy_is_independent() {
     let store = bench.stores.of(key.slot);
     let handle = store.peek(db, &key, now).unwrap();
     assert_eq!(store.kind(handle), Kind::Hash);
-    assert!(matches!(store.value(handle), Value::Hash(_)));
+    assert_matches!(store.value(handle), Value::Hash(_));
 }

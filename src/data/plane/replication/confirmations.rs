@@ -271,6 +271,7 @@ pub fn discard(client: &Client, out: &mut Out) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn replies_keep_their_order_when_confirmations_do_not() {
@@ -291,6 +292,6 @@ mod tests {
             assert_eq!(out.bytes, released.as_bytes());
         }
         assert_eq!(state.waiting_clients(), 0);
-        assert!(matches!(state.stats(), AckStats { waits: 2, wait_us: 14, unconfirmed: 0, .. }));
+        assert_matches!(state.stats(), AckStats { waits: 2, wait_us: 14, unconfirmed: 0, .. });
     }
 }

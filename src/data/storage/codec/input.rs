@@ -199,6 +199,7 @@ pub(super) fn checked_length(length: u64) -> Result<usize, Error> {
 mod tests {
     use super::super::encode::{put_length, put_string};
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn lengths_round_trip() {
@@ -208,7 +209,7 @@ mod tests {
             assert_eq!(Input::new(&bytes).length(), Ok(length));
             assert!(Input::new(&bytes[..bytes.len() - 1]).length().is_err());
         }
-        assert!(matches!(Input::new(&[0x82]).length(), Err(Fault::Bad(_))));
+        assert_matches!(Input::new(&[0x82]).length(), Err(Fault::Bad(_)));
     }
 
     #[test]
@@ -227,9 +228,9 @@ mod tests {
     #[test]
     fn bogus_length_does_not_allocate() {
         // The first input declares a length of 2^40 bytes. The second declares that 3 compressed bytes expand to 2^31.
-        assert!(matches!(Input::new(&[BITS_64, 0, 0, 1, 0, 0, 0, 0, 0]).string(), Err(Fault::Bad(_))));
+        assert_matches!(Input::new(&[BITS_64, 0, 0, 1, 0, 0, 0, 0, 0]).string(), Err(Fault::Bad(_)));
         let bomb = [ENCODED << 6 | LZF, 3, BITS_32, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0];
-        assert!(matches!(Input::new(&bomb).string(), Err(Fault::Bad(_))));
+        assert_matches!(Input::new(&bomb).string(), Err(Fault::Bad(_)));
         // If the length is plausible, the decoder asks for more input without allocating.
         assert_eq!(Input::new(&[BITS_32, 0x20, 0, 0, 0]).string(), Err(Fault::Short(5 + 0x2000_0000)));
     }
@@ -238,6 +239,6 @@ mod tests {
     fn old_floats_are_text() {
         assert_eq!(Input::new(b"\x033.5").float_text(), Ok(3.5));
         assert_eq!(Input::new(b"\xfe").float_text(), Ok(f64::INFINITY));
-        assert!(matches!(Input::new(b"\x02xy").float_text(), Err(Fault::Bad(_))));
+        assert_matches!(Input::new(b"\x02xy").float_text(), Err(Fault::Bad(_)));
     }
 }

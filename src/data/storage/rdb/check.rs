@@ -42,6 +42,7 @@ impl Check {
 mod tests {
     use super::super::tests::framed;
     use super::*;
+    use std::assert_matches;
 
     fn check(bytes: &[u8], chunk_size: usize) -> Result<(), Error> {
         let mut check = Check::new(Leniency::default());
@@ -55,7 +56,7 @@ mod tests {
         let damaged = [&bytes[..12], b"!", &bytes[13..]].concat();
         for chunk_size in [1, 5, 9, 1000] {
             assert_eq!(check(&bytes, chunk_size), Ok(()));
-            assert!(matches!(check(&damaged, chunk_size), Err(Error::Checksum { .. })));
+            assert_matches!(check(&damaged, chunk_size), Err(Error::Checksum { .. }));
             assert_eq!(check(b"REDIS0099 and more", chunk_size), Err(Error::Version(99)));
             assert_eq!(check(b"<html><body>", chunk_size), Err(Error::Signature));
             assert_eq!(check(b"REDIS", chunk_size), Err(Error::Truncated));

@@ -11,6 +11,7 @@ use crate::types::value::{Object, Value};
 use coreslot_base::ids::Db;
 use coreslot_contract::settings::EncodingLimits;
 use proptest::prelude::*;
+use std::assert_matches;
 
 const SAMPLES: [&[u8]; 6] = [
     include_bytes!("../../../../tests/formats/redis-8.0-slots.rdb"),
@@ -139,5 +140,5 @@ fn nonstandard_json_is_named_and_can_be_skipped() {
             .starts_with("Key 'k' in DB 0 is nonstandard JSON (number out of range")
     );
     let mut lenient = reader(true);
-    assert!(matches!([lenient.item(), lenient.item()], [Ok(Some(Item::Skipped(..))), Ok(Some(Item::End))]));
+    assert_matches!([lenient.item(), lenient.item()], [Ok(Some(Item::Skipped(..))), Ok(Some(Item::End))]);
 }

@@ -113,6 +113,7 @@ mod tests {
     use super::*;
     use crate::types::value::Value;
     use coreslot_base::ids::Db;
+    use std::assert_matches;
 
     fn file(has: impl Fn(Slot) -> bool) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -144,6 +145,6 @@ mod tests {
             assert_eq!(parts, [0, 1].map(|part| file(|slot| part_of(slot) == Some(part))));
         }
         *whole.iter_mut().nth_back(20).unwrap() ^= 1;
-        assert!(matches!(Partition::new(2, part_of).push(&whole), Err(Error::Checksum { .. })));
+        assert_matches!(Partition::new(2, part_of).push(&whole), Err(Error::Checksum { .. }));
     }
 }

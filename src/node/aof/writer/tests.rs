@@ -2,6 +2,7 @@
 
 use super::*;
 use coreslot_cores::wake;
+use std::assert_matches;
 
 fn names(dir: &std::path::Path) -> Names {
     Names { dir: dir.to_owned(), folder: "logs".into(), file: "a".into() }
@@ -21,7 +22,7 @@ fn append(text: &'static str) -> Task {
 
 fn flush(writer: &LogWriter) {
     writer.give(Task::Flush);
-    assert!(matches!(next(writer), Event::Flushed));
+    assert_matches!(next(writer), Event::Flushed);
 }
 
 #[test]
@@ -29,7 +30,7 @@ fn flushed_appends_are_in_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let writer = writer(dir.path());
     writer.give(Task::Start(true, b"empty".to_vec()));
-    assert!(matches!(next(&writer), Event::Started(Ok(Sizes { base: 5, incr: 0, .. }))));
+    assert_matches!(next(&writer), Event::Started(Ok(Sizes { base: 5, incr: 0, .. })));
     writer.give(append("one"));
     flush(&writer);
     assert_eq!(writer.sizes().incr, 3);
@@ -39,7 +40,7 @@ fn flushed_appends_are_in_the_file() {
     std::fs::write(&base, "base").unwrap();
     writer.give(append("two"));
     writer.give(Task::Rewritten(base, true));
-    assert!(matches!(next(&writer), Event::Rewritten(Ok(()))));
+    assert_matches!(next(&writer), Event::Rewritten(Ok(())));
     drop(writer);
     assert_eq!(std::fs::read(dir.path().join("logs/a.2.incr.aof")).unwrap(), b"two");
     assert!(!dir.path().join("logs/a.1.incr.aof").exists());
@@ -96,7 +97,7 @@ fn appends_to_closed_aof_are_discarded() {
     writer.give(Task::Cut(1, Incr::Temporary, names(dir.path())));
     writer.give(Task::GiveUp);
     writer.give(Task::Close);
-    assert!(matches!(next(&writer), Event::Closed));
+    assert_matches!(next(&writer), Event::Closed);
     assert!(!dir.path().join("logs/temp-a.incr").exists());
 }
 
