@@ -86,12 +86,14 @@ impl Names {
         Ok(())
     }
 
-    /// Opens an incremental file. A new one is truncated, because a crash may have left an unlisted file with the same name.
+    /// Opens an incremental file. A new one replaces any unlisted file that a crash has left under its name. Truncating that
+    /// file would not do: the manifest can become durable first, and a power loss would then bring the old commands back.
     fn open_incr(&self, name: &str, is_new: bool) -> Outcome<File> {
+        let path = self.path(name);
+        let removed = if is_new { folder::if_exists(fs::remove_file(&path)) } else { Ok(None) };
         // Append mode keeps writes at the end even if the file is truncated through another descriptor.
-        let opened = OpenOptions::new().create(true).append(true).open(self.path(name));
-        let emptied = opened.and_then(|file| if is_new { file.set_len(0).map(|()| file) } else { Ok(file) });
-        with_context(emptied, format_args!("Can't open the append-only file {name}"))
+        let opened = removed.and_then(|_| OpenOptions::new().create(true).append(true).open(&path));
+        with_context(opened, format_args!("Can't open the append-only file {name}"))
     }
 
     /// Returns the name of the incremental file used until the AOF has its first base.
@@ -412,6 +414,20 @@ mod tests {
             log.start(true, b"").unwrap().0.write_all(b"new").unwrap();
             log.delete_history().unwrap();
             assert_eq!(content(&names, &log.parts()[1]), "new");
+        }
+    }
+
+    #[test]
+    fn new_incremental_file_does_not_share_the_inode_of_a_leftover() {
+        for (name, is_temporary) in [("temp-a.aof.incr", true), ("a.aof.1.incr.aof", false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let names = names(dir.path());
+            names.create_directory().unwrap();
+            fs::write(names.path(name), "old").unwrap();
+            fs::hard_link(names.path(name), names.path("link")).unwrap();
+            Directory::open(names.clone()).unwrap().new_incr(is_temporary).unwrap().write_all(b"new").unwrap();
+            assert_eq!(content(&names, name), "new");
+            assert_eq!(content(&names, "link"), "old");
         }
     }
 
