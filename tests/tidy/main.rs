@@ -51,6 +51,7 @@ const RESTRICTIONS: &[Restriction] = &[
 /// Files outside `mesh` that need an atomic, each with its reason.
 const ATOMICS_ALLOWED: &[(&str, &str)] = &[
     ("src/ring/buffers.rs", "the tail of a buffer ring is shared with the kernel, not with a core"),
+    ("src/base/heap/relocator.rs", "a process-wide switch of the simulator"),
     ("src/base/user_data.rs", "a process-wide switch of the log"),
     ("src/data/script/ambient.rs", "scripts on all cores draw from one random sequence, and cannot wait for a message"),
     ("src/data/storage/types/json/tree/numbers.rs", "a cache of constants, each of which is written once"),
