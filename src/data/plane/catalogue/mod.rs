@@ -1,9 +1,9 @@
 //! The catalogue: the replicated objects that have no key: function libraries, and the definitions of search indexes.
 //!
-//! It is one immutable value, of which every core has a copy. An [`Edit`] is made with all shards locked, and the next value is sent
+//! It is one immutable value, of which every core has a copy. An `Edit` is made with all shards locked, and the next value is sent
 //! to the other cores ahead of their stores. The edit is thus atomic with its log entry, and a snapshot has the value at its cut.
 //!
-//! To add a kind of object, add a field to [`Catalogue`] and a variant to [`Edit`].
+//! To add a kind of object, add a field to `Catalogue` and a variant to `Edit`.
 
 pub(crate) mod drops;
 pub(crate) mod indexes;
