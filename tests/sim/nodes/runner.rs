@@ -142,6 +142,7 @@ fn two_cpu_minutes_of_seeds_reach_every_goal() {
     let first = 1 + FIXED_SEEDS;
     let mut summary = run(first..first + CI_SEEDS, |_| false);
     while !summary.missed().is_empty() && summary.seeds < MAX_SEEDS {
+        println!("not reached yet: {:?}", summary.missed());
         let next = first + summary.seeds;
         summary = extend(summary, next..next + BATCH, |_| false);
     }
