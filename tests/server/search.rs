@@ -274,6 +274,17 @@ fn build_pauses_above_maxmemory() {
 }
 
 #[test]
+fn common_words_count_although_they_are_outscored() {
+    let node = start("1", &[]);
+    let mut client = node.connect();
+    client.run_all(CREATE);
+    fill(&mut client, 20_000);
+    let reply = client.run("FT.SEARCH i run|word5|word19000|@tag:{t0} NOCONTENT LIMIT 0 2 DIALECT 2");
+    assert_eq!(reply, "*3\r\n:20000\r\n$7\r\nd:19000\r\n$3\r\nd:5\r\n");
+    assert!(client.run("FT.SEARCH i run|@tag:{t0} NOCONTENT DIALECT 2").text().starts_with("*11\r\n:20000\r\n"));
+}
+
+#[test]
 fn query_needs_permission_for_all_prefixes() {
     let node = start("2", &[]);
     let mut client = node.connect();

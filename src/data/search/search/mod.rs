@@ -8,6 +8,7 @@
 //! No slot may move between stores during a search.
 
 mod candidates;
+mod ceilings;
 mod hits;
 mod matcher;
 mod page;

@@ -2,6 +2,7 @@
 //! A step keeps nothing but the next ID, and a key keeps its ID, so a document that matches throughout is visited exactly once.
 
 use super::candidates::Bound;
+use super::ceilings::Ceilings;
 use super::hits::{Best, Hit, Place, Rank};
 use super::matcher::Matcher;
 use super::plan::{Order, Plan};
@@ -47,6 +48,7 @@ struct Scan<'s> {
     store: usize,
     bound: &'s Bound<'s>,
     matcher: Matcher<'s>,
+    ceilings: Option<Ceilings>,
     best: Best,
     count: u64,
     highest_score: f64,
@@ -63,7 +65,17 @@ pub(crate) fn step(
 ) -> Found {
     let bound = &Bound::new(plan, &task.vocabulary, tables);
     let matcher = Matcher::new(bound, documents, now);
-    let mut scan = Scan { plan, task, store, bound, matcher, best: Best::new(plan.kept), count: 0, highest_score: 0.0 };
+    let mut scan = Scan {
+        plan,
+        task,
+        store,
+        bound,
+        matcher,
+        ceilings: Ceilings::new(bound),
+        best: Best::new(plan.kept),
+        count: 0,
+        highest_score: 0.0,
+    };
     let keys = plan
         .request
         .keys
@@ -106,6 +118,10 @@ impl Scan<'_> {
             self.count += candidates.docs.len() as u64;
             return None;
         }
+        let mut outscored =
+            if candidates.is_exact { self.outscored(start, &candidates.docs, budget) } else { Bits::EMPTY };
+        candidates.docs.combine(&outscored, |all, outscored| all & !outscored);
+        self.count += outscored.len() as u64;
         candidates.docs.list(start, docs);
         if budget.is_spent() && docs.len() > 1 {
             // The next step would find these candidates again, so this one must get further than one of them.
@@ -133,10 +149,30 @@ impl Scan<'_> {
                 self.visit(*doc, candidates.is_exact, budget);
             }
             if budget.is_spent() {
-                return docs.get(index + 1).copied();
+                let next = *docs.get(index + 1)?;
+                // The next step counts the rest.
+                outscored.start_at(next);
+                self.count -= outscored.len() as u64;
+                return Some(next);
             }
         }
         None
+    }
+
+    /// Returns those of a window's matches that cannot be among the best.
+    fn outscored(&mut self, start: DocId, matches: &Bits, budget: &mut Budget) -> Bits {
+        let threshold = self.last().and_then(|last| last.rank.number());
+        let Some((ceilings, threshold)) = self.ceilings.as_ref().zip(threshold) else { return Bits::EMPTY };
+        let Some(mut docs) = ceilings.contenders(self.bound, threshold, start, budget) else { return Bits::EMPTY };
+        docs.combine(matches, |contenders, all| all & !contenders);
+        if cfg!(debug_assertions) {
+            for doc in (start..start + WINDOW).filter(|doc| docs.has(*doc)) {
+                let score = self.matcher.score(self.bound.tables.docs.record(doc));
+                assert!(score.is_some_and(|score| score < threshold), "{score:?} is not below {threshold}");
+            }
+            self.matcher.charge(&mut Budget::unlimited());
+        }
+        docs
     }
 
     fn last(&self) -> Option<&Place> {
