@@ -59,7 +59,7 @@ impl Events {
         if plan.shards > 1 && chance.once_in(4) {
             return Events::cut_handover(layout, start, chance);
         }
-        if plan.has_automatic_failover() && chance.once_in(5) {
+        if plan.has_automatic_failover() && chance.once_in(if plan.times_out() { 2 } else { 5 }) {
             return Events::outage(layout, start, chance);
         }
         let usual = if plan.shards > 1 && chance.once_in(2) { Focus::Migration } else { Focus::Replication };

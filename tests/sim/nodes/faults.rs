@@ -522,7 +522,7 @@ impl<'a> Injector<'a> {
     }
 
     fn await_failover(&mut self, primary: Node) -> Vec<Repair> {
-        let is_silent = self.fleet.plan.times_out() && self.chance.once_in(2);
+        let is_silent = self.fleet.plan.times_out() && !self.chance.once_in(4);
         let repairs = self.stop(primary, if is_silent { Stop::PowerLoss } else { Stop::Crash });
         self.round.risks().wait_for_election();
         eventually("a replica has taken over", || {

@@ -145,7 +145,8 @@ pub fn change(tag: usize, may_transact: bool, chance: &mut Chance) -> Vec<Args> 
     let atomic = |commands| if may_transact { transaction(commands) } else { commands };
     let whole = kind.write(&target, &generate(chance));
     match (chance.below(24), kind) {
-        (0..3, _) => vec![line("DEL @"), whole],
+        (0, _) => vec![line(&format!("FT.DEL {} @", super::definitions::wide_name(kind))), whole],
+        (1..3, _) => vec![line("DEL @"), whole],
         // These can be evicted.
         (3..6, _) => vec![whole, line("PEXPIRE @ 900000000 LT")],
         (6, _) => atomic(vec![line("UNLINK @"), whole, line(&format!("PEXPIRE @ {ttl}")), line("PERSIST @")]),
