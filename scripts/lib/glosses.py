@@ -51,14 +51,13 @@ def embed(texts: list[str]) -> bytes:
     options = onnxruntime.SessionOptions()
     options.intra_op_num_threads = options.inter_op_num_threads = 1
     model = onnxruntime.InferenceSession(hub.hf_hub_download(MODEL, "onnx/model.onnx"), options)
-    tokenizer = tokenizers.Tokenizer.from_file(hub.hf_hub_download(MODEL, "tokenizer.json"))
-    tokenizer.enable_padding()
+    tokenizer = tokenizers.Tokenizer.from_file(hub.hf_hub_download(MODEL, "tokenizer.json")).compile()
     vectors = numpy.zeros((len(texts), DIMENSIONS), "<f4")
     # Texts of similar length need little padding.
     order = sorted(range(len(texts)), key=lambda number: sum(tokenizer.encode(texts[number]).attention_mask))
     for start in range(0, len(order), BATCH):
         numbers = order[start : start + BATCH]
-        encoded = tokenizer.encode_batch([texts[number] for number in numbers])
+        encoded = tokenizer.encode_batch([texts[number] for number in numbers], padding=tokenizers.Padding())
         ids = numpy.array([text.ids for text in encoded], "int64")
         mask = numpy.array([text.attention_mask for text in encoded], "int64")
         tokens = model.run(None, {"input_ids": ids, "attention_mask": mask, "token_type_ids": ids * 0})[0]
