@@ -68,6 +68,19 @@ fn query_waits_for_the_index_and_sees_its_pipeline() {
 }
 
 #[test]
+fn documents_written_after_the_index_was_created_count_once() {
+    let node = start("3", &["--hz", "1"]);
+    let mut client = node.connect();
+    for number in 0..100 {
+        client.run_all(&format!("SET other:{number} x"));
+    }
+    client.run_all(CREATE);
+    fill(&mut client, 10_000);
+    let info = client.run("FT.INFO i").text();
+    assert!(info.contains("num_docs\r\n:10000\r\n"), "{info}");
+}
+
+#[test]
 fn timeout_is_an_error() {
     let node = start("2", &[]);
     let mut client = node.connect();

@@ -64,6 +64,11 @@ impl Cron {
         self.more_to_expire || self.more_to_free
     }
 
+    /// Starts building and freeing indexes in this turn, instead of at the next tick.
+    pub(crate) fn start_indexing(&mut self) {
+        self.more_to_free = true;
+    }
+
     fn sample(&mut self, now_ns: u64, counters: &Counters) {
         let elapsed = now_ns.saturating_sub(self.sampled_ns);
         if elapsed < 100_000_000 {

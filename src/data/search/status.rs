@@ -30,9 +30,12 @@ impl Status {
         with_index(store, schema, |index, documents| {
             let is_indexing = !index.catch_up(documents, now, &mut None, &mut Budget::step());
             let tables = index.tables();
+            let docs = tables.docs.count();
+            // A key that was written during the scan is counted as a document and as unread.
+            let unread = (index.unread(documents) as u64).min((documents.keys() as u64).saturating_sub(docs));
             Status {
-                docs: tables.docs.count(),
-                unread: if is_indexing { index.unread(documents).max(1) as u64 } else { 0 },
+                docs,
+                unread: if is_indexing { unread } else { 0 },
                 is_indexing,
                 ids: tables.docs.end().into(),
                 terms: tables.terms.len() as u64,
@@ -74,7 +77,7 @@ impl Status {
             ("indexing", self.is_indexing.into()),
         ];
         let figures = [
-            ("percent_indexed", 1.0 - self.unread as f64 / docs.max(1) as f64),
+            ("percent_indexed", 1.0 - self.unread.max(self.is_indexing.into()) as f64 / docs.max(1) as f64),
             ("total_index_memory_sz_mb", megabytes(self.bytes)),
             ("inverted_sz_mb", megabytes(inverted_bytes)),
             ("doc_table_size_mb", megabytes(self.doc_bytes)),

@@ -119,12 +119,14 @@ impl Plane {
                 (Vec::new(), None)
             }
         };
+        self.cron.start_indexing();
         let next = self.catalogue.clone();
         let adopt: Task = Arc::new(move |plane, _| {
             if let Some(change) = &change {
                 plane.scripts.follow(change.clone(), &plane.settings);
             }
             plane.catalogue = next.clone();
+            plane.cron.start_indexing();
             Answer::Done
         });
         let here = ThreadId::from(self.core());
