@@ -184,6 +184,20 @@ fn apply_only_adds_while_a_host_is_silent_and_readmits_a_forgotten_member() {
 }
 
 #[test]
+fn apply_does_not_take_the_view_of_a_forgotten_member() {
+    let [a, b, mut witness] = group();
+    let c = start(&[]);
+    kill(&mut witness);
+    await_down(&a, 1);
+    prints(run("apply", [&a, &b, &c]), "is dead, and is forgotten");
+    witness.restart(&[COPY, WITNESS].concat());
+    // The primary is not listed, so the other hosts have the same epoch.
+    prints(run("apply", [&b, &c, &witness]), &format!("{} is forgotten and reset", plain(&witness)));
+    assert_leads(if b.info("group_role") == "primary" { &b } else { &c }, 3);
+    assert_eq!(witness.info("group_is_voter"), "1");
+}
+
+#[test]
 fn replacing_the_primary_over_tls_loses_no_write() {
     let fleet = Fleet::new();
     let start = |more: &[&str]| fleet.start(&[&["--cluster-enabled no"], COPY, more].concat());

@@ -6,6 +6,7 @@ use crate::tools::Result;
 use crate::tools::cluster::member::{Access, Member, Row};
 use crate::tools::cluster::survey::{Node, PROBE_TIMEOUT, Survey};
 use crate::tools::progress::in_parallel;
+use std::collections::BTreeMap;
 
 /// A declared host that has answered.
 struct Answer {
@@ -72,7 +73,14 @@ impl Observation {
                 || answer.rows.iter().any(|row| self.answer(&row.id).is_none())
                 || answer.rows.iter().map(|row| row.slots.len()).sum::<usize>() == SLOTS
         };
-        let rank = |answer: &&Answer| (!answer.own.slots.is_empty(), answer.rows.len() > 1, answer.own.epoch);
+        // A node that was removed while it was down still hears the members, and has their epoch. But they do not know it.
+        let mut known_by = BTreeMap::<&str, usize>::new();
+        for row in self.answers.iter().flat_map(|answer| &answer.rows) {
+            *known_by.entry(&row.id).or_default() += 1;
+        }
+        let rank = |Answer { own, rows, .. }: &&Answer| {
+            (!own.slots.is_empty(), rows.len() > 1, own.epoch, known_by.get(&*own.id).copied())
+        };
         self.answers.iter().filter(|answer| is_in_use(answer)).max_by_key(rank).map(|answer| &answer.member)
     }
 
