@@ -89,9 +89,7 @@ fn check(node: Node, tag: Tag, read: &Read, reply: &Value) {
             ledger.acknowledge(write);
         }
     }
-    // `claims` learns of a successor from its packets, and one that `cluster recover` has promoted may be unable to send any.
-    let is_abandoned = ledger.troubles(node).any(|it| it == ledger::Trouble::Abandoned);
-    let may_be_stale = !has_lease && (is_abandoned || claims::owner(tag) != Some(node));
+    let may_be_stale = !has_lease && claims::owner(tag) != Some(node);
     for (number, write) in ledger.writes.iter().enumerate() {
         let is_due = write.tag == tag && write.acknowledged.is_some_and(|time| time < read.sent);
         if is_due && !is_found[number] && !may_be_stale {
