@@ -81,6 +81,19 @@ fn documents_written_after_the_index_was_created_count_once() {
 }
 
 #[test]
+fn build_counts_no_more_documents_than_there_are_keys() {
+    let node = start("1", &[]);
+    let mut client = node.connect();
+    // The transaction keeps the build from running before FT.INFO.
+    client.run_all(&format!("MULTI; {CREATE}"));
+    client.call(&["EVAL", "for n = 1, 20000 do redis.call('HSET', 'd:' .. n, 'n', n) end", "0"]);
+    client.run("FT.INFO i");
+    let info = client.run("EXEC").text();
+    assert!(info.contains("indexing\r\n:1\r\n"), "{info}");
+    assert!(info.contains("num_docs\r\n:20000\r\n"), "{info}");
+}
+
+#[test]
 fn timeout_is_an_error() {
     let node = start("2", &[]);
     let mut client = node.connect();
