@@ -86,9 +86,13 @@ def list_operating_costs(report: Result) -> Costs:
 
 def list_headlines(report: Result) -> Iterator[str]:
     steps = report["steps"]
-    if results := steps.get("crash", {}).get("results"):
-        own, valkey = (number(results[server]["median"]) for server in (OWN, "valkey-server"))
-        yield f"With default settings, writes resume {own} s after a primary crashes (Valkey: {valkey} s)."
+    outages = []
+    for step, event in (("crash", "a primary's process crashes"), ("freeze", "a primary becomes unreachable")):
+        if results := steps.get(step, {}).get("results"):
+            own, valkey = (number(results[server]["median"]) for server in (OWN, "valkey-server"))
+            outages.append(f"{own} s after {event} (Valkey: {valkey} s)")
+    if outages:
+        yield f"With default settings, writes resume {', and '.join(outages)}."
     if "memory" in steps:
         own, valkey = (number(round(read_figures(report, "memory")[STRING, server])) for server in (OWN, "Valkey"))
         yield f"A small string has {own} bytes of overhead (Valkey: {valkey})."
