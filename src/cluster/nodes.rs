@@ -91,6 +91,8 @@ pub struct Node {
     pub is_within_timeout: bool,
     /// Whether its last packet had `cluster_state:fail`.
     pub reports_down: bool,
+    /// Since when its packets have said that it is cut off from the majority of its group.
+    pub cut_off_since: Option<Now>,
     pub crash: CrashEvidence,
     pub sync: SyncEvidence,
     /// Its last pong that could be matched to a ping.
@@ -208,6 +210,7 @@ impl Node {
             disjoint_in: None,
             is_within_timeout: false,
             reports_down: false,
+            cut_off_since: None,
             crash: CrashEvidence::default(),
             sync: SyncEvidence::default(),
             reply: Reply::default(),
@@ -300,10 +303,16 @@ impl Node {
         (self.is_suspected() || self.has_failed()) && !self.is_within_timeout
     }
 
-    /// Returns how long it has been silent with a reply outstanding.
+    /// Returns how long it has been silent with a reply outstanding, or cut off.
     pub fn silence_ms(&self, now: Now) -> u64 {
         let unanswered = self.ping_sent.or(self.dialing.since).map_or(0, |since| now.since(since));
-        self.data_received.map_or(unanswered, |at| now.since(at).min(unanswered))
+        let silence = self.data_received.map_or(unanswered, |at| now.since(at).min(unanswered));
+        self.cut_off_since.map_or(silence, |since| silence.max(now.since(since)))
+    }
+
+    /// Returns whether its packets are no sign of life, because it cannot reach a majority (`gossip/failure.rs`).
+    pub fn is_cut_off(&self) -> bool {
+        self.cut_off_since.is_some()
     }
 
     /// Returns whether this replica is included when candidates are ranked.

@@ -125,7 +125,7 @@ impl Cluster {
     /// Applies the header fields common to all packets.
     fn apply_header(&mut self, sender: NodeIx, incoming: &Incoming<'_>, member: Option<&Member>) {
         if let Some(member) = member {
-            self.view.member_received(sender, member);
+            self.view.member_received(sender, member, incoming.now);
             self.adopt_roster(member);
         }
         self.bus.header_received(&mut self.view, sender, incoming);

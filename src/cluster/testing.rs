@@ -49,8 +49,8 @@ pub struct Network {
     links: BTreeMap<(usize, LinkId), (usize, LinkId)>,
     /// The source and destination of connections that a firewall rejects.
     blocked: Option<(usize, usize)>,
-    /// Two members whose packets to each other are dropped.
-    pub cut: Option<[usize; 2]>,
+    /// The pairs of members, each in ascending order, whose packets to each other are dropped.
+    pub cut: Vec<[usize; 2]>,
     inbound: u64,
     seed: u64,
     options: Options,
@@ -65,7 +65,7 @@ impl Network {
             events: VecDeque::new(),
             links: BTreeMap::new(),
             blocked: None,
-            cut: None,
+            cut: Vec::new(),
             inbound: LinkId::INBOUND,
             seed: 1,
             options: Options { port: 7000, ..options },
@@ -299,7 +299,7 @@ impl Network {
     fn send(&mut self, member: usize, link: LinkId, packet: Arc<Packet>) {
         let Some((to, end)) = self.links.get(&(member, link)).copied() else { return };
         let ip = self.members[member].ip.clone();
-        let is_cut = self.cut == Some([member.min(to), member.max(to)]);
+        let is_cut = self.cut.contains(&[member.min(to), member.max(to)]);
         if !is_cut && [member, to].iter().all(|end| self.members[*end].machine != Machine::Isolated) {
             self.schedule(Event::Packet { to, link: end, packet, ip });
         }

@@ -35,7 +35,7 @@
 //!   ends at the replica no later than at the primary, also if that restarts. An open vote expires for a manual failover only once
 //!   its candidate has been heard or given up. A replica's clock for its primary's outage starts no later than the voters'.
 //! - A replica that is in sync has all that its primary had when a sibling crashed well before it.
-//! - A voter sees a primary as down only while it is.
+//! - A voter sees a primary as down exactly while it is down or cut off. One that reaches only a minority of its group says so.
 //! - A change of voter is known to the old voter once the new one answers. A replaced voter that a majority has not heard of is a
 //!   documented limit, which Valkey shares.
 //! - A group has up to three copies and a witness. A node that has lost its disk stays down, and joins under another name. A copy

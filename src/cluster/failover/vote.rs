@@ -171,6 +171,7 @@ impl Voter {
         // as down, also check the owners of the slots that it claims.
         let is_granted = view.leads(primary)
             && !view.nodes[primary].has_failed()
+            && !view.nodes[primary].is_cut_off()
             && view.verdict_on(primary, Some(header).filter(|header| header.down), now) == Verdict::Clear;
         if is_granted && (extras.terms.lapses || view.myself().replicaof().is_none() || view.is_group()) {
             let promised = &mut view.nodes[primary].lease.promised_until;

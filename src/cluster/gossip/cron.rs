@@ -68,6 +68,9 @@ impl Bus {
         // Keep pinging a failed node, because only its own pong clears FAIL, not gossip about it.
         let may_be_back = view.nodes[node].has_failed()
             && (view.options().fast_failure_detection || !must_keep_fail_flag(view, node, now));
+        // A node that was cut off has answered its last ping, so no pong is under way that could clear the suspicion.
+        let entry = &view.nodes[node];
+        let may_be_back = may_be_back || view.is_group() && (entry.is_cut_off() || entry.is_suspected());
         if view.is_idle(node) && (pong_is_old || may_be_back || view.must_confirm_restart(node)) {
             self.ping(view, node, now);
         }

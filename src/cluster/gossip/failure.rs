@@ -8,6 +8,12 @@
 //!
 //! In a cluster with Redis or Valkey nodes, Redis's rules apply instead of these two. Those nodes keep a primary marked FAIL for
 //! a while after it answers again, so only a failover ends the outage quickly.
+//!
+//! A group's primary that reaches no majority is *cut off*, and says so in each packet. The voters that still hear it count that time as
+//! silence. They would otherwise block its replacement, although it cannot serve.
+//!
+//! **Invariant:** a voter treats a primary that answers as down only while that primary has no majority. The partition is then the same as
+//! a complete one, for which `tests/model` checks the election. `group/tests.rs` tries the partial ones.
 
 use crate::lease::has_outlasted_lease;
 use crate::nodes::{FailureReport, Link, Node, NodeIx, Reply, UNANSWERED_MS};
@@ -53,15 +59,19 @@ impl FailureDetector {
     }
 
     /// Records whether a quorum is reachable. Returns true once after a partition has healed.
-    pub fn check_quorum_contact(&mut self, view: &View, now: Now) -> bool {
+    pub fn check_quorum_contact(&mut self, view: &mut View, now: Now) -> bool {
         let (voters, silent) = view.voters().fold((0, 0), |(voters, silent), voter| {
             (voters + 1, silent + usize::from(view.nodes[voter].silence_ms(now) > UNANSWERED_MS))
         });
         self.observed_ms = self.last_tick.replace(now).map_or(0, |last| now.since(last).min(MAX_TICK_MS));
-        if silent > 0 && voters - silent <= voters / 2 {
+        let lacks_quorum = silent > 0 && voters - silent <= voters / 2;
+        if lacks_quorum {
             self.cut_off_at = Some(now);
             self.observed_ms = 0;
         }
+        // A primary that reaches no other voter has nobody to tell, and its first packets after the partition must count.
+        let is_cut_off = lacks_quorum && voters - silent > 1 && view.is_group() && view.leads(view.me());
+        view.pending.announce |= std::mem::replace(&mut view.own.is_cut_off, is_cut_off) != is_cut_off;
         self.cut_off_at.take_if(|at| now.since(*at) > RECONNECT_MS).is_some()
     }
 
@@ -114,7 +124,7 @@ impl FailureDetector {
         }
         let reporters = entry.recent_failure_reports(now, view.options().node_timeout_ms);
         // A report from before the node's last packet is about an earlier fault.
-        let last_packet = entry.data_received.map_or(0, |at| at.mono_ms);
+        let last_packet = entry.cut_off_since.or(entry.data_received).map_or(0, |at| at.mono_ms);
         let reporters = reporters.filter(|report| report.at.mono_ms >= last_packet && view.is_voter(report.reporter));
         reporters.count() + usize::from(view.is_voter(view.me())) >= view.quorum()
     }
@@ -208,6 +218,9 @@ pub fn record_pong(view: &mut View, node: NodeIx, now: Now) -> bool {
         && let Some((_, ping)) = link.tracked_ping.take_if(|(number, _)| *number <= link.pongs)
     {
         entry.reply = Reply { ping };
+    }
+    if entry.is_cut_off() {
+        return is_fresh;
     }
     // A pong refutes an unverified FAIL message. Keep the message if it is about this replica's primary, which may be about to
     // notice that it has lost the quorum.

@@ -62,8 +62,10 @@ impl Bus {
     pub fn header_received(&mut self, view: &mut View, sender: NodeIx, incoming: &Incoming<'_>) {
         let header = incoming.header;
         self.inquiry.packet_received(incoming.now);
-        view.pending.write_later |=
-            std::mem::take(&mut view.nodes[sender].sync.down_ms) > view.options().node_timeout_ms;
+        if !view.nodes[sender].is_cut_off() {
+            let down_ms = std::mem::take(&mut view.nodes[sender].sync.down_ms);
+            view.pending.write_later |= down_ms > view.options().node_timeout_ms;
+        }
         let node = &mut view.nodes[sender];
         let was_foreign = node.is_foreign();
         node.data_received = Some(incoming.now);

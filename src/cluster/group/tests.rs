@@ -1,6 +1,7 @@
 //! Groups on the in-memory network.
 
 use super::*;
+use crate::Replication;
 use crate::options::Options;
 use crate::testing::{Machine, Network};
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -71,6 +72,55 @@ fn an_isolated_primary_stops_and_names_no_primary() {
     network.run_until(2 * TIMEOUT_MS, |network| network.members[0].cluster.group_role() == GroupRole::Replica);
 }
 
+/// Cuts the primary off from all members but `reached`.
+fn cut_primary(network: &mut Network, reached: &[usize]) {
+    network.cut =
+        (1..network.members.len()).filter(|member| !reached.contains(member)).map(|member| [0, member]).collect();
+}
+
+#[test]
+fn a_primary_that_reaches_no_majority_is_replaced_whoever_it_reaches() {
+    for (copies, reached) in [(3, &[3][..]), (3, &[1]), (4, &[4]), (4, &[1]), (5, &[1, 5]), (5, &[1, 2]), (6, &[1, 6])]
+    {
+        for lease_time_ms in [0, 3000] {
+            let mut network = Network::group(copies, 1, Options { lease_time_ms, ..Options::default() });
+            // The others must wait for the newest replica, even if that still hears the primary.
+            let newest =
+                Replication { link_up: true, primary_silent_ms: Some(0), offset: 100, ..Replication::default() };
+            network.members[1].cluster.replication(newest);
+            network.run(TIMEOUT_MS);
+            cut_primary(&mut network, reached);
+            network.run_until(2 * TIMEOUT_MS, |network| serves(network, 1) && !serves(network, 0));
+            network
+                .run_until(1000, |network| reached.iter().all(|it| named_primary(network, *it) == Some(network.id(1))));
+        }
+    }
+}
+
+#[test]
+fn a_primary_that_reaches_a_bare_majority_keeps_serving() {
+    for (copies, reached) in [(2, &[2][..]), (3, &[1, 3]), (4, &[1, 4]), (4, &[2, 3])] {
+        let mut network = group(copies, 1);
+        cut_primary(&mut network, reached);
+        assert_keeps_serving(&mut network, 0);
+    }
+}
+
+#[test]
+fn a_primary_that_was_cut_off_resumes_if_nobody_has_replaced_it() {
+    for down_ms in [TIMEOUT_MS / 2, 3 * TIMEOUT_MS] {
+        let mut network = group(3, 1);
+        for replica in [1, 2] {
+            network.set(replica, Machine::Dead);
+        }
+        network.run(down_ms);
+        assert!(network.view(3, 0).unwrap().is_cut_off());
+        network.set(1, Machine::Up);
+        network.run_until(2000, |network| serves(network, 0) && named_primary(network, 3) == Some(network.id(0)));
+        assert_keeps_serving(&mut network, 0);
+    }
+}
+
 #[test]
 fn a_lost_majority_needs_a_takeover() {
     for (witnesses, survivor) in [(1, 0), (1, 1), (0, 1)] {
@@ -138,7 +188,7 @@ fn a_primary_of_two_that_has_voted_needs_a_majority_again() {
     let mut network = group(2, 0);
     assert_eq!(network.reply_to(1, "CLUSTER FAILOVER FORCE"), "+OK|");
     network.run_until(1000, |network| network.members[0].saved.contains(" vote "));
-    network.cut = Some([0, 1]);
+    network.cut = vec![[0, 1]];
     network.run_until(2 * TIMEOUT_MS, |network| serves(network, 1) && !serves(network, 0));
 }
 

@@ -3,6 +3,7 @@
 //! **Invariant:** every voter is in the node table. A node's roster is at least as recent as that of each packet that it has handled.
 
 use crate::nodes::{Node, NodeIx};
+use crate::now::Now;
 use crate::roster::Roster;
 use crate::view::View;
 use crate::wire::Header;
@@ -68,6 +69,7 @@ impl View {
         };
         self.is_group().then(|| Member {
             is_witness: myself.is_witness(),
+            is_cut_off: self.own.is_cut_off && self.leads(self.me()),
             discovery_port: myself.discovery_port,
             roster: self.roster.clone(),
             contacts: self.voters().map(contact).collect(),
@@ -75,8 +77,9 @@ impl View {
     }
 
     /// Applies what a packet says about its sender.
-    pub fn member_received(&mut self, sender: NodeIx, member: &Member) {
+    pub fn member_received(&mut self, sender: NodeIx, member: &Member, now: Now) {
         let node = &mut self.nodes[sender];
+        node.cut_off_since = member.is_cut_off.then(|| node.cut_off_since.unwrap_or(now));
         (node.discovery_port, node.roster_stamp) = (member.discovery_port, member.roster.as_ref().map(Roster::stamp));
         if node.set_flag(NodeFlags::WITNESS, member.is_witness) {
             self.pending.config_changed();

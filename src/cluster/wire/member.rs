@@ -4,8 +4,10 @@
 //! thus arrives with each claim, request and answer. Only members of groups see these packets.
 //!
 //! ```text
-//! HAS-SLOTS IS-WITNESS DISCOVERY-PORT [ROSTER IP,PORT,BUS-PORT,IS-WITNESS...]
+//! HAS-SLOTS STATUS DISCOVERY-PORT [ROSTER IP,PORT,BUS-PORT,IS-WITNESS...]
 //! ```
+//!
+//! The status is 1 for a witness, 2 for a primary that is cut off, and otherwise 0.
 
 use super::Header;
 use crate::options::is_ip_text;
@@ -14,6 +16,8 @@ use crate::roster::Roster;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub is_witness: bool,
+    /// Whether it is the primary, and reaches some voters but no majority.
+    pub is_cut_off: bool,
     pub discovery_port: u16,
     /// `None` until the node knows a group.
     pub roster: Option<Roster>,
@@ -42,7 +46,8 @@ impl Member {
     pub fn put(&self, header: &mut Header) {
         let has_slots = u8::from(header.slots.iter().any(|bits| *bits != 0));
         let roster = self.roster.as_ref().map(|roster| format!(" {roster}")).unwrap_or_default();
-        let mut text = format!("{has_slots} {} {}{roster}", u8::from(self.is_witness), self.discovery_port);
+        let status = if self.is_cut_off { 2 } else { u8::from(self.is_witness) };
+        let mut text = format!("{has_slots} {status} {}{roster}", self.discovery_port);
         for Contact { ip, port, bus_port, is_witness } in &self.contacts {
             text += &format!(" {ip},{port},{bus_port},{}", u8::from(*is_witness));
         }
@@ -53,13 +58,19 @@ impl Member {
     /// Reads the text, and restores the bitmap.
     pub fn take(header: &mut Header) -> Option<Member> {
         let text = str::from_utf8(header.slots.split(|byte| *byte == 0).next()?).ok()?;
-        let [has_slots, is_witness, port, rest @ ..] = &Vec::from_iter(text.split(' '))[..] else { return None };
+        let [has_slots, status, port, rest @ ..] = &Vec::from_iter(text.split(' '))[..] else { return None };
         let roster = match rest.first() {
             Some(text) => Some(Roster::parse(text)?),
             None => None,
         };
         let contacts = rest.iter().skip(1).map(|text| Contact::parse(text)).collect::<Option<_>>()?;
-        let member = Member { is_witness: *is_witness == "1", discovery_port: port.parse().ok()?, roster, contacts };
+        let member = Member {
+            is_witness: *status == "1",
+            is_cut_off: *status == "2",
+            discovery_port: port.parse().ok()?,
+            roster,
+            contacts,
+        };
         let bits = if *has_slots == "1" { u8::MAX } else { 0 };
         header.slots.fill(bits);
         Some(member)
