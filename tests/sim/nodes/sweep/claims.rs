@@ -2,7 +2,8 @@
 //!
 //! A primary *knows of its replacement* once it has read another primary's claim to its slot with a higher epoch.
 
-use super::setup::{MAX_NODES, Tag, deployment};
+use super::setup::{MAX_NODES, Tag, deployment, host_of};
+use crate::kernel::disk::View;
 use crate::kernel::{self, Io};
 use crate::nodes::fleet::Node;
 use std::sync::Mutex;
@@ -97,6 +98,20 @@ pub fn role(node: Node) -> Role {
 /// Returns the node with the best claim to a tag's slot.
 pub fn owner(tag: Tag) -> Option<Node> {
     (0..MAX_NODES).filter(|node| role(*node).owns(tag)).max_by_key(|node| role(*node).epoch)
+}
+
+/// Takes a node's role from its `nodes.conf`. After a takeover that leaves it the only voter, it serves without sending a packet.
+pub fn read_saved_role(node: Node) {
+    let text = kernel::with(|kernel| {
+        let (_, bytes) = kernel.disk(host_of(node)).inspect("data/nodes.conf", View::Durable).unwrap_or_default();
+        String::from_utf8_lossy(bytes).into_owned()
+    });
+    let own = text.lines().find(|line| line.contains(" myself,")).expect("nodes.conf has the node's own line");
+    let [_, _, _, primary, _, _, epoch, ..] = Vec::from_iter(own.split(' '))[..] else { panic!("{own} is too short") };
+    let (epoch, role) = (epoch.parse().expect("a config epoch"), &mut ROLES.lock().unwrap()[node]);
+    if primary == "-" && epoch > role.epoch {
+        (role.is_replica, role.epoch) = (false, epoch);
+    }
 }
 
 /// Records that a node has restarted, or has won slots.

@@ -118,6 +118,11 @@ pub fn recover_from(survivor: Node) {
     }
     operator::run_recover(survivor);
     linger("the survivor serves");
+    let was_replica = claims::role(survivor).is_replica;
+    claims::read_saved_role(survivor);
+    if was_replica && !claims::role(survivor).is_replica {
+        ledger::lock().announce(survivor);
+    }
     release(all_but(survivor));
     kernel::sleep(100 * MS);
     converge(&Vec::from_iter(deployment().nodes()));
