@@ -1,6 +1,6 @@
 //! A cursor over a command's arguments, and the errors that all parsers of this crate share.
 
-use crate::limits::MAX_NAME_LENGTH;
+use crate::limits::{MAX_NAME_LENGTH, MAX_RESULTS};
 use coreslot_base::double;
 use coreslot_resp::Error;
 use smallvec::SmallVec;
@@ -94,6 +94,18 @@ impl<'a> Args<'a> {
         parse_factor(value).ok_or_else(|| bad_value(option, "a non-negative number", value))
     }
 
+    /// Reads the offset and the count of `LIMIT`.
+    pub fn limit(&mut self) -> Result<(usize, usize), Error> {
+        let (offset, count) = (self.unsigned("LIMIT")?, self.unsigned("LIMIT")?);
+        if offset.max(count) > MAX_RESULTS as u64 {
+            return Err(error(format_args!("LIMIT exceeds maximum of {MAX_RESULTS} for its offset or its count")));
+        }
+        if count == 0 && offset > 0 {
+            return Err(error("LIMIT with a count of 0 needs an offset of 0"));
+        }
+        Ok((offset as usize, count as usize))
+    }
+
     /// Reads a count of at most `limit`, and then that many arguments.
     pub fn list(&mut self, option: &str, limit: usize) -> Result<&'a [&'a [u8]], Error> {
         let count = self.unsigned(option)?;
@@ -105,6 +117,12 @@ impl<'a> Args<'a> {
             error(format_args!("Bad arguments for {option}: the count is {count}, but only {left} arguments follow"))
         })
     }
+}
+
+/// Checks a number of rows.
+pub fn rows(option: &str, count: u64) -> Result<usize, Error> {
+    let count = usize::try_from(count).ok().filter(|count| *count <= MAX_RESULTS);
+    count.ok_or_else(|| error(format_args!("{option} exceeds maximum of {MAX_RESULTS}")))
 }
 
 /// Parses a finite number that is not negative.

@@ -40,6 +40,18 @@ pub(crate) fn parse(text: &[u8]) -> Option<u64> {
     Some(number_of(step(&text[..split], MAX_LONGITUDE)?, step(&text[split + 1..], MAX_LATITUDE)?))
 }
 
+/// Returns the angle between two points, each a longitude and a latitude in radians.
+fn angle_between([longitude, latitude]: [f64; 2], [other_longitude, other_latitude]: [f64; 2]) -> f64 {
+    let haversine = |angle: f64| (angle / 2.0).sin().powi(2);
+    let across = latitude.cos() * other_latitude.cos() * haversine(longitude - other_longitude);
+    2.0 * (haversine(latitude - other_latitude) + across).min(1.0).sqrt().asin()
+}
+
+/// Returns the distance between two points, each a longitude and a latitude in degrees.
+pub(crate) fn meters_between(one: [f64; 2], other: [f64; 2]) -> f64 {
+    EARTH_RADIUS * angle_between(one.map(f64::to_radians), other.map(f64::to_radians))
+}
+
 /// The points within a distance of a center. Angles are in radians.
 pub(crate) struct Circle {
     longitude: f64,
@@ -56,9 +68,7 @@ impl Circle {
         let high = point >> LOW_BITS;
         let longitude = radians_of(high % STEPS, MAX_LONGITUDE);
         let latitude = radians_of((high / STEPS) << LOW_BITS | point & LOW_MASK, MAX_LATITUDE);
-        let haversine = |angle: f64| (angle / 2.0).sin().powi(2);
-        let across = latitude.cos() * self.latitude.cos() * haversine(longitude - self.longitude);
-        2.0 * (haversine(latitude - self.latitude) + across).min(1.0).sqrt().asin() <= self.radius
+        angle_between([longitude, latitude], [self.longitude, self.latitude]) <= self.radius
     }
 
     /// Returns ranges of numbers that include all points of the circle.

@@ -60,3 +60,16 @@ pub const MAX_REPLY_BYTES: usize = 512 << 20;
 
 /// The bytes of FT.EXPLAIN's reply, which is written in one step and repeats the names of a word's fields on each line.
 pub const MAX_EXPLANATION_LENGTH: usize = 1 << 20;
+
+/// The bytes that the `APPLY`, `FILTER` and `GROUPBY` of one stage may handle for one row, which is one step.
+pub const MAX_COMPUTED_BYTES: usize = 64 << 20;
+
+/// The hits of each query that FT.HYBRID combines. They are ranked in one step.
+pub const MAX_WINDOW: usize = 10_000;
+
+/// The time for which an unused cursor is kept, as in Redis.
+pub const MAX_CURSOR_IDLE_MS: u64 = 300_000;
+
+/// The cursors of a node, and their bytes. They outlive their connections.
+pub const MAX_CURSORS: usize = 1024;
+pub const MAX_CURSOR_BYTES: usize = 1 << 30;

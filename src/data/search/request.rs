@@ -5,8 +5,9 @@ pub mod checks;
 #[cfg(test)]
 mod tests;
 
+use crate::aggregate::Origin;
 use crate::args::{self, Args, bad_value, error, lookup, parse_integer, parse_number, shown, unsupported};
-use crate::limits::{MAX_FIELDS, MAX_KEYS, MAX_OPTIONS, MAX_RESULTS, MAX_TERMS};
+use crate::limits::{MAX_FIELDS, MAX_KEYS, MAX_OPTIONS, MAX_TERMS};
 use crate::query::{self, NodeKind, Options, Query};
 use crate::schema::{FieldId, Schema};
 use crate::words::Language;
@@ -59,6 +60,8 @@ pub enum Content {
     Nothing,
     Whole,
     Fields(Vec<Returned>),
+    /// The first values of a pipeline's row.
+    Values(Vec<Origin>),
 }
 
 /// An argument of `RETURN`.
@@ -133,13 +136,15 @@ impl Request {
 }
 
 /// A `FILTER` or `GEOFILTER`, which is checked once the dialect is known.
+#[derive(Clone)]
 struct Filter<'a> {
     field: &'a [u8],
     values: &'a [&'a [u8]],
 }
 
 /// The options read so far. Where one is repeated, the last counts, so lists are copied only at the end.
-struct Parser<'a> {
+#[derive(Clone)]
+pub(crate) struct Parser<'a> {
     schema: &'a Schema,
     query: Options<'a>,
     filters: Vec<Filter<'a>>,
@@ -158,7 +163,7 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn new(schema: &'a Schema, dialect: u8) -> Parser<'a> {
+    pub fn new(schema: &'a Schema, dialect: u8) -> Parser<'a> {
         Parser {
             schema,
             query: Options { dialect, ..Options::default() },
@@ -178,11 +183,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn parse_option(&mut self, option: &[u8], args: &mut Args<'a>) -> Result<(), Error> {
+    pub fn parse_option(&mut self, option: &[u8], args: &mut Args<'a>) -> Result<(), Error> {
         match args::keyword(option).as_slice() {
             b"NOCONTENT" => self.has_content = false,
             b"RETURN" => self.returned = Some(args.list("RETURN", 3 * MAX_FIELDS)?),
-            b"LIMIT" => self.parse_limit(args)?,
+            b"LIMIT" => (self.offset, self.limit) = args.limit()?,
             b"SORTBY" => self.parse_sort(args)?,
             b"PARAMS" => self.parse_parameters(args)?,
             b"DIALECT" => {
@@ -232,18 +237,9 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    fn parse_limit(&mut self, args: &mut Args<'a>) -> Result<(), Error> {
-        let offset = args.unsigned("LIMIT")?;
-        let limit = args.unsigned("LIMIT")?;
-        if offset.max(limit) > MAX_RESULTS as u64 {
-            return Err(error(format_args!("LIMIT exceeds maximum of {MAX_RESULTS} for its offset or its count")));
-        }
-        if limit == 0 && offset > 0 {
-            return Err(error("LIMIT with a count of 0 needs an offset of 0"));
-        }
-        self.offset = offset as usize;
-        self.limit = limit as usize;
-        Ok(())
+    /// Returns the names and values of `PARAMS`, sorted by name.
+    pub fn parameters(&self) -> &[(&'a [u8], &'a [u8])] {
+        &self.query.parameters
     }
 
     fn parse_sort(&mut self, args: &mut Args<'a>) -> Result<(), Error> {
@@ -260,7 +256,7 @@ impl<'a> Parser<'a> {
         let list = args.list("PARAMS", 2 * MAX_TERMS)?;
         let parameters = &mut self.query.parameters;
         if !parameters.is_empty() {
-            return Err(error("FT.SEARCH allows only one PARAMS"));
+            return Err(error("A command allows only one PARAMS"));
         }
         let (pairs @ [_, ..], []) = list.as_chunks() else {
             return Err(error("PARAMS needs pairs of a name and a value"));
@@ -306,7 +302,7 @@ impl<'a> Parser<'a> {
         query::range(self.schema, field, bound(filter.values[0])?, bound(filter.values[1])?)
     }
 
-    fn finish(mut self, text: &[u8]) -> Result<Request, Error> {
+    pub fn finish(mut self, text: &[u8]) -> Result<Request, Error> {
         self.query.filters = self.filters.iter().map(|filter| self.condition(filter)).collect::<Result<_, _>>()?;
         let query = Query::parse(self.schema, text, &self.query)?;
         if let Some(Sort { name, .. }) = &self.sort

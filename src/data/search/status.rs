@@ -4,7 +4,8 @@ use crate::budget::Budget;
 use crate::index::Failures;
 use crate::indexes::with_index;
 use crate::schema::Schema;
-use coreslot_resp::Reply;
+use crate::wire::{Reader, Write};
+use coreslot_resp::{Error, Reply};
 use coreslot_storage::store::Store;
 use std::sync::Arc;
 
@@ -60,6 +61,39 @@ impl Status {
         self.vector_bytes += other.vector_bytes;
         self.failures.count += other.failures.count;
         self.failures.last = other.failures.last.or(self.failures.last.take());
+    }
+
+    /// Returns it in the form for another node.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        let sizes = [self.bytes, self.doc_bytes, self.vector_bytes].map(|size| size as u64);
+        let counts = [self.docs, self.unread, self.ids, self.terms, self.entries, self.failures.count];
+        for number in counts.into_iter().chain(sizes).chain([self.is_indexing.into()]) {
+            out.put_integer(number);
+        }
+        if let Some((key, field)) = &self.failures.last {
+            out.put_bytes(key);
+            out.put_count(*field);
+        }
+        out
+    }
+
+    pub fn decode(schema: &Schema, bytes: &[u8]) -> Result<Status, Error> {
+        /// The sum for all nodes of a cluster must not overflow.
+        const LIMIT: usize = usize::MAX >> 16;
+        let (mut status, reader) = (Status::default(), &mut Reader(bytes));
+        let Status { docs, unread, ids, terms, entries, failures, .. } = &mut status;
+        for count in [docs, unread, ids, terms, entries, &mut failures.count] {
+            *count = reader.count(LIMIT)? as u64;
+        }
+        status.bytes = reader.count(LIMIT)?;
+        status.doc_bytes = reader.count(status.bytes)?;
+        status.vector_bytes = reader.count(status.bytes - status.doc_bytes)?;
+        status.is_indexing = reader.flag()?;
+        if !reader.0.is_empty() {
+            status.failures.last = Some((reader.bytes()?.into(), reader.count(schema.fields.len() - 1)?));
+        }
+        Ok(status)
     }
 
     /// Writes the reply of FT.INFO.

@@ -6,6 +6,7 @@ use crate::vector::Space;
 use coreslot_base::double;
 use coreslot_storage::store::Document;
 use coreslot_storage::types::hash::HashAt;
+use coreslot_storage::types::json::scalar::Number;
 use coreslot_storage::types::json::select::Selector;
 use coreslot_storage::types::json::{Node, path};
 use coreslot_storage::types::value::Value;
@@ -58,6 +59,19 @@ pub(crate) fn select<'d>(root: Node<'d>, path: &[u8]) -> Option<SmallVec<[Node<'
 
 pub(crate) fn is_null(node: Node<'_>) -> bool {
     node.first_byte() == b'n'
+}
+
+/// Passes on a JSON value as a search shows it: a string without quotes, a Boolean as a number, and a whole number without a fraction.
+pub(crate) fn with_text<R>(node: Node<'_>, take: impl FnOnce(&[u8]) -> R) -> R {
+    if let Some(string) = node.as_string() {
+        return take(&string);
+    }
+    match (node, node.as_bool(), node.as_number()) {
+        (_, Some(value), _) => take(if value { b"1" } else { b"0" }),
+        (_, _, Some(Number::Float(number))) if number.fract() == 0.0 => take(double::Buffer::new().format(number)),
+        (Node::Text(text), ..) => take(text),
+        _ => take(&node.to_text()),
+    }
 }
 
 impl<'d> Source<'d> {

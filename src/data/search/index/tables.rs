@@ -4,7 +4,7 @@ use super::docs::Docs;
 use super::slab::tree_bytes;
 use super::terms::Terms;
 use super::window::{Bits, DocId, WINDOW};
-use crate::schema::{FieldId, FieldKind, Schema};
+use crate::schema::{Algorithm, FieldId, FieldKind, Schema};
 use crate::vector::Codes;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -59,7 +59,8 @@ pub(crate) struct Tables {
 impl Tables {
     pub fn new(schema: &Schema) -> Tables {
         let vectors = schema.fields.iter().enumerate().filter_map(|(id, field)| match field.kind {
-            FieldKind::Vector { space, .. } => Some((id, Codes::new(space))),
+            FieldKind::Vector { space, algorithm: Algorithm::Flat } => Some((id, Codes::new(space))),
+            FieldKind::Vector { space, .. } => Some((id, Codes::with_sketches(space))),
             _ => None,
         });
         Tables {

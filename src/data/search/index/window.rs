@@ -57,12 +57,22 @@ impl Bits {
 
     /// Replaces the contents of `docs` with the documents, in ascending order. The window begins at `start`.
     pub fn list(&self, start: DocId, docs: &mut Vec<DocId>) {
-        docs.clear();
-        for (index, mut word) in self.0.into_iter().enumerate() {
-            while word != 0 {
-                docs.push(start + index as u32 * 64 + word.trailing_zeros());
-                word &= word - 1;
-            }
+        list(&self.0, start, docs);
+    }
+
+    /// Returns one word for each 64 documents.
+    pub fn words(&mut self) -> &mut [u64] {
+        &mut self.0
+    }
+}
+
+/// Like [`Bits::list`], for some of its words.
+pub(crate) fn list(words: &[u64], start: DocId, docs: &mut Vec<DocId>) {
+    docs.clear();
+    for (index, mut word) in words.iter().copied().enumerate() {
+        while word != 0 {
+            docs.push(start + index as u32 * 64 + word.trailing_zeros());
+            word &= word - 1;
         }
     }
 }

@@ -130,6 +130,8 @@ pub struct Target {
     pub vector: Box<[u8]>,
     /// The name under which replies show the distance.
     pub distance_name: Option<Box<[u8]>>,
+    /// `EF_RUNTIME`.
+    pub effort: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -7,8 +7,22 @@ use super::parser::{Parser, error_at};
 use super::{Nearest, NodeKind, Target};
 use crate::args::{self, error, is, parse_factor, parse_integer, shown, unsupported};
 use crate::limits::{MAX_RESULTS, MAX_VECTOR_CLAUSES};
-use crate::schema::FieldKind;
+use crate::schema::{FieldId, FieldKind};
+use crate::vector::Space;
 use coreslot_resp::Error;
+
+impl Target {
+    pub(crate) fn new(field: FieldId, space: Space, vector: &[u8]) -> Result<Target, Error> {
+        if vector.len() != space.size() {
+            return Err(error(format_args!(
+                "query vector blob size ({}) does not match the field's size ({}): check its TYPE and DIM",
+                vector.len(),
+                space.size()
+            )));
+        }
+        Ok(Target { field, vector: vector.into(), distance_name: None, effort: None })
+    }
+}
 
 impl<'a> Parser<'a> {
     /// Reads `=>[KNN ...]` and its attributes, if it is next. Returns its weight too.
@@ -81,23 +95,18 @@ impl<'a> Parser<'a> {
             return Err(error_at("Expected a VECTOR field", name));
         };
         let parameter = self.expect(Kind::Parameter)?;
-        let vector = self.parameter(parameter.text)?;
-        if vector.len() != space.size() {
-            return Err(error(format_args!(
-                "query vector blob size ({}) does not match the field's size ({}): check its TYPE and DIM",
-                vector.len(),
-                space.size()
-            )));
-        }
-        Ok(Target { field, vector: vector.into(), distance_name: None })
+        Target::new(field, *space, self.parameter(parameter.text)?)
     }
 
-    /// Applies an option of a vector clause. Most of them trade accuracy for speed. Answers are exact, so those are only
-    /// checked.
+    /// Applies an option of a vector clause. Those that tune Redis's graph are only checked, except `EF_RUNTIME`.
     pub(super) fn vector_attribute(&mut self, target: &mut Target, name: &[u8], value: &[u8]) -> Result<(), Error> {
         let (is_valid, expected) = match shown(name).to_ascii_uppercase().as_str() {
             "YIELD_DISTANCE_AS" => return self.name_distance(target, value),
-            "EF_RUNTIME" | "BATCH_SIZE" => (parse_integer::<u64>(value).is_some_and(|it| it > 0), "a positive integer"),
+            "EF_RUNTIME" => {
+                target.effort = parse_integer(value).filter(|effort| *effort > 0);
+                (target.effort.is_some(), "a positive integer")
+            }
+            "BATCH_SIZE" => (parse_integer::<u64>(value).is_some_and(|it| it > 0), "a positive integer"),
             "EPSILON" => (parse_factor(value).is_some(), "a non-negative number"),
             "HYBRID_POLICY" => (is(value, "BATCHES") || is(value, "ADHOC_BF"), "BATCHES or ADHOC_BF"),
             "SHARD_K_RATIO" => (parse_factor(value).is_some_and(|it| it > 0.0 && it <= 1.0), "above 0, and at most 1"),

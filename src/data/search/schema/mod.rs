@@ -81,7 +81,7 @@ pub enum FieldKind {
     Vector { space: Space, algorithm: Algorithm },
 }
 
-/// The algorithm that the client asked for. Both are answered exactly.
+/// The algorithm that the client asked for. For HNSW, `KNN` estimates distances (`vector/sketch.rs`), and there is no graph.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Algorithm {
     Flat,

@@ -122,6 +122,13 @@ impl<'s> Bound<'s> {
         docs
     }
 
+    /// Clears the bits of the documents from `start` on whose sketches are too far for one of the plan's distances.
+    pub fn skip_distant(&self, distance: usize, start: DocId, docs: &mut [u64], farthest: f64, budget: &mut Budget) {
+        let distance = &self.plan.distances[distance];
+        let scanned = self.tables.codes(distance.field).skip_distant(&distance.probe, start, docs, farthest as f32);
+        budget.spend(scanned * (1 + distance.dimensions / 128));
+    }
+
     /// Replaces the contents of `bounds` with a lower bound on each document's distance.
     pub fn lower_bounds(&self, distance: usize, docs: &[DocId], bounds: &mut Vec<f32>, budget: &mut Budget) {
         let distance = &self.plan.distances[distance];

@@ -26,6 +26,7 @@ impl Ceilings {
     pub fn new(bound: &Bound<'_>) -> Option<Ceilings> {
         let plan = bound.plan;
         let is_by_score = plan.order == Order::Score && plan.is_descending && plan.nearest.is_none();
+        let is_by_score = is_by_score && plan.pipeline.is_none();
         if !is_by_score || !matches!(plan.request.scorer, Scorer::Bm25Std(_)) || plan.schema.score_field.is_some() {
             return None;
         }

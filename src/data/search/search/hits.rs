@@ -1,7 +1,11 @@
 //! Matching documents and their order. Ties are broken by key, which does not depend on the stores.
 
+use super::plan::Plan;
 use super::rows::Row;
+use crate::aggregate::{self, Value};
 use crate::values::{ordered, unordered};
+use crate::wire::{Reader, Write, corrupt};
+use coreslot_resp::Error;
 use smallvec::SmallVec;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -47,6 +51,19 @@ impl Rank {
             _ => None,
         }
     }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_count(matches!(self, Rank::ReversedNumber(_) | Rank::ReversedText(_)).into());
+        self.number().map(Value::Number).or(self.text().map(Value::from)).unwrap_or_default().encode(out);
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Rank, Error> {
+        let is_descending = reader.flag()?;
+        Ok(match Value::decode(reader)? {
+            Value::Text(text) => Rank::of_text(Some(text[..].into()), is_descending),
+            other => Rank::of_number(other.number(), is_descending),
+        })
+    }
 }
 
 /// A document's place among the best hits.
@@ -55,6 +72,13 @@ pub(crate) struct Place {
     /// For KNN, this is the distance, whatever the order of the reply.
     pub rank: Rank,
     pub key: Box<[u8]>,
+}
+
+impl Place {
+    /// Returns bytes that sort like a place whose rank is a distance.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        [&self.rank.number().map_or(u64::MAX, ordered).to_be_bytes()[..], &self.key].concat()
+    }
 }
 
 pub(crate) struct Hit {
@@ -72,6 +96,44 @@ pub(crate) struct Hit {
 impl Hit {
     pub fn sort_value(&self) -> &Rank {
         self.final_rank.as_ref().unwrap_or(&self.place.rank)
+    }
+
+    /// Returns the values that were loaded for a pipeline.
+    pub fn values(&self) -> Result<aggregate::Row, Error> {
+        self.row.as_ref().map_or(Ok(Vec::new()), |row| Value::decode_all(&mut Reader(&row.bytes)))
+    }
+
+    /// Writes it for another node.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        self.place.rank.encode(out);
+        out.put_bytes(&self.place.key);
+        if let Some(rank) = &self.final_rank {
+            rank.encode(out);
+        }
+        out.put_number(self.score);
+        for distance in &self.distances {
+            distance.map_or(Value::Missing, Value::Number).encode(out);
+        }
+        if let Some(row) = &self.row {
+            out.put_count(1 + row.pairs);
+            out.put_bytes(&row.bytes);
+        } else {
+            out.put_count(0);
+        }
+    }
+
+    pub fn decode(plan: &Plan, reader: &mut Reader<'_>) -> Result<Hit, Error> {
+        let place = Place { rank: Rank::decode(reader)?, key: reader.bytes()?.into() };
+        let final_rank = plan.nearest.map(|_| Rank::decode(reader)).transpose()?;
+        let score = reader.number()?;
+        let distance = |_| Value::decode(reader).map(|distance| distance.number());
+        let distances = plan.distances.iter().map(distance).collect::<Result<_, _>>()?;
+        let row = match reader.count(u32::MAX as usize)?.checked_sub(1) {
+            Some(pairs) => Some(Row { pairs, bytes: reader.bytes()?.into() }),
+            None if plan.needs_content() => return Err(corrupt()),
+            None => None,
+        };
+        Ok(Hit { place, final_rank, score, distances, store: 0, fingerprint: 0, row })
     }
 }
 
@@ -126,6 +188,11 @@ impl Best {
 
     pub fn row_bytes(&self) -> usize {
         self.row_bytes
+    }
+
+    /// Estimates its memory.
+    pub fn bytes(&self) -> usize {
+        self.row_bytes + self.hits.capacity() * size_of::<Hit>()
     }
 
     /// Returns the hits in no order.

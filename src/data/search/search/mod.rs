@@ -5,6 +5,8 @@
 //! 3. `page`: the stores of the hits on the page load their fields. If one has changed meanwhile, the search starts again, and loads the
 //!    fields of each hit as it is found. That costs more, but cannot fail.
 //!
+//! A search for a `Command` produces a *part* instead of a reply: all its best hits, or the table of a pipeline's first stage.
+//!
 //! No slot may move between stores during a search.
 
 mod candidates;
@@ -19,33 +21,67 @@ mod reply;
 mod round;
 mod rows;
 mod scan;
+mod scope;
 mod survey;
 
+pub(crate) use hits::{Best, Hit};
+pub(crate) use page::Page;
+pub(crate) use plan::Plan;
+pub(crate) use reply::write_results;
 pub use round::{Output, Round};
+pub use scope::Scope;
+pub(crate) use survey::Survey;
 
+use crate::aggregate::Table;
+use crate::budget::Budget;
 use crate::limits::MAX_REPLY_BYTES;
 use crate::request::Request;
 use crate::schema::Schema;
 use coreslot_base::simulation::{SearchPath, Threshold};
 use coreslot_resp::{Error, Proto, Reply};
-use hits::{Best, Hit};
-use page::Page;
-use plan::Plan;
 use round::{Outcome, Progress, Task, Winner};
 use std::sync::Arc;
-use survey::{Survey, Vocabulary};
+use survey::Vocabulary;
 
 /// How often a search starts again because a store was flushed, swapped or reloaded.
 const MAX_RESTARTS: u32 = 8;
 
+/// Fails if rows of this size are too large for a reply.
+pub(crate) fn check_reply_size(bytes: usize) -> Result<(), Error> {
+    let limit = Threshold::ScriptReply.scale(MAX_REPLY_BYTES);
+    if bytes > limit {
+        return Err(Error::new(format!(
+            "ERR the results exceed {} MiB; use a smaller LIMIT, or RETURN fewer fields",
+            limit >> 20
+        )));
+    }
+    Ok(())
+}
+
+/// What a search produces.
+pub(crate) enum Goal {
+    Reply,
+    /// The sums of its survey.
+    Statistics,
+    /// A part, whose scores use these statistics of the cluster unless they are empty.
+    Part(Survey),
+}
+
 enum Phase {
     Survey(Survey),
-    Scan(Best),
+    Scan(Best, Table),
     Page(Page),
+    /// It moves the entries of a table to the part.
+    Encode(Table, Vec<u8>),
+    Encoded(Vec<u8>),
 }
 
 pub struct Search {
     plan: Arc<Plan>,
+    goal: Goal,
+    scope: Option<Arc<Scope>>,
+    /// The matches in the scope's tracked slots, and their memory.
+    tracked: (Vec<Box<[u8]>>, usize),
     stores: Vec<Progress>,
     phase: Phase,
     total: u64,
@@ -59,11 +95,17 @@ pub struct Search {
 impl Search {
     /// Begins a search of the stores that are numbered from 0 to `stores`.
     pub fn new(schema: Arc<Schema>, request: Request, proto: Proto, stores: usize) -> Result<Search, Error> {
-        let (plan, stores) = (Arc::new(Plan::new(schema, request, proto)?), vec![Progress::default(); stores]);
+        Ok(Search::begin(Arc::new(Plan::new(schema, request, proto)?), Goal::Reply, None, stores))
+    }
+
+    pub(crate) fn begin(plan: Arc<Plan>, goal: Goal, scope: Option<Arc<Scope>>, stores: usize) -> Search {
         let mut search = Search {
             plan,
-            stores,
-            phase: Phase::Page(Page::default()),
+            goal,
+            scope,
+            tracked: Default::default(),
+            stores: vec![Progress::default(); stores],
+            phase: Phase::Encoded(Vec::new()),
             total: 0,
             highest_score: 0.0,
             row_bytes: 0,
@@ -71,7 +113,17 @@ impl Search {
             restarts: 0,
         };
         search.start();
-        Ok(search)
+        search
+    }
+
+    /// Estimates its memory.
+    pub fn bytes(&self) -> usize {
+        let phase = match &self.phase {
+            Phase::Scan(best, table) => best.bytes() + table.bytes(),
+            Phase::Encode(table, part) => table.bytes() + part.len(),
+            _ => self.row_bytes,
+        };
+        phase + self.tracked.1
     }
 
     pub fn index_name(&self) -> &[u8] {
@@ -81,14 +133,15 @@ impl Search {
     fn start(&mut self) {
         self.stores.fill(Progress::default());
         (self.total, self.highest_score, self.row_bytes) = (0, 0.0, 0);
-        if self.plan.needs_survey() {
-            self.begin(Phase::Survey(Survey::default()), &Task::Survey(Default::default()));
+        self.tracked = Default::default();
+        if self.plan.needs_survey() || matches!(self.goal, Goal::Statistics) {
+            self.begin_phase(Phase::Survey(Survey::default()), &Task::Survey(Default::default()));
         } else {
             self.begin_scan(Vocabulary::literal(&self.plan));
         }
     }
 
-    fn begin(&mut self, phase: Phase, task: &Task) {
+    fn begin_phase(&mut self, phase: Phase, task: &Task) {
         self.phase = phase;
         for store in &mut self.stores {
             store.task = Some(task.clone());
@@ -96,9 +149,9 @@ impl Search {
     }
 
     fn begin_scan(&mut self, vocabulary: Vocabulary) {
-        let task =
-            scan::Task { vocabulary: Arc::new(vocabulary), start: 0, last: None, loads_rows: self.loads_eagerly };
-        self.begin(Phase::Scan(Best::new(self.plan.kept)), &Task::Scan(task));
+        let (vocabulary, scope) = (Arc::new(vocabulary), self.scope.clone());
+        let task = scan::Task { vocabulary, start: 0, last: None, loads_rows: self.loads_eagerly, scope };
+        self.begin_phase(Phase::Scan(Best::new(self.plan.kept), Table::default()), &Task::Scan(task));
     }
 
     /// Asks the stores for the rows of a batch of the page.
@@ -114,7 +167,12 @@ impl Search {
 
     /// Returns whether its own work is not done yet, so that its core should serve other clients before the next round.
     pub fn is_suspended(&self) -> bool {
-        matches!(&self.phase, Phase::Page(page) if page.has_more())
+        matches!(&self.phase, Phase::Page(page) if page.has_more()) || matches!(self.phase, Phase::Encode(..))
+    }
+
+    /// Adds a round without work, so that other clients run before the next step.
+    fn pause(&mut self) {
+        self.stores[0].task.get_or_insert_with(|| Task::Load(Arc::default(), 0));
     }
 
     /// Returns the next round, or `None` once the reply is ready.
@@ -122,13 +180,32 @@ impl Search {
         while self.stores.iter().all(|store| store.task.is_none()) {
             match &mut self.phase {
                 Phase::Survey(survey) => {
-                    let vocabulary = std::mem::take(survey).finish(&self.plan);
-                    self.begin_scan(vocabulary);
+                    let mut survey = std::mem::take(survey);
+                    match &self.goal {
+                        Goal::Reply => {}
+                        Goal::Part(cluster) => survey.adopt(cluster),
+                        Goal::Statistics => {
+                            let mut bytes = Vec::new();
+                            survey.encode(&mut bytes);
+                            self.phase = Phase::Encoded(bytes);
+                            continue;
+                        }
+                    }
+                    self.begin_scan(survey.finish(&self.plan));
                 }
-                Phase::Scan(best) => {
-                    let hits = std::mem::take(best).into_hits();
-                    self.phase = Phase::Page(Page::new(&self.plan, hits, self.total, self.highest_score));
+                Phase::Scan(_, table) if self.plan.pipeline.is_some() => {
+                    let header = page::part_header(table.total, 0.0);
+                    self.phase = Phase::Encode(std::mem::take(table), header);
                 }
+                Phase::Scan(best, _) => {
+                    let page = Page::new(&self.plan, std::mem::take(best).into_hits(), self.total, self.highest_score);
+                    self.phase = Phase::Page(if matches!(self.goal, Goal::Reply) { page } else { page.for_part() });
+                }
+                Phase::Encode(table, part) => match table.encode_some(part, &mut Budget::step()) {
+                    true => self.phase = Phase::Encoded(std::mem::take(part)),
+                    false => self.pause(),
+                },
+                Phase::Encoded(_) => return None,
                 Phase::Page(page) if page.is_complete() => return None,
                 Phase::Page(page) => {
                     page.step(&self.plan);
@@ -136,14 +213,13 @@ impl Search {
                         Search::begin_load(&mut self.stores, page.batch());
                     }
                     if page.has_more() {
-                        // Even with nothing to load, there must be a round before the next step.
-                        self.stores[0].task.get_or_insert_with(|| Task::Load(Arc::default(), 0));
+                        self.pause();
                     }
                 }
             }
         }
         let mut stores = self.stores.clone();
-        if let Phase::Scan(best) = &self.phase {
+        if let Phase::Scan(best, _) = &self.phase {
             let last = best.last().cloned().map(Arc::new);
             for store in &mut stores {
                 if let Some(Task::Scan(task)) = &mut store.task {
@@ -161,7 +237,12 @@ impl Search {
             match (outcome, &mut self.phase) {
                 (Outcome::Waited, _) => {}
                 (Outcome::Surveyed(part), Phase::Survey(survey)) => survey.merge(&self.plan, part)?,
-                (Outcome::Found(found), Phase::Scan(best)) => {
+                (Outcome::Found(found), Phase::Scan(best, table)) => {
+                    if let Some(pipeline) = &self.plan.pipeline {
+                        table.merge(&pipeline.stages[0], found.table?)?;
+                    }
+                    self.tracked.1 += found.tracked.iter().map(|key| size_of_val(key) + key.len()).sum::<usize>();
+                    self.tracked.0.extend(found.tracked);
                     self.total += found.count;
                     self.highest_score = self.highest_score.max(found.highest_score);
                     for hit in found.hits {
@@ -175,6 +256,7 @@ impl Search {
                         page.batch()[position].row = Some(row);
                     }
                 }
+                (Outcome::Loaded(_), Phase::Encode(..)) => {}
                 (Outcome::WinnerChanged, _) => {
                     SearchPath::Repeated.reached();
                     self.loads_eagerly = true;
@@ -200,14 +282,16 @@ impl Search {
                 _ => unreachable!("all stores are in the same phase"),
             }
         }
-        let limit = Threshold::ScriptReply.scale(MAX_REPLY_BYTES);
-        if self.row_bytes > limit {
-            return Err(Error::new(format!(
-                "ERR the results exceed {} MiB; use a smaller LIMIT, or RETURN fewer fields",
-                limit >> 20
-            )));
+        check_reply_size(self.row_bytes)
+    }
+
+    /// Returns the part or the statistics, once there is no further round, and the matching keys of the scope's tracked slots.
+    pub fn into_part(self) -> (Vec<u8>, Vec<Box<[u8]>>) {
+        match self.phase {
+            Phase::Page(page) => (page.into_part(), self.tracked.0),
+            Phase::Encoded(bytes) => (bytes, self.tracked.0),
+            _ => unreachable!("the search has ended"),
         }
-        Ok(())
     }
 
     /// Writes the reply, once there is no further round.

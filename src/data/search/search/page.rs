@@ -4,6 +4,7 @@
 use super::hits::Hit;
 use super::plan::Plan;
 use super::reply;
+use crate::wire::Write;
 use coreslot_base::simulation::Threshold;
 use coreslot_resp::Reply;
 use std::cmp::Ordering;
@@ -40,6 +41,16 @@ pub(crate) struct Page {
     rows: usize,
     total: u64,
     highest_score: f64,
+    /// Whether it encodes all hits as a part, instead of those on the page as a reply.
+    is_part: bool,
+}
+
+/// Returns the start of a part. Its hits or entries follow.
+pub(super) fn part_header(total: u64, highest_score: f64) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    bytes.put_integer(total);
+    bytes.put_number(highest_score);
+    bytes
 }
 
 impl Page {
@@ -50,11 +61,24 @@ impl Page {
         Page { sorted: BinaryHeap::with_capacity(hits.len()), unsorted: hits, total, highest_score, ..Page::default() }
     }
 
+    /// Makes a new page produce a part. Which of its hits are on the page depends on the other parts.
+    pub fn for_part(self) -> Page {
+        Page { encoded: part_header(self.total, self.highest_score), is_part: true, ..self }
+    }
+
+    pub fn into_part(self) -> Vec<u8> {
+        assert!(self.is_part && self.is_complete());
+        self.encoded
+    }
+
     /// Encodes the last batch, and chooses the next, which may be empty.
     pub fn step(&mut self, plan: &Plan) {
-        let reply = &mut Reply::new(&mut self.encoded, plan.proto);
         for hit in self.batch.drain(..) {
-            reply::write_row(plan, &hit, self.highest_score, reply);
+            if self.is_part {
+                hit.encode(&mut self.encoded);
+            } else {
+                reply::write_row(plan, &hit, self.highest_score, &mut Reply::new(&mut self.encoded, plan.proto));
+            }
             self.rows += 1;
         }
         let size = Threshold::ExpirePerTurn.scale(BATCH);
@@ -67,7 +91,7 @@ impl Page {
         }
         let page = plan.request.offset..plan.request.offset.saturating_add(plan.request.limit);
         for Earliest(hit) in std::iter::from_fn(|| self.sorted.pop()).take(size) {
-            if page.contains(&self.taken) {
+            if self.is_part || page.contains(&self.taken) {
                 self.batch.push(hit);
             }
             self.taken += 1;
@@ -89,6 +113,6 @@ impl Page {
 
     pub fn reply(&self, plan: &Plan, reply: &mut Reply<'_>) {
         assert!(self.is_complete());
-        reply::write(plan, self.total, (self.rows, &self.encoded), reply);
+        reply::write_results(self.total, (self.rows, &self.encoded), reply::parts(plan), reply);
     }
 }

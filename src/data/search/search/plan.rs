@@ -1,14 +1,16 @@
 //! Turns a request into a plan, which is the same for all stores.
 
+use crate::aggregate::{Origin, Pipeline};
 use crate::geo::Circle;
 use crate::index::terms::{Class, Name};
 use crate::index::update::frequency;
 use crate::query::{Node, NodeKind, Pattern, Proximity, Target, TextFields};
 use crate::request::{Content, Request, Scorer};
-use crate::schema::{FieldId, FieldKind, Schema};
+use crate::schema::{Algorithm, FieldId, FieldKind, Schema};
 use crate::values::ordered;
 use crate::vector::Probe;
 use coreslot_resp::{Error, Proto};
+use smallvec::SmallVec;
 use std::ops::{Bound, Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -86,6 +88,8 @@ pub(crate) struct Plan {
     pub kept: usize,
     /// Indexed by field ID.
     pub text_fields: Vec<TextField>,
+    /// If set, every match goes through its first stage, and there are no hits.
+    pub pipeline: Option<Arc<Pipeline>>,
 }
 
 impl Plan {
@@ -99,7 +103,7 @@ impl Plan {
             distances: Vec::new(),
         };
         let root = planner.condition(&request.query.filter);
-        let nearest = request.query.nearest.as_ref().map(|nearest| planner.distance(&nearest.target));
+        let nearest = request.query.nearest.as_ref().map(|nearest| planner.distance(&nearest.target, true));
         let Planner { lookups, distances, .. } = planner;
         let order = match (&request.sort, nearest) {
             (Some(sort), _) => {
@@ -114,18 +118,47 @@ impl Plan {
         let is_descending = request.sort.as_ref().map_or(order == Order::Score, |sort| sort.is_descending);
         let page_end = if request.limit == 0 { 0 } else { request.offset.saturating_add(request.limit) };
         let kept = request.query.nearest.as_ref().map_or(page_end, |nearest| nearest.count);
-        Ok(Plan { schema, request, proto, root, lookups, distances, nearest, order, is_descending, kept, text_fields })
+        let pipeline = None;
+        Ok(Plan {
+            schema,
+            request,
+            proto,
+            root,
+            lookups,
+            distances,
+            nearest,
+            order,
+            is_descending,
+            kept,
+            text_fields,
+            pipeline,
+        })
+    }
+
+    /// Makes the stores run the first stage of a pipeline, unless KNN has to choose among the documents of all.
+    pub fn feeding(self, pipeline: &Arc<Pipeline>) -> Plan {
+        Plan { pipeline: self.nearest.is_none().then(|| pipeline.clone()), ..self }
+    }
+
+    /// Returns the score and the named distances of a match, as FT.AGGREGATE numbers them.
+    pub fn figures(&self, score: f64, distances: &[Option<f64>]) -> SmallVec<[Option<f64>; 2]> {
+        let named = self.request.query.distance_names.iter().map(|name| distances[self.distance_named(name)?]);
+        [Some(score)].into_iter().chain(named).collect()
     }
 
     pub fn needs_scores(&self) -> bool {
-        self.request.limit > 0 && (self.request.with_scores || self.order == Order::Score)
+        let is_by_score = self.order == Order::Score && self.pipeline.is_none();
+        self.request.limit > 0 && (self.request.with_scores || is_by_score)
+    }
+
+    /// Returns whether scores depend on how many documents have each term.
+    pub fn needs_statistics(&self) -> bool {
+        self.needs_scores() && !matches!(self.request.scorer, Scorer::DisMax | Scorer::DocScore | Scorer::Hamming)
     }
 
     /// Returns whether all stores must report their terms before any can match documents.
     pub fn needs_survey(&self) -> bool {
-        let needs_statistics =
-            self.needs_scores() && !matches!(self.request.scorer, Scorer::DisMax | Scorer::DocScore | Scorer::Hamming);
-        needs_statistics || self.lookups.iter().any(|lookup| !matches!(lookup.pattern, Pattern::Exact(_)))
+        self.needs_statistics() || self.lookups.iter().any(|lookup| !matches!(lookup.pattern, Pattern::Exact(_)))
     }
 
     /// Returns whether rows have anything that must be read from the documents.
@@ -134,6 +167,7 @@ impl Plan {
             Content::Nothing => false,
             Content::Whole => true,
             Content::Fields(fields) => fields.iter().any(|field| self.distance_named(&field.source).is_none()),
+            Content::Values(origins) => origins.iter().any(Origin::reads_document),
         }
     }
 
@@ -205,7 +239,7 @@ impl Planner<'_> {
                 let cover = circle.cover();
                 Test::Radius(*field, circle, cover)
             }
-            NodeKind::Within { target, radius } => Test::Within(self.distance(target), *radius),
+            NodeKind::Within { target, radius } => Test::Within(self.distance(target, false), *radius),
         };
         Condition { test, weight: node.weight }
     }
@@ -233,11 +267,14 @@ impl Planner<'_> {
         }
     }
 
-    fn distance(&mut self, target: &Target) -> usize {
-        let FieldKind::Vector { space, .. } = self.schema.fields[target.field].kind else {
+    fn distance(&mut self, target: &Target, may_approximate: bool) -> usize {
+        let FieldKind::Vector { space, ref algorithm } = self.schema.fields[target.field].kind else {
             unreachable!("the parser checks the field's type")
         };
-        let (probe, term) = (Probe::new(space, &target.vector), Class::Vector(target.field).name(b""));
+        let (mut probe, term) = (Probe::new(space, &target.vector), Class::Vector(target.field).name(b""));
+        if let (Algorithm::Hnsw { ef_runtime, .. }, true) = (algorithm, may_approximate) {
+            probe = probe.approximate(target.effort.unwrap_or(*ef_runtime));
+        }
         self.distances.push(Distance {
             field: target.field,
             dimensions: space.dimensions,

@@ -10,17 +10,17 @@ use coreslot_resp::{Proto, Reply};
 const DIGITS: u32 = 12;
 
 /// Returns the number of elements of a row, with its key.
-fn parts(plan: &Plan) -> usize {
+pub(super) fn parts(plan: &Plan) -> usize {
     let request = &plan.request;
     let optional =
         [request.with_scores, request.with_payloads, request.with_sort_keys, request.content != Content::Nothing];
     1 + optional.into_iter().filter(|is_wanted| *is_wanted).count()
 }
 
-/// Writes the reply around `count` encoded rows.
-pub(crate) fn write(plan: &Plan, total: u64, (count, rows): (usize, &[u8]), reply: &mut Reply<'_>) {
+/// Writes the reply around `count` encoded rows. In RESP2, each has this many `parts`.
+pub(crate) fn write_results(total: u64, (count, rows): (usize, &[u8]), parts: usize, reply: &mut Reply<'_>) {
     if reply.proto() != Proto::Resp3 {
-        reply.array(1 + count * parts(plan));
+        reply.array(1 + count * parts);
         reply.int(total as i64);
         reply.raw(rows);
         return;

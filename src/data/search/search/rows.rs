@@ -1,20 +1,18 @@
 //! Loads the fields of a hit from its document.
 
 use super::plan::{Order, Plan};
+use crate::aggregate::{self, Value};
 use crate::limits::MAX_REPLY_BYTES;
 use crate::request::Content;
 use crate::schema::Field;
-use crate::values::{Source, is_null, select};
+use crate::values::{Source, is_null, select, with_text};
 use crate::words;
-use coreslot_base::double;
 use coreslot_resp::Reply;
-use coreslot_storage::types::json::Node;
-use coreslot_storage::types::json::scalar::Number;
 
 /// From this dialect on, a JSON path yields an array of all its matches.
 const ARRAY_DIALECT: u8 = 3;
 
-/// Names and values, encoded for the reply.
+/// Names and values, encoded for the reply, or the values for a pipeline.
 #[derive(Default)]
 pub(crate) struct Row {
     pub bytes: Vec<u8>,
@@ -27,6 +25,10 @@ impl Row {
         let mut loader = Loader { reply: Reply::new(&mut bytes, plan.proto), pairs: 0, plan, source };
         match &plan.request.content {
             Content::Nothing => {}
+            Content::Values(origins) => {
+                Value::encode_all(&aggregate::load(origins, &plan.schema, source), &mut bytes);
+                return Row { bytes, pairs: origins.len() };
+            }
             Content::Whole => loader.add_whole(),
             Content::Fields(fields) => {
                 for field in fields.iter().filter(|field| plan.distance_named(&field.source).is_none()) {
@@ -103,19 +105,6 @@ impl Loader<'_> {
         } else {
             with_text(*first, |text| self.reply.bulk(text));
         }
-    }
-}
-
-/// Passes on a JSON value as a search shows it: a string without quotes, a Boolean as a number, and a whole number without a fraction.
-fn with_text<R>(node: Node<'_>, take: impl FnOnce(&[u8]) -> R) -> R {
-    if let Some(string) = node.as_string() {
-        return take(&string);
-    }
-    match (node, node.as_bool(), node.as_number()) {
-        (_, Some(value), _) => take(if value { b"1" } else { b"0" }),
-        (_, _, Some(Number::Float(number))) if number.fract() == 0.0 => take(double::Buffer::new().format(number)),
-        (Node::Text(text), ..) => take(text),
-        _ => take(&node.to_text()),
     }
 }
 

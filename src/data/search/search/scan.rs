@@ -1,24 +1,27 @@
 //! The second phase of a search: a store visits its documents in the order of their IDs, and reports the best of each step.
 //! A step keeps nothing but the next ID, and a key keeps its ID, so a document that matches throughout is visited exactly once.
 
-use super::candidates::Bound;
+use super::candidates::{Bound, Candidates};
 use super::ceilings::Ceilings;
 use super::hits::{Best, Hit, Place, Rank};
 use super::matcher::Matcher;
 use super::plan::{Order, Plan};
 use super::rows::{self, Row};
+use super::scope::{self, Scope};
 use super::survey::Vocabulary;
+use crate::aggregate::{self, Pipeline, Table};
 use crate::budget::{Budget, LOOKUP, VISIT};
 use crate::index::record::Record;
 use crate::index::tables::Tables;
-use crate::index::window::{Bits, DocId, WINDOW};
+use crate::index::window::{self, Bits, DocId, WINDOW};
 use crate::schema::FieldKind;
-use crate::values::unordered;
+use crate::values::{Source, unordered};
+use coreslot_resp::Error;
 use coreslot_storage::store::Documents;
 use std::sync::Arc;
 
-/// The candidates whose vector codes are scanned together.
-const CODES_AT_ONCE: usize = 256;
+/// The consecutive IDs whose vector codes are scanned together.
+const CODES_AT_ONCE: usize = 512;
 /// The candidates whose records are prefetched together.
 const PREFETCHED: usize = 64;
 
@@ -31,6 +34,7 @@ pub(crate) struct Task {
     pub last: Option<Arc<Place>>,
     /// Whether hits get their rows at once.
     pub loads_rows: bool,
+    pub scope: Option<Arc<Scope>>,
 }
 
 /// The result of one step.
@@ -39,6 +43,10 @@ pub(crate) struct Found {
     pub count: u64,
     pub highest_score: f64,
     pub hits: Vec<Hit>,
+    /// The matches, if the plan has a pipeline.
+    pub table: Result<Table, Error>,
+    /// The matches in the scope's tracked slots.
+    pub tracked: Vec<Box<[u8]>>,
     pub next: Option<DocId>,
 }
 
@@ -49,7 +57,11 @@ struct Scan<'s> {
     bound: &'s Bound<'s>,
     matcher: Matcher<'s>,
     ceilings: Option<Ceilings>,
+    /// `None` if it includes all documents of this store.
+    scope: Option<&'s Scope>,
     best: Best,
+    table: Result<Table, Error>,
+    tracked: Vec<Box<[u8]>>,
     count: u64,
     highest_score: f64,
 }
@@ -72,7 +84,10 @@ pub(crate) fn step(
         bound,
         matcher,
         ceilings: Ceilings::new(bound),
+        scope: task.scope.as_deref().filter(|scope| scope.restricts(documents)),
         best: Best::new(plan.kept),
+        table: Ok(Table::default()),
+        tracked: Vec::new(),
         count: 0,
         highest_score: 0.0,
     };
@@ -103,7 +118,16 @@ pub(crate) fn step(
         count: scan.count,
         highest_score: scan.highest_score,
         hits: scan.best.into_hits(),
+        table: scan.table,
+        tracked: scan.tracked,
         next: (next < tables.docs.end()).then_some(next),
+    }
+}
+
+/// The next step would find these candidates again, so this one must get further than one of them.
+fn renew_if_spent(budget: &mut Budget, candidates: usize) {
+    if budget.is_spent() && candidates > 1 {
+        *budget = Budget::step();
     }
 }
 
@@ -112,42 +136,24 @@ impl Scan<'_> {
     fn window(&mut self, start: DocId, among: &Bits, docs: &mut Vec<DocId>, budget: &mut Budget) -> Option<DocId> {
         let mut candidates = self.bound.candidates(&self.plan.root, start, among, budget);
         if let Some(nearest) = self.plan.nearest {
-            candidates.docs = self.bound.with_vector(nearest, start, &candidates.docs, budget);
+            return self.neighbors(nearest, start, candidates, docs, budget);
         }
-        if self.plan.kept == 0 && (candidates.is_exact || self.plan.nearest.is_some()) {
+        let may_skip_records = candidates.is_exact && self.scope.is_none();
+        if self.plan.kept == 0 && may_skip_records {
             self.count += candidates.docs.len() as u64;
             return None;
         }
         let mut outscored =
-            if candidates.is_exact { self.outscored(start, &candidates.docs, budget) } else { Bits::EMPTY };
+            if may_skip_records { self.outscored(start, &candidates.docs, budget) } else { Bits::EMPTY };
         candidates.docs.combine(&outscored, |all, outscored| all & !outscored);
         self.count += outscored.len() as u64;
         candidates.docs.list(start, docs);
-        if budget.is_spent() && docs.len() > 1 {
-            // The next step would find these candidates again, so this one must get further than one of them.
-            *budget = Budget::step();
-        }
-        let mut bounds = Vec::new();
+        renew_if_spent(budget, docs.len());
         for (index, doc) in docs.iter().enumerate() {
-            if let Some(nearest) = self.plan.nearest {
-                if index % CODES_AT_ONCE == 0 {
-                    self.bound.lower_bounds(
-                        nearest,
-                        &docs[index..docs.len().min(index + CODES_AT_ONCE)],
-                        &mut bounds,
-                        budget,
-                    );
-                }
-                let farthest = self.last().and_then(|last| last.rank.number());
-                if farthest.is_none_or(|farthest| f64::from(bounds[index % CODES_AT_ONCE]) <= farthest) {
-                    self.visit(*doc, candidates.is_exact, budget);
-                }
-            } else {
-                if index % PREFETCHED == 0 {
-                    self.bound.tables.docs.prefetch(&docs[index..docs.len().min(index + PREFETCHED)]);
-                }
-                self.visit(*doc, candidates.is_exact, budget);
+            if index % PREFETCHED == 0 {
+                self.bound.tables.docs.prefetch(&docs[index..docs.len().min(index + PREFETCHED)]);
             }
+            self.visit(*doc, candidates.is_exact, budget);
             if budget.is_spent() {
                 let next = *docs.get(index + 1)?;
                 // The next step counts the rest.
@@ -157,6 +163,49 @@ impl Scan<'_> {
             }
         }
         None
+    }
+
+    /// Like `window`, for KNN. It reads only the vectors that neither their sketches nor their codes rule out.
+    fn neighbors(
+        &mut self,
+        nearest: usize,
+        start: DocId,
+        candidates: Candidates,
+        docs: &mut Vec<DocId>,
+        budget: &mut Budget,
+    ) -> Option<DocId> {
+        if self.plan.kept == 0 {
+            return None;
+        }
+        let mut with_vector = self.bound.with_vector(nearest, start, &candidates.docs, budget);
+        renew_if_spent(budget, with_vector.len());
+        let mut bounds = Vec::new();
+        for (first, words) in (start..).step_by(CODES_AT_ONCE).zip(with_vector.words().chunks_mut(CODES_AT_ONCE / 64)) {
+            if let Some(farthest) = self.farthest() {
+                self.bound.skip_distant(nearest, first, words, farthest, budget);
+            }
+            window::list(words, first, docs);
+            self.bound.lower_bounds(nearest, docs, &mut bounds, budget);
+            let mut farthest = self.farthest();
+            for (doc, bound) in docs.iter().zip(&bounds) {
+                if farthest.is_none_or(|farthest| f64::from(*bound) <= farthest) {
+                    self.visit(*doc, candidates.is_exact, budget);
+                    farthest = self.farthest();
+                    if budget.is_spent() {
+                        return Some(doc + 1);
+                    }
+                }
+            }
+            if budget.is_spent() && !docs.is_empty() {
+                return Some(first + CODES_AT_ONCE as DocId);
+            }
+        }
+        None
+    }
+
+    /// Returns the distance that a neighbor must not exceed, once there are enough.
+    fn farthest(&self) -> Option<f64> {
+        self.last()?.rank.number()
     }
 
     /// Returns those of a window's matches that cannot be among the best.
@@ -181,7 +230,7 @@ impl Scan<'_> {
 
     fn visit(&mut self, doc: DocId, is_match: bool, budget: &mut Budget) {
         self.matcher.begin();
-        let hit = self.hit(doc, is_match);
+        let hit = self.hit(doc, is_match, budget);
         self.matcher.charge(budget);
         budget.spend(VISIT);
         if let Some(hit) = hit {
@@ -191,12 +240,24 @@ impl Scan<'_> {
     }
 
     /// Counts a candidate if it matches. Returns it if it is among the best.
-    fn hit(&mut self, doc: DocId, is_match: bool) -> Option<Hit> {
+    fn hit(&mut self, doc: DocId, is_match: bool, budget: &mut Budget) -> Option<Hit> {
         let (plan, docs) = (self.plan, &self.bound.tables.docs);
         let record = docs.record(doc);
+        let place = self.scope.map_or(scope::Place::Inside, |scope| scope.place_of(record.key()));
+        if place == scope::Place::Outside {
+            return None;
+        }
         // An optional VECTOR_RANGE does not narrow the matches, but yields a distance.
         let has_ranges = plan.distances.len() > usize::from(plan.nearest.is_some());
         let score = if is_match && !has_ranges && !plan.needs_scores() { 0.0 } else { self.matcher.score(record)? };
+        if place == scope::Place::Tracked {
+            budget.spend(VISIT);
+            self.tracked.push(record.key().into());
+        }
+        if let Some(pipeline) = &plan.pipeline {
+            self.feed(pipeline, record, score, budget);
+            return None;
+        }
         self.count += 1;
         self.highest_score = self.highest_score.max(score);
         let rank = match plan.nearest {
@@ -225,6 +286,20 @@ impl Scan<'_> {
             fingerprint: docs.fingerprint(doc),
             row,
         })
+    }
+
+    /// Puts a match through the first stage of a pipeline.
+    fn feed(&mut self, pipeline: &Pipeline, record: &Record, score: f64, budget: &mut Budget) {
+        let (plan, origins) = (self.plan, &pipeline.origins);
+        let load = |source: Source<'_>| aggregate::load(origins, &plan.schema, source);
+        let row = if plan.needs_content() { self.matcher.read(record, load) } else { Some(Vec::new()) };
+        // A document without a row has expired during the search.
+        let (Some(mut row), Ok(table)) = (row, &mut self.table) else { return };
+        aggregate::fill(origins, &mut row, record.key(), &plan.figures(score, self.matcher.distances()));
+        budget.spend(origins.len() * 3 * VISIT);
+        if let Err(error) = table.add(&pipeline.stages[0], record.key(), row, budget) {
+            self.table = Err(error);
+        }
     }
 
     /// Returns a match's rank in the reply.

@@ -9,6 +9,7 @@ use crate::index::terms::{Class, Name};
 use crate::limits::MAX_EXPANSIONS;
 use crate::query::Pattern;
 use crate::request::Scorer;
+use crate::wire::{Reader, Write, corrupt};
 use coreslot_resp::Error;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -20,7 +21,7 @@ pub(crate) struct Cursor {
     after: Option<Name>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Survey {
     /// The number of documents with each term, by lookup and name.
     terms: BTreeMap<(usize, Name), u64>,
@@ -62,15 +63,16 @@ impl Survey {
     }
 
     pub fn merge(&mut self, plan: &Plan, other: Survey) -> Result<(), Error> {
-        self.docs += other.docs;
-        self.total_length += other.total_length;
+        self.docs = self.docs.saturating_add(other.docs);
+        self.total_length = self.total_length.saturating_add(other.total_length);
         for ((lookup, name), docs) in other.terms {
             let is_expansion = !matches!(plan.lookups[lookup].pattern, Pattern::Exact(_));
             let new = || {
                 self.expansions += usize::from(is_expansion);
                 0
             };
-            *self.terms.entry((lookup, name)).or_insert_with(new) += docs;
+            let sum = self.terms.entry((lookup, name)).or_insert_with(new);
+            *sum = sum.saturating_add(docs);
         }
         if self.expansions > MAX_EXPANSIONS {
             return Err(Error::new(format!(
@@ -78,6 +80,37 @@ impl Survey {
             )));
         }
         Ok(())
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.put_integer(self.docs);
+        out.put_integer(self.total_length);
+        out.put_count(self.terms.len());
+        for ((lookup, name), docs) in &self.terms {
+            out.put_count(*lookup);
+            out.put_bytes(name);
+            out.put_integer(*docs);
+        }
+    }
+
+    pub fn decode(plan: &Plan, reader: &mut Reader<'_>) -> Result<Survey, Error> {
+        let (docs, total_length) = (reader.integer()?, reader.integer()?);
+        let terms = reader.list(plan.lookups.len() + MAX_EXPANSIONS, |reader| {
+            let lookup = reader.count(plan.lookups.len().checked_sub(1).ok_or_else(corrupt)?)?;
+            Ok(((lookup, Name::from_slice(reader.bytes()?)), reader.integer()?))
+        })?;
+        Ok(Survey { terms, expansions: 0, docs, total_length })
+    }
+
+    /// Replaces this node's figures with those of the cluster, if there are any. The terms stay its own, because a document may
+    /// have arrived since the cluster's survey.
+    pub fn adopt(&mut self, cluster: &Survey) {
+        if cluster.docs > 0 {
+            (self.docs, self.total_length) = (cluster.docs, cluster.total_length);
+            for (term, docs) in &mut self.terms {
+                *docs = cluster.terms.get(term).copied().unwrap_or(*docs);
+            }
+        }
     }
 
     pub fn finish(self, plan: &Plan) -> Vocabulary {

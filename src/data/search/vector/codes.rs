@@ -7,18 +7,22 @@ use super::components::{self, Visitor};
 use super::probe::Probe;
 use super::quantize::{self, CHUNK, Header};
 use super::scan::{self, Rows};
+use super::sketch::{self, GROUP, Sketches};
 
 /// A block is allocated at once, and kept for its last document, so it is small.
 const MAX_BLOCK_BYTES: usize = 64 << 10;
 const MAX_BLOCK_DOCS: usize = 256;
 /// How many blocks one step of [`Codes::free_some`] frees.
 const FREED_BLOCKS: usize = 16;
+/// Scanning a group's sketches costs about as much as this many codes.
+const CODES_PER_GROUP: u32 = 4;
 
 /// The codes of consecutive documents. Their number is a power of two, which suits the allocator's size classes.
 #[derive(Debug)]
 struct Block {
     codes: Box<[u8]>,
     headers: Box<[Header]>,
+    sketches: Option<Sketches>,
     /// One bit for each document that has a vector.
     present: [u64; MAX_BLOCK_DOCS / 64],
 }
@@ -28,8 +32,8 @@ impl Block {
         self.present[position / 64] >> (position % 64) & 1 == 1
     }
 
-    fn bytes(&self) -> usize {
-        size_of::<Block>() + self.codes.len() + size_of_val(&*self.headers)
+    fn bytes(&self, sketch_size: usize) -> usize {
+        size_of::<Block>() + self.codes.len() + self.headers.len() * (size_of::<Header>() + sketch_size)
     }
 }
 
@@ -39,6 +43,8 @@ pub struct Codes {
     space: Space,
     /// The binary logarithm of the number of documents in a block.
     shift: u32,
+    /// The bytes of a document's sketch, or 0 if there are none.
+    sketch_size: usize,
     blocks: Vec<Option<Box<Block>>>,
     block_bytes: usize,
     /// The number of documents with a code.
@@ -50,7 +56,14 @@ pub struct Codes {
 impl Codes {
     pub fn new(space: Space) -> Codes {
         let docs = (MAX_BLOCK_BYTES / quantize::code_size(space).max(1)).clamp(1, MAX_BLOCK_DOCS);
-        Codes { space, shift: docs.ilog2(), blocks: Vec::new(), block_bytes: 0, count: 0, scratch: Vec::new() }
+        let (shift, blocks, scratch) = (docs.ilog2(), Vec::new(), Vec::new());
+        Codes { space, shift, sketch_size: 0, blocks, block_bytes: 0, count: 0, scratch }
+    }
+
+    /// Like `new`, but also keeps a sketch of each vector, if that is of use with its dimensions.
+    pub fn with_sketches(space: Space) -> Codes {
+        let sketch_size = if sketch::DIMENSIONS.contains(&space.dimensions) { sketch::size(space) } else { 0 };
+        Codes { sketch_size, ..Codes::new(space) }
     }
 
     /// Returns a document's block, and its position in it.
@@ -74,8 +87,10 @@ impl Codes {
             let docs = 1 << self.shift;
             // A scan reads whole chunks, also of the last code.
             let codes = vec![0; (docs - 1) * size + size.next_multiple_of(CHUNK)].into();
-            let block = Block { codes, headers: vec![Header::UNKNOWN; docs].into(), present: Default::default() };
-            self.block_bytes += block.bytes();
+            let sketches = (self.sketch_size > 0).then(|| Sketches::new(space, docs));
+            let headers = vec![Header::UNKNOWN; docs].into();
+            let block = Block { codes, headers, sketches, present: Default::default() };
+            self.block_bytes += block.bytes(self.sketch_size);
             Box::new(block)
         });
         self.count += usize::from(!block.has(position));
@@ -87,7 +102,11 @@ impl Codes {
             #[inline(always)]
             || {
                 components::visit(space, vector, Narrow(scratch));
-                quantize::encode(space, scratch, code)
+                let header = quantize::encode(space, scratch, code);
+                if let Some(sketches) = &mut block.sketches {
+                    sketches.insert(space, position, scratch);
+                }
+                header
             },
         );
     }
@@ -98,16 +117,20 @@ impl Codes {
         let Some(Some(block)) = self.blocks.get_mut(number) else { return };
         self.count -= usize::from(block.has(position));
         block.headers[position] = Header::UNKNOWN;
+        if let Some(sketches) = &mut block.sketches {
+            sketches.remove(position);
+        }
         block.present[position / 64] &= !(1 << (position % 64));
         if block.present.iter().all(|&bits| bits == 0) {
-            self.block_bytes -= block.bytes();
+            self.block_bytes -= block.bytes(self.sketch_size);
             self.blocks[number] = None;
         }
     }
 
     /// Returns the memory in use. Beyond one block, free positions do not count, because eviction could not release them.
     pub fn bytes(&self) -> usize {
-        let dense = (self.count + (1 << self.shift)) * (quantize::code_size(self.space) + size_of::<Header>());
+        let dense = (self.count + (1 << self.shift))
+            * (quantize::code_size(self.space) + size_of::<Header>() + self.sketch_size);
         self.block_bytes.min(dense)
             + self.blocks.capacity() * size_of::<usize>()
             + self.scratch.capacity() * size_of::<f32>()
@@ -117,16 +140,36 @@ impl Codes {
     pub fn free_some(&mut self) -> bool {
         let kept = self.blocks.len().saturating_sub(FREED_BLOCKS);
         for block in self.blocks.drain(kept..).flatten() {
-            self.block_bytes -= block.bytes();
+            self.block_bytes -= block.bytes(self.sketch_size);
         }
         if kept == 0 {
-            *self = Codes::new(self.space);
+            *self = Codes { sketch_size: self.sketch_size, ..Codes::new(self.space) };
         }
         kept > 0
     }
 
-    /// Appends, for each of the ascending `docs`, a value that is never above its [`Probe::distance`]. It is negative infinity if the document
-    /// has no vector, or if either vector is zero, not finite, or of extreme length.
+    /// Clears the bits of the documents that are very likely farther than `distance`, if the probe is approximate. The first bit is
+    /// for `start`, which is a multiple of 64. Returns the number of sketches that it has scanned.
+    pub fn skip_distant(&self, probe: &Probe, start: u32, docs: &mut [u64], distance: f32) -> usize {
+        let Some(sketch) = probe.sketch.as_ref().filter(|_| probe.space() == self.space) else { return 0 };
+        let mut scanned = 0;
+        for (first, word) in (start..).step_by(64).zip(docs) {
+            for shift in [0, GROUP as u32] {
+                let (number, position) = self.locate(first + shift);
+                if ((*word >> shift) as u32).count_ones() >= CODES_PER_GROUP
+                    && let Some(Some(block)) = self.blocks.get(number)
+                    && let Some(sketches) = &block.sketches
+                {
+                    *word &= !(u64::from(!sketches.contenders(sketch, position / GROUP, distance)) << shift);
+                    scanned += GROUP;
+                }
+            }
+        }
+        scanned
+    }
+
+    /// Appends, for each of the ascending `docs`, a value that is never above its [`Probe::distance`], or rarely if the probe is approximate.
+    /// It is negative infinity if the document has no vector, or if either vector is zero, not finite, or of extreme length.
     pub fn lower_bounds(&self, probe: &Probe, docs: &[u32], out: &mut Vec<f32>) {
         debug_assert!(docs.is_sorted());
         let start = out.len();

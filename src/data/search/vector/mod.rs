@@ -2,12 +2,14 @@
 //!
 //! An index keeps no second copy of a vector. [`Codes`] has four bits per dimension, from which it derives a lower bound on the
 //! distance to a [`Probe`]. A search reads the stored value only if that bound could change its result, so it is exact.
+//! For HNSW, it also has a sketch of one bit per dimension, and a search settles for bounds that are very likely.
 
 mod codes;
 mod components;
 mod probe;
 mod quantize;
 mod scan;
+mod sketch;
 #[cfg(test)]
 mod tests;
 

@@ -4,7 +4,15 @@ use coreslot_base::simd::Width;
 
 use super::components::{self, Visitor, sum};
 use super::quantize::ProbeCode;
+use super::sketch::{self, SketchProbe};
 use super::{Element, Metric, Space};
+
+/// The deviations that an estimate allows for at Redis's default `EF_RUNTIME`, and for each doubling of that.
+const DEVIATIONS: f32 = 2.0;
+const DEFAULT_EFFORT: f32 = 10.0;
+const DEVIATIONS_PER_DOUBLING: f32 = 0.4;
+/// The share of a code's worst error that is allowed for with each deviation. A random error has one over the root of the dimensions.
+const CODE_ERROR_PER_DEVIATION: f32 = 0.15;
 
 /// A query's vector, prepared for comparison with many others.
 #[derive(Clone, Debug)]
@@ -14,6 +22,8 @@ pub struct Probe {
     squared_length: f64,
     /// None if the vector is too unusual to have bounds.
     pub(super) code: Option<ProbeCode>,
+    /// None if the bounds are certain.
+    pub(super) sketch: Option<SketchProbe>,
 }
 
 impl Probe {
@@ -24,7 +34,20 @@ impl Probe {
             false => vec![f64::NAN; space.dimensions],
         };
         let squared_length = sum(&components, &components, |left, right| left * right);
-        Probe { space, code: ProbeCode::new(space, &components), components, squared_length }
+        Probe { space, code: ProbeCode::new(space, &components), components, squared_length, sketch: None }
+    }
+
+    /// Makes the bounds likely instead of certain, where that saves time. A higher `effort` makes them likelier.
+    #[must_use]
+    pub fn approximate(mut self, effort: u64) -> Probe {
+        if sketch::DIMENSIONS.contains(&self.space.dimensions) {
+            let deviations = DEVIATIONS + DEVIATIONS_PER_DOUBLING * (effort as f32 / DEFAULT_EFFORT).log2();
+            self.sketch = SketchProbe::new(self.space, &self.components, deviations);
+            if let Some(code) = &mut self.code {
+                code.error_share = (deviations * CODE_ERROR_PER_DEVIATION).min(1.0);
+            }
+        }
+        self
     }
 
     pub fn space(&self) -> Space {

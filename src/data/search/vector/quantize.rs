@@ -165,6 +165,8 @@ pub struct ProbeCode {
     sine: f32,
     tolerance: f32,
     is_euclidean: bool,
+    /// The share of the worst error that a bound allows for. Below 1, the bound is only likely.
+    pub error_share: f32,
 }
 
 impl ProbeCode {
@@ -199,6 +201,7 @@ impl ProbeCode {
             sine: ((squared_error / squared_length).sqrt() / factor) as f32,
             tolerance: tolerance(space),
             is_euclidean: space.metric == Metric::L2,
+            error_share: 1.0,
         })
     }
 
@@ -208,7 +211,7 @@ impl ProbeCode {
         let complement = |value: f32| ((1.0 - value) * (1.0 + value)).sqrt();
         let estimate = (product as f32 + header.offset * self.weight_sum) * header.scale * self.scale + self.tolerance;
         // The sine of a sum is at most the sum of the sines. Above 1, the cosine is NaN and the vectors may be parallel.
-        let error_sine = header.sine + self.sine;
+        let error_sine = (header.sine + self.sine) * self.error_share;
         let error_cosine = complement(error_sine);
         let rotated = estimate * error_cosine + complement(estimate) * error_sine;
         let cosine = if estimate < error_cosine { rotated } else { 1.0 };

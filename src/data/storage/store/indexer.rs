@@ -144,6 +144,11 @@ impl Documents<'_> {
         self.0.databases[INDEXED.index()].len()
     }
 
+    /// Returns the first slot from `start` on that has a key of any type.
+    pub fn next_slot(self, start: usize) -> Option<usize> {
+        self.0.databases[INDEXED.index()].next_slot(start)
+    }
+
     /// Visits some keys, and says whether each is a document. Returns the next cursor, or 0 at the end of the stretch.
     pub fn scan(self, stretch: super::Stretch, mut visit: impl FnMut(&[u8], bool)) -> u64 {
         let contents = self.0.contents();

@@ -1,0 +1,338 @@
+//! One bit per dimension, from which a search of an HNSW field estimates distances (RaBitQ: Gao and Long, arXiv:2405.12497).
+//!
+//! A fixed rotation spreads a vector evenly over its dimensions, and its *sketch* is the signs of the result. The product of a
+//! sketch and a rotated query estimates their cosine, with an error that is nearly normal and whose deviation is known. A search
+//! skips a vector only if it would be too far even with several deviations added. Data that the signs cannot tell apart is thus
+//! not skipped, and costs time instead of recall.
+//!
+//! The sketches of [`GROUP`] documents are interleaved, so that one table lookup handles four dimensions of each.
+#![allow(unsafe_code, reason = "the compiler does not choose AVX2's table lookup by itself")]
+
+use super::components::sum;
+use super::{Metric, Space};
+use std::ops::RangeInclusive;
+
+/// The documents whose sketches are scanned together.
+pub const GROUP: usize = 32;
+
+/// With fewer dimensions, the error is too large to skip much. With more, a block of codes holds less than a group.
+pub const DIMENSIONS: RangeInclusive<usize> = 64..=4096;
+
+const LANES: usize = 8;
+/// Within this range, nothing below overflows or underflows.
+const SQUARED_LENGTHS: RangeInclusive<f32> = 1e-24..=1e24;
+/// Covers the rounding of the tables where the other error vanishes, which is for nearly parallel vectors.
+const LEAST_SQUARED_SINE: f32 = 0.02;
+
+/// Returns the dimensions after the rotation.
+fn padded(space: Space) -> usize {
+    space.dimensions.next_multiple_of(64)
+}
+
+/// Returns the bytes of one document's sketch and factors.
+pub fn size(space: Space) -> usize {
+    padded(space) / 8 + 2 * size_of::<f32>()
+}
+
+/// Replaces each pair of `left` and `right` with its sum and difference, times `factor`.
+#[inline(always)]
+fn butterflies(left: &mut [f32], right: &mut [f32], factor: f32) {
+    for (left, right) in left.iter_mut().zip(right) {
+        (*left, *right) = ((*left + *right) * factor, (*left - *right) * factor);
+    }
+}
+
+/// Applies the normalized Walsh-Hadamard transform. The length is a power of two, and at least [`LANES`].
+#[inline(always)]
+fn hadamard(values: &mut [f32]) {
+    let factor = (values.len() as f32).sqrt().recip();
+    for chunk in values.as_chunks_mut::<LANES>().0 {
+        // Three steps, each of which also moves the next index bit into place.
+        for scale in [factor, 1.0, 1.0] {
+            let [a, b, c, d, e, f, g, h] = *chunk;
+            *chunk = [a + b, c + d, e + f, g + h, a - b, c - d, e - f, g - h].map(|value| value * scale);
+        }
+    }
+    for half in (LANES.ilog2()..values.len().ilog2()).map(|bit| 1 << bit) {
+        for pair in values.chunks_exact_mut(2 * half) {
+            let (left, right) = pair.split_at_mut(half);
+            butterflies(left, right, 1.0);
+        }
+    }
+}
+
+/// Pads and rotates a vector. Each round flips some signs, transforms one end, and mixes the halves.
+#[inline(always)]
+fn rotate(space: Space, values: &mut Vec<f32>) {
+    let length = padded(space);
+    values.resize(length, 0.0);
+    let part = 1 << length.ilog2();
+    for round in 0..3 {
+        for (index, value) in (round * length as u32..).zip(values.iter_mut()) {
+            let mixed = index.wrapping_mul(0x9E37_79B1);
+            let sign = (mixed ^ mixed >> 15).wrapping_mul(0x85EB_CA6B) & 1 << 31;
+            *value = f32::from_bits(value.to_bits() ^ sign);
+        }
+        hadamard(if round == 1 { &mut values[length - part..] } else { &mut values[..part] });
+        if part < length {
+            let (left, right) = values.split_at_mut(length / 2);
+            butterflies(left, right, std::f32::consts::FRAC_1_SQRT_2);
+        }
+    }
+}
+
+/// The factors of a group's vectors. They are NaN where there is no sketch.
+#[derive(Clone, Debug)]
+struct Factors {
+    /// The vector's length, or 1 if the metric ignores it.
+    lengths: [f32; GROUP],
+    /// One over the product of the unit vector and its own sketch.
+    scales: [f32; GROUP],
+}
+
+/// The sketches of consecutive documents.
+#[derive(Debug)]
+pub struct Sketches {
+    /// For each group and each eight dimensions, one byte for each document.
+    bits: Box<[[u8; GROUP]]>,
+    factors: Box<[Factors]>,
+}
+
+/// Returns a document's byte in a row. The sums of the even bytes and of the odd ones then each belong to consecutive documents.
+fn byte_of(lane: usize) -> usize {
+    lane % (GROUP / 2) * 2 + lane / (GROUP / 2)
+}
+
+impl Sketches {
+    pub fn new(space: Space, docs: usize) -> Sketches {
+        let (groups, unknown) = (docs / GROUP, Factors { lengths: [f32::NAN; _], scales: [f32::NAN; _] });
+        Sketches { bits: vec![[0; _]; groups * padded(space) / 8].into(), factors: vec![unknown; groups].into() }
+    }
+
+    fn rows(&self) -> usize {
+        self.bits.len() / self.factors.len()
+    }
+
+    pub fn remove(&mut self, position: usize) {
+        self.factors[position / GROUP].scales[position % GROUP] = f32::NAN;
+    }
+
+    /// Sets a document's sketch. It leaves the rotated vector in `components`.
+    #[inline(always)]
+    pub fn insert(&mut self, space: Space, position: usize, components: &mut Vec<f32>) {
+        let squared_length = sum(components, components, |left, right| left * right);
+        if !SQUARED_LENGTHS.contains(&squared_length) {
+            return self.remove(position);
+        }
+        rotate(space, components);
+        let (group, lane, rows) = (position / GROUP, position % GROUP, self.rows());
+        for (row, chunk) in self.bits[group * rows..].iter_mut().zip(components.as_chunks::<8>().0) {
+            row[byte_of(lane)] = (0..8).fold(0, |byte, bit| byte | u8::from(chunk[bit] > 0.0) << bit);
+        }
+        let (factors, length) = (&mut self.factors[group], squared_length.sqrt());
+        factors.lengths[lane] = if space.ignores_lengths() { 1.0 } else { length };
+        factors.scales[lane] = length / sum(components, components, |component, _| component.abs());
+    }
+
+    /// Returns one bit for each document of a group, which is clear if it is very likely farther than `distance`.
+    pub fn contenders(&self, probe: &SketchProbe, group: usize, distance: f32) -> u32 {
+        let (rows, factors) = (&self.bits[group * self.rows()..][..self.rows()], &self.factors[group]);
+        #[cfg(target_arch = "x86_64")]
+        if is_x86_feature_detected!("avx2") {
+            // SAFETY: the CPU has AVX2, which is the function's only requirement.
+            return unsafe { avx2::contenders(probe, rows, factors, distance) };
+        }
+        let bounds = probe.bounds(sums(rows, &probe.tables), factors);
+        (0..GROUP).filter(|lane| bounds[*lane] > distance).fold(u32::MAX, |mask, lane| mask & !(1 << lane))
+    }
+}
+
+/// For the low and the high four bits of a byte, their rounded product with the query.
+type Tables = [[u8; 16]; 2];
+
+/// A query's vector, prepared for sketches.
+#[derive(Clone, Debug)]
+pub struct SketchProbe {
+    tables: Vec<Tables>,
+    /// The product of a sketch and the unit query is `sum * step + offset`.
+    step: f32,
+    offset: f32,
+    length: f32,
+    is_euclidean: bool,
+    dimensions: f32,
+    /// The square of the number of deviations, over the degrees of freedom.
+    caution: f32,
+}
+
+impl SketchProbe {
+    /// Returns `None` if the vector is too unusual for estimates.
+    pub fn new(space: Space, components: &[f64], deviations: f32) -> Option<SketchProbe> {
+        let mut rotated = Vec::from_iter(components.iter().map(|component| *component as f32));
+        let squared_length: f32 = sum(&rotated, &rotated, |left, right| left * right);
+        if !SQUARED_LENGTHS.contains(&squared_length) {
+            return None;
+        }
+        rotate(space, &mut rotated);
+        let length = squared_length.sqrt();
+        let quarters = rotated.as_chunks::<4>().0;
+        let reach = |quarter: &[f32; 4]| quarter.iter().map(|value| value.abs()).sum::<f32>();
+        // Two entries must fit in a byte, and the sum of all in 16 bits.
+        let top = (usize::from(u16::MAX) / quarters.len()).min(127) as f32;
+        let step = 2.0 * quarters.iter().map(reach).fold(0.0, f32::max) / top;
+        let table = |quarter: &[f32; 4]| {
+            let mut products = [0.0; 16];
+            for bits in 1..16_usize {
+                products[bits] = products[bits & (bits - 1)] + 2.0 * quarter[bits.trailing_zeros() as usize] / step;
+            }
+            let lowest = 2.0 * quarter.iter().map(|value| value.min(0.0)).sum::<f32>() / step;
+            products.map(|product| (product - lowest + 0.5).min(top) as u8)
+        };
+        let dimensions = rotated.len() as f32;
+        Some(SketchProbe {
+            tables: quarters.as_chunks::<2>().0.iter().map(|pair| pair.each_ref().map(table)).collect(),
+            step: step / length,
+            offset: -quarters.iter().map(reach).sum::<f32>() / length,
+            length: if space.ignores_lengths() { 1.0 } else { length },
+            is_euclidean: space.metric == Metric::L2,
+            dimensions,
+            caution: deviations * deviations / (dimensions - 1.0),
+        })
+    }
+
+    /// Returns a likely lower bound on each distance of a group, or NaN.
+    #[inline(always)]
+    fn bounds(&self, sums: [u16; GROUP], Factors { lengths, scales }: &Factors) -> [f32; GROUP] {
+        let (own, (constant, squares, slope)) =
+            (self.length, if self.is_euclidean { (self.length * self.length, 1.0, 2.0) } else { (1.0, 0.0, 1.0) });
+        let mut bounds = [0.0; GROUP];
+        for lane in 0..GROUP {
+            let (length, scale) = (lengths[lane], scales[lane]);
+            let cosine = (f32::from(sums[lane]) * self.step + self.offset) * scale;
+            // The deviation grows with the tangent between the vector and its sketch, and the sine between it and the query.
+            let squared_tangent = self.dimensions * scale * scale - 1.0;
+            let squared_sine = (1.0 - cosine * cosine).abs() + LEAST_SQUARED_SINE;
+            let margin = (self.caution * squared_tangent * squared_sine).sqrt();
+            bounds[lane] = constant + length * (squares * length - slope * own * (cosine + margin));
+        }
+        bounds
+    }
+}
+
+/// Adds up the table entries of each document, on any CPU.
+fn sums(rows: &[[u8; GROUP]], tables: &[Tables]) -> [u16; GROUP] {
+    let mut sums = [0; GROUP];
+    for (row, [low, high]) in rows.iter().zip(tables) {
+        for (sum, byte) in sums.iter_mut().zip(row) {
+            *sum += u16::from(low[usize::from(byte & 15)] + high[usize::from(byte >> 4)]);
+        }
+    }
+    std::array::from_fn(|lane| sums[byte_of(lane)])
+}
+
+#[cfg(target_arch = "x86_64")]
+mod avx2 {
+    use super::{Factors, GROUP, SketchProbe, Tables};
+    use std::arch::x86_64::*;
+    use std::mem::transmute;
+
+    #[target_feature(enable = "avx2")]
+    pub fn contenders(probe: &SketchProbe, rows: &[[u8; GROUP]], factors: &Factors, distance: f32) -> u32 {
+        let bounds = probe.bounds(sums(rows, &probe.tables), factors);
+        // SAFETY: every bit pattern is valid for both types.
+        let bounds = unsafe { transmute::<[f32; GROUP], [__m256; GROUP / 8]>(bounds) };
+        let mut mask = 0;
+        for (index, bounds) in bounds.into_iter().enumerate() {
+            let is_kept = _mm256_cmp_ps::<_CMP_NGT_UQ>(bounds, _mm256_set1_ps(distance));
+            mask |= (_mm256_movemask_ps(is_kept) as u32) << (8 * index);
+        }
+        mask
+    }
+
+    #[inline]
+    #[target_feature(enable = "avx2")]
+    pub fn sums(rows: &[[u8; GROUP]], tables: &[Tables]) -> [u16; GROUP] {
+        let nibble = _mm256_set1_epi8(15);
+        let (mut both, mut odd) = (_mm256_setzero_si256(), _mm256_setzero_si256());
+        for (&row, &tables) in rows.iter().zip(tables) {
+            // SAFETY: every bit pattern is valid for all four types.
+            let (row, [low, high]) =
+                unsafe { (transmute::<[u8; GROUP], __m256i>(row), transmute::<Tables, [__m128i; 2]>(tables)) };
+            let low = _mm256_shuffle_epi8(_mm256_broadcastsi128_si256(low), _mm256_and_si256(row, nibble));
+            let high_bits = _mm256_and_si256(_mm256_srli_epi16::<4>(row), nibble);
+            let bytes = _mm256_add_epi8(low, _mm256_shuffle_epi8(_mm256_broadcastsi128_si256(high), high_bits));
+            both = _mm256_add_epi16(both, bytes);
+            odd = _mm256_add_epi16(odd, _mm256_srli_epi16::<8>(bytes));
+        }
+        // `both` has the sum of the even bytes plus 256 times that of the odd ones, modulo 65,536.
+        let even = _mm256_sub_epi16(both, _mm256_slli_epi16::<8>(odd));
+        // SAFETY: every bit pattern is valid for both types.
+        unsafe { transmute::<[__m256i; 2], [u16; GROUP]>([even, odd]) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Element;
+    use super::*;
+    use coreslot_base::random::Random;
+
+    fn space(dimensions: usize, metric: Metric) -> Space {
+        Space { element: Element::Float32, dimensions, metric }
+    }
+
+    /// Returns a vector that is mostly zero, and otherwise positive. Without a rotation, its signs would say little.
+    fn sparse(dimensions: usize, random: &mut Random) -> Vec<f32> {
+        (0..dimensions)
+            .map(|index| if index == 0 || random.below(8) == 0 { 1 + random.below(99) } else { 0 } as f32)
+            .collect()
+    }
+
+    fn widened(vector: &[f32]) -> Vec<f64> {
+        vector.iter().copied().map(f64::from).collect()
+    }
+
+    #[test]
+    fn about_one_vector_in_44_is_beyond_two_deviations() {
+        let random = &mut Random::new(1);
+        for dimensions in [64, 100, 384, 960] {
+            let (space, mut missed, mut skipped) = (space(dimensions, Metric::L2), 0, 0);
+            for _ in 0..30 {
+                let (query, mut sketches) = (sparse(dimensions, random), Sketches::new(space, GROUP));
+                let probe = SketchProbe::new(space, &widened(&query), 2.0).unwrap();
+                for lane in 0..GROUP {
+                    let mut vector = sparse(dimensions, random);
+                    let distance: f32 = vector.iter().zip(&query).map(|(a, b)| (a - b) * (a - b)).sum();
+                    sketches.insert(space, lane, &mut vector);
+                    missed += !sketches.contenders(&probe, 0, distance) >> lane & 1;
+                    skipped += !sketches.contenders(&probe, 0, distance / 2.0) >> lane & 1;
+                }
+            }
+            assert!((5..45).contains(&missed) && skipped > 900, "{dimensions}: {missed} and {skipped} of 960");
+        }
+    }
+
+    #[test]
+    fn a_vector_without_a_sketch_is_never_skipped() {
+        let (space, random) = (space(64, Metric::Cosine), &mut Random::new(1));
+        let mut sketches = Sketches::new(space, GROUP);
+        let vectors = [sparse(64, random), sparse(64, random), vec![0.0; 64], vec![f32::INFINITY; 64], vec![1e20; 64]];
+        for (lane, mut vector) in vectors.into_iter().enumerate() {
+            sketches.insert(space, lane, &mut vector);
+        }
+        sketches.remove(1);
+        let probe = SketchProbe::new(space, &widened(&sparse(64, random)), 2.0).unwrap();
+        assert_eq!(sketches.contenders(&probe, 0, -1.0), !1);
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn avx2_agrees_with_the_portable_code() {
+        let random = &mut Random::new(1);
+        for dimensions in [64, 2048, 4096].into_iter().filter(|_| is_x86_feature_detected!("avx2")) {
+            let probe = SketchProbe::new(space(dimensions, Metric::L2), &vec![1.0; dimensions], 2.0).unwrap();
+            let rows = Vec::from_iter((0..dimensions / 8).map(|_| [(); GROUP].map(|()| random.below(256) as u8)));
+            // SAFETY: the CPU has AVX2.
+            assert_eq!(unsafe { avx2::sums(&rows, &probe.tables) }, sums(&rows, &probe.tables));
+        }
+    }
+}
