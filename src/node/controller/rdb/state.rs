@@ -29,8 +29,8 @@ use std::path::PathBuf;
 /// The bit that is set in a snapshot's number if the snapshot is written to a file.
 pub const FOR_FILE: u64 = 1 << 63;
 
-/// The delay before a save point retries a failed save. Source: Redis 7.0 `CONFIG_BGSAVE_RETRY_DELAY`.
-const RETRY_SECS: u64 = 5;
+/// The delay before a save point retries a failed save. Writes are rejected meanwhile, so it is shorter than Redis's 5 s.
+const RETRY_SECS: u64 = 1;
 
 const MAX_RESTARTS: u8 = 3;
 
