@@ -116,11 +116,14 @@ pub fn recover_from(survivor: Node) {
         // If they return without reaching the survivor, they are a majority of their own list.
         incidents.push(ledger::lock().open(node, Trouble::Abandoned));
     }
+    let before = claims::role(survivor).epoch;
     operator::run_recover(survivor);
     linger("the survivor serves");
-    let was_replica = claims::role(survivor).is_replica;
     claims::read_saved_role(survivor);
-    if was_replica && !claims::role(survivor).is_replica {
+    // A survivor that was the primary takes over too: its new epoch outranks whatever the others decide.
+    let role = claims::role(survivor);
+    let is_known = ledger::lock().takeovers.iter().any(|it| it.node == survivor && it.role.epoch == role.epoch);
+    if !role.is_replica && role.epoch > before && !is_known {
         ledger::lock().announce(survivor);
     }
     release(all_but(survivor));
