@@ -1,5 +1,6 @@
 //! The codes of one vector field, in blocks that are addressed by document ID.
 
+use coreslot_base::prefetch::{prefetch, prefetch_lines, prefetch_whole};
 use coreslot_base::simd::Width;
 
 use super::Space;
@@ -7,7 +8,7 @@ use super::components::{self, Visitor};
 use super::probe::Probe;
 use super::quantize::{self, CHUNK, Header};
 use super::scan::{self, Rows};
-use super::sketch::{self, GROUP, Sketches};
+use super::sketch::{self, GROUP, Group, Sketches};
 
 /// A block is allocated at once, and kept for its last document, so it is small.
 const MAX_BLOCK_BYTES: usize = 64 << 10;
@@ -15,7 +16,12 @@ const MAX_BLOCK_DOCS: usize = 256;
 /// How many blocks one step of [`Codes::free_some`] frees.
 const FREED_BLOCKS: usize = 16;
 /// Scanning a group's sketches costs about as much as this many codes.
-const CODES_PER_GROUP: u32 = 4;
+const CODES_PER_GROUP: u32 = 3;
+/// How many documents ahead of a scan their sketches are prefetched.
+const LOOKAHEAD: u32 = 4 * GROUP as u32;
+const PREFETCHED_BLOCKS: usize = 4;
+const PREFETCHED_CODES: usize = 32;
+const PREFETCHED_LINES: usize = 8;
 
 /// The codes of consecutive documents. Their number is a power of two, which suits the allocator's size classes.
 #[derive(Debug)]
@@ -152,20 +158,28 @@ impl Codes {
     /// for `start`, which is a multiple of 64. Returns the number of sketches that it has scanned.
     pub fn skip_distant(&self, probe: &Probe, start: u32, docs: &mut [u64], distance: f32) -> usize {
         let Some(sketch) = probe.sketch.as_ref().filter(|_| probe.space() == self.space) else { return 0 };
+        let following = self.locate(start).0 + 1;
+        for block in self.blocks.iter().skip(following).take(PREFETCHED_BLOCKS).flatten() {
+            prefetch_whole(&**block);
+        }
         let mut scanned = 0;
         for (first, word) in (start..).step_by(64).zip(docs) {
             for shift in [0, GROUP as u32] {
-                let (number, position) = self.locate(first + shift);
                 if ((*word >> shift) as u32).count_ones() >= CODES_PER_GROUP
-                    && let Some(Some(block)) = self.blocks.get(number)
-                    && let Some(sketches) = &block.sketches
+                    && let Some(group) = self.group(first + shift)
                 {
-                    *word &= !(u64::from(!sketches.contenders(sketch, position / GROUP, distance)) << shift);
+                    let upcoming = self.group((first + shift).wrapping_add(LOOKAHEAD)).unwrap_or(group);
+                    *word &= !(u64::from(!group.contenders(sketch, distance, upcoming)) << shift);
                     scanned += GROUP;
                 }
             }
         }
         scanned
+    }
+
+    fn group(&self, doc: u32) -> Option<Group<'_>> {
+        let (number, position) = self.locate(doc);
+        Some(self.blocks.get(number)?.as_ref()?.sketches.as_ref()?.group(position))
     }
 
     /// Appends, for each of the ascending `docs`, a value that is never above its [`Probe::distance`], or rarely if the probe is approximate.
@@ -176,6 +190,14 @@ impl Codes {
         out.resize(start + docs.len(), f32::NEG_INFINITY);
         let Some(code) = probe.code.as_ref().filter(|_| probe.space() == self.space) else { return };
         let code_size = quantize::code_size(self.space);
+        // The documents that filters and sketches leave are too scattered for the CPU to predict.
+        for &doc in docs.iter().take(PREFETCHED_CODES) {
+            let (number, position) = self.locate(doc);
+            if let Some(Some(block)) = self.blocks.get(number) {
+                prefetch(&block.headers[position]);
+                prefetch_lines(&block.codes[position * code_size..][..code_size], PREFETCHED_LINES);
+            }
+        }
         let mut done = 0;
         while let Some(&first) = docs.get(done) {
             let (number, _) = self.locate(first);

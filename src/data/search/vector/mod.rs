@@ -8,6 +8,8 @@ mod codes;
 mod components;
 mod probe;
 mod quantize;
+#[cfg(test)]
+mod recall_tests;
 mod scan;
 mod sketch;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The vector of a query, and its exact distance to stored vectors.
 
+use coreslot_base::prefetch::prefetch_lines;
 use coreslot_base::simd::Width;
 
 use super::components::{self, Visitor, sum};
@@ -8,11 +9,15 @@ use super::sketch::{self, SketchProbe};
 use super::{Element, Metric, Space};
 
 /// The deviations that an estimate allows for at Redis's default `EF_RUNTIME`, and for each doubling of that.
-const DEVIATIONS: f32 = 2.0;
+const DEVIATIONS: f32 = 1.8;
 const DEFAULT_EFFORT: f32 = 10.0;
 const DEVIATIONS_PER_DOUBLING: f32 = 0.4;
-/// The share of a code's worst error that is allowed for with each deviation. A random error has one over the root of the dimensions.
-const CODE_ERROR_PER_DEVIATION: f32 = 0.15;
+/// A code's error is not quite random, because codes are not rotated. So it gets more deviations than a sketch's, and more
+/// dimensions than these do not make it more predictable.
+const CODE_CAUTION: f32 = 1.5;
+const MAX_RANDOM_DIMENSIONS: usize = 512;
+/// How much of a stored vector is prefetched. The CPU predicts the rest.
+const PREFETCHED_LINES: usize = 32;
 
 /// A query's vector, prepared for comparison with many others.
 #[derive(Clone, Debug)]
@@ -44,7 +49,9 @@ impl Probe {
             let deviations = DEVIATIONS + DEVIATIONS_PER_DOUBLING * (effort as f32 / DEFAULT_EFFORT).log2();
             self.sketch = SketchProbe::new(self.space, &self.components, deviations);
             if let Some(code) = &mut self.code {
-                code.error_share = (deviations * CODE_ERROR_PER_DEVIATION).min(1.0);
+                // One deviation of a random error is the worst error over the root of the dimensions.
+                let dimensions = self.space.dimensions.min(MAX_RANDOM_DIMENSIONS) as f32;
+                code.error_share = (CODE_CAUTION * deviations / dimensions.sqrt()).min(1.0);
             }
         }
         self
@@ -57,6 +64,7 @@ impl Probe {
     /// Returns the distance to an encoded vector, with the same bits on every CPU. It is NaN for a vector of the wrong size,
     /// and for the cosine of a zero vector.
     pub fn distance(&self, vector: &[u8]) -> f64 {
+        prefetch_lines(vector, PREFETCHED_LINES);
         self.distance_with(Width::BEST, vector)
     }
 

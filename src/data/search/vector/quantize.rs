@@ -211,7 +211,11 @@ impl ProbeCode {
         let complement = |value: f32| ((1.0 - value) * (1.0 + value)).sqrt();
         let estimate = (product as f32 + header.offset * self.weight_sum) * header.scale * self.scale + self.tolerance;
         // The sine of a sum is at most the sum of the sines. Above 1, the cosine is NaN and the vectors may be parallel.
-        let error_sine = (header.sine + self.sine) * self.error_share;
+        let worst_sine = header.sine + self.sine;
+        // The rest of the error is taken to be at right angles to both vectors. It still shortens the estimate, which would
+        // otherwise make all vectors look far if they are nearer to each other than to their codes.
+        let stretch = (1.0 - (1.0 - self.error_share * self.error_share) * worst_sine * worst_sine).sqrt().recip();
+        let (estimate, error_sine) = (estimate * stretch, worst_sine * self.error_share * stretch);
         let error_cosine = complement(error_sine);
         let rotated = estimate * error_cosine + complement(estimate) * error_sine;
         let cosine = if estimate < error_cosine { rotated } else { 1.0 };

@@ -10,6 +10,7 @@
 
 use super::components::sum;
 use super::{Metric, Space};
+use coreslot_base::prefetch::prefetch_whole;
 use std::ops::RangeInclusive;
 
 /// The documents whose sketches are scanned together.
@@ -21,6 +22,8 @@ pub const DIMENSIONS: RangeInclusive<usize> = 64..=4096;
 const LANES: usize = 8;
 /// Within this range, nothing below overflows or underflows.
 const SQUARED_LENGTHS: RangeInclusive<f32> = 1e-24..=1e24;
+/// Four entries of the tables must fit in a byte, and the sum of a sketch's entries in 16 bits.
+const TOP_ENTRY: f32 = 63.0;
 /// Covers the rounding of the tables where the other error vanishes, which is for nearly parallel vectors.
 const LEAST_SQUARED_SINE: f32 = 0.02;
 
@@ -95,6 +98,8 @@ struct Factors {
 pub struct Sketches {
     /// For each group and each eight dimensions, one byte for each document.
     bits: Box<[[u8; GROUP]]>,
+    /// The rows of each group.
+    rows: usize,
     factors: Box<[Factors]>,
 }
 
@@ -106,11 +111,8 @@ fn byte_of(lane: usize) -> usize {
 impl Sketches {
     pub fn new(space: Space, docs: usize) -> Sketches {
         let (groups, unknown) = (docs / GROUP, Factors { lengths: [f32::NAN; _], scales: [f32::NAN; _] });
-        Sketches { bits: vec![[0; _]; groups * padded(space) / 8].into(), factors: vec![unknown; groups].into() }
-    }
-
-    fn rows(&self) -> usize {
-        self.bits.len() / self.factors.len()
+        let rows = padded(space) / 8;
+        Sketches { bits: vec![[0; _]; groups * rows].into(), rows, factors: vec![unknown; groups].into() }
     }
 
     pub fn remove(&mut self, position: usize) {
@@ -125,8 +127,8 @@ impl Sketches {
             return self.remove(position);
         }
         rotate(space, components);
-        let (group, lane, rows) = (position / GROUP, position % GROUP, self.rows());
-        for (row, chunk) in self.bits[group * rows..].iter_mut().zip(components.as_chunks::<8>().0) {
+        let (group, lane) = (position / GROUP, position % GROUP);
+        for (row, chunk) in self.bits[group * self.rows..].iter_mut().zip(components.as_chunks::<8>().0) {
             row[byte_of(lane)] = (0..8).fold(0, |byte, bit| byte | u8::from(chunk[bit] > 0.0) << bit);
         }
         let (factors, length) = (&mut self.factors[group], squared_length.sqrt());
@@ -134,15 +136,35 @@ impl Sketches {
         factors.scales[lane] = length / sum(components, components, |component, _| component.abs());
     }
 
-    /// Returns one bit for each document of a group, which is clear if it is very likely farther than `distance`.
-    pub fn contenders(&self, probe: &SketchProbe, group: usize, distance: f32) -> u32 {
-        let (rows, factors) = (&self.bits[group * self.rows()..][..self.rows()], &self.factors[group]);
+    /// Returns the group of the document at `position`.
+    pub fn group(&self, position: usize) -> Group<'_> {
+        let number = position / GROUP;
+        Group { rows: &self.bits[number * self.rows..][..self.rows], factors: &self.factors[number] }
+    }
+}
+
+/// The sketches that are scanned together.
+#[derive(Clone, Copy)]
+pub struct Group<'a> {
+    rows: &'a [[u8; GROUP]],
+    factors: &'a Factors,
+}
+
+impl Group<'_> {
+    /// Returns one bit for each document, which is clear if it is very likely farther than `distance`. Meanwhile, it prefetches
+    /// the group that is `upcoming`.
+    pub fn contenders(self, probe: &SketchProbe, distance: f32, upcoming: Group<'_>) -> u32 {
+        prefetch_whole(upcoming.factors);
         #[cfg(target_arch = "x86_64")]
         if is_x86_feature_detected!("avx2") {
             // SAFETY: the CPU has AVX2, which is the function's only requirement.
-            return unsafe { avx2::contenders(probe, rows, factors, distance) };
+            return unsafe { avx2::contenders(self, probe, distance, upcoming) };
         }
-        let bounds = probe.bounds(sums(rows, &probe.tables), factors);
+        self.portable_contenders(probe, distance)
+    }
+
+    fn portable_contenders(self, probe: &SketchProbe, distance: f32) -> u32 {
+        let bounds = probe.bounds(sums(self.rows, &probe.tables), self.factors);
         (0..GROUP).filter(|lane| bounds[*lane] > distance).fold(u32::MAX, |mask, lane| mask & !(1 << lane))
     }
 }
@@ -176,16 +198,14 @@ impl SketchProbe {
         let length = squared_length.sqrt();
         let quarters = rotated.as_chunks::<4>().0;
         let reach = |quarter: &[f32; 4]| quarter.iter().map(|value| value.abs()).sum::<f32>();
-        // Two entries must fit in a byte, and the sum of all in 16 bits.
-        let top = (usize::from(u16::MAX) / quarters.len()).min(127) as f32;
-        let step = 2.0 * quarters.iter().map(reach).fold(0.0, f32::max) / top;
+        let step = 2.0 * quarters.iter().map(reach).fold(0.0, f32::max) / TOP_ENTRY;
         let table = |quarter: &[f32; 4]| {
             let mut products = [0.0; 16];
             for bits in 1..16_usize {
                 products[bits] = products[bits & (bits - 1)] + 2.0 * quarter[bits.trailing_zeros() as usize] / step;
             }
             let lowest = 2.0 * quarter.iter().map(|value| value.min(0.0)).sum::<f32>() / step;
-            products.map(|product| (product - lowest + 0.5).min(top) as u8)
+            products.map(|product| (product - lowest + 0.5).min(TOP_ENTRY) as u8)
         };
         let dimensions = rotated.len() as f32;
         Some(SketchProbe {
@@ -231,13 +251,14 @@ fn sums(rows: &[[u8; GROUP]], tables: &[Tables]) -> [u16; GROUP] {
 
 #[cfg(target_arch = "x86_64")]
 mod avx2 {
-    use super::{Factors, GROUP, SketchProbe, Tables};
+    use super::{GROUP, Group, SketchProbe, Tables};
+    use coreslot_base::prefetch::prefetch;
     use std::arch::x86_64::*;
     use std::mem::transmute;
 
     #[target_feature(enable = "avx2")]
-    pub fn contenders(probe: &SketchProbe, rows: &[[u8; GROUP]], factors: &Factors, distance: f32) -> u32 {
-        let bounds = probe.bounds(sums(rows, &probe.tables), factors);
+    pub fn contenders(group: Group<'_>, probe: &SketchProbe, distance: f32, upcoming: Group<'_>) -> u32 {
+        let bounds = probe.bounds(sums(group.rows, &probe.tables, upcoming.rows), group.factors);
         // SAFETY: every bit pattern is valid for both types.
         let bounds = unsafe { transmute::<[f32; GROUP], [__m256; GROUP / 8]>(bounds) };
         let mut mask = 0;
@@ -250,16 +271,21 @@ mod avx2 {
 
     #[inline]
     #[target_feature(enable = "avx2")]
-    pub fn sums(rows: &[[u8; GROUP]], tables: &[Tables]) -> [u16; GROUP] {
+    pub fn sums(rows: &[[u8; GROUP]], tables: &[Tables], upcoming: &[[u8; GROUP]]) -> [u16; GROUP] {
         let nibble = _mm256_set1_epi8(15);
         let (mut both, mut odd) = (_mm256_setzero_si256(), _mm256_setzero_si256());
-        for (&row, &tables) in rows.iter().zip(tables) {
+        let look_up = |row: [u8; GROUP], tables: Tables| {
             // SAFETY: every bit pattern is valid for all four types.
             let (row, [low, high]) =
                 unsafe { (transmute::<[u8; GROUP], __m256i>(row), transmute::<Tables, [__m128i; 2]>(tables)) };
             let low = _mm256_shuffle_epi8(_mm256_broadcastsi128_si256(low), _mm256_and_si256(row, nibble));
             let high_bits = _mm256_and_si256(_mm256_srli_epi16::<4>(row), nibble);
-            let bytes = _mm256_add_epi8(low, _mm256_shuffle_epi8(_mm256_broadcastsi128_si256(high), high_bits));
+            _mm256_add_epi8(low, _mm256_shuffle_epi8(_mm256_broadcastsi128_si256(high), high_bits))
+        };
+        let pairs = rows.as_chunks::<2>().0.iter().zip(tables.as_chunks::<2>().0);
+        for ((rows, tables), upcoming) in pairs.zip(upcoming.as_chunks::<2>().0) {
+            prefetch(upcoming);
+            let bytes = _mm256_add_epi8(look_up(rows[0], tables[0]), look_up(rows[1], tables[1]));
             both = _mm256_add_epi16(both, bytes);
             odd = _mm256_add_epi16(odd, _mm256_srli_epi16::<8>(bytes));
         }
@@ -291,6 +317,14 @@ mod tests {
         vector.iter().copied().map(f64::from).collect()
     }
 
+    /// Also checks that this CPU's instructions agree with the portable code.
+    fn contenders(sketches: &Sketches, probe: &SketchProbe, distance: f32) -> u32 {
+        let group = sketches.group(0);
+        let contenders = group.contenders(probe, distance, group);
+        assert_eq!(contenders, group.portable_contenders(probe, distance));
+        contenders
+    }
+
     #[test]
     fn about_one_vector_in_44_is_beyond_two_deviations() {
         let random = &mut Random::new(1);
@@ -303,8 +337,8 @@ mod tests {
                     let mut vector = sparse(dimensions, random);
                     let distance: f32 = vector.iter().zip(&query).map(|(a, b)| (a - b) * (a - b)).sum();
                     sketches.insert(space, lane, &mut vector);
-                    missed += !sketches.contenders(&probe, 0, distance) >> lane & 1;
-                    skipped += !sketches.contenders(&probe, 0, distance / 2.0) >> lane & 1;
+                    missed += !contenders(&sketches, &probe, distance) >> lane & 1;
+                    skipped += !contenders(&sketches, &probe, distance / 2.0) >> lane & 1;
                 }
             }
             assert!((5..45).contains(&missed) && skipped > 900, "{dimensions}: {missed} and {skipped} of 960");
@@ -316,12 +350,13 @@ mod tests {
         let (space, random) = (space(64, Metric::Cosine), &mut Random::new(1));
         let mut sketches = Sketches::new(space, GROUP);
         let vectors = [sparse(64, random), sparse(64, random), vec![0.0; 64], vec![f32::INFINITY; 64], vec![1e20; 64]];
-        for (lane, mut vector) in vectors.into_iter().enumerate() {
+        let vectors = vectors.into_iter().chain([vec![f32::NAN; 64], vec![1e-20; 64]]);
+        for (lane, mut vector) in vectors.enumerate() {
             sketches.insert(space, lane, &mut vector);
         }
         sketches.remove(1);
         let probe = SketchProbe::new(space, &widened(&sparse(64, random)), 2.0).unwrap();
-        assert_eq!(sketches.contenders(&probe, 0, -1.0), !1);
+        assert_eq!(contenders(&sketches, &probe, -1.0), !1);
     }
 
     #[test]
@@ -332,7 +367,7 @@ mod tests {
             let probe = SketchProbe::new(space(dimensions, Metric::L2), &vec![1.0; dimensions], 2.0).unwrap();
             let rows = Vec::from_iter((0..dimensions / 8).map(|_| [(); GROUP].map(|()| random.below(256) as u8)));
             // SAFETY: the CPU has AVX2.
-            assert_eq!(unsafe { avx2::sums(&rows, &probe.tables) }, sums(&rows, &probe.tables));
+            assert_eq!(unsafe { avx2::sums(&rows, &probe.tables, &rows) }, sums(&rows, &probe.tables));
         }
     }
 }
