@@ -26,8 +26,9 @@
 //! | which core owns a slot, and how that changes | [`slot::owner`], `slot/layout.rs`, [`data::plane::reassign`] |
 //! | hops, shard locks, transactions, blocking commands | [`data::plane::cross_core`], [`data::plane::message`] |
 //! | eviction and defragmentation | [`data::plane::memory_limit`] |
-//! | replicated objects without keys | `data/plane/catalogue` |
-//! | search indexes and queries | `data/search`, `data/plane/commands/search` |
+//! | replicated objects without keys; how definitions reach all primaries | `data/plane/catalogue`; its `stamps.rs` and `gossip.rs` |
+//! | search indexes and queries; aggregation; vectors | `data/search`; its `aggregate` and `command`; its `vector` |
+//! | a query's path across cores and shards | `data/plane/commands/search`, `data/plane/proxy/errands.rs` |
 //! | Lua | [`data::script`], [`data::plane::scripts`] |
 //! | pub/sub, tracking, MONITOR | [`data::plane::push`] |
 //! | ACLs; the proxy | [`data::acl`]; [`data::plane::proxy`] |
