@@ -7,6 +7,7 @@ use super::Space;
 use super::components::{self, Visitor};
 use super::probe::Probe;
 use super::quantize::{self, CHUNK, Header};
+use super::rotation;
 use super::scan::{self, Rows};
 use super::sketch::{self, GROUP, Group, Sketches};
 
@@ -47,6 +48,8 @@ impl Block {
 #[derive(Debug)]
 pub struct Codes {
     space: Space,
+    /// The space after the rotation, if there are sketches.
+    code_space: Space,
     /// The binary logarithm of the number of documents in a block.
     shift: u32,
     /// The bytes of a document's sketch, or 0 if there are none.
@@ -61,15 +64,21 @@ pub struct Codes {
 
 impl Codes {
     pub fn new(space: Space) -> Codes {
-        let docs = (MAX_BLOCK_BYTES / quantize::code_size(space).max(1)).clamp(1, MAX_BLOCK_DOCS);
-        let (shift, blocks, scratch) = (docs.ilog2(), Vec::new(), Vec::new());
-        Codes { space, shift, sketch_size: 0, blocks, block_bytes: 0, count: 0, scratch }
+        Codes::empty(space, space, 0)
     }
 
-    /// Like `new`, but also keeps a sketch of each vector, if that is of use with its dimensions.
+    /// Like `new`, but rotates the vectors and also keeps their sketches, if that is of use with their dimensions.
     pub fn with_sketches(space: Space) -> Codes {
-        let sketch_size = if sketch::DIMENSIONS.contains(&space.dimensions) { sketch::size(space) } else { 0 };
-        Codes { sketch_size, ..Codes::new(space) }
+        if !sketch::DIMENSIONS.contains(&space.dimensions) {
+            return Codes::new(space);
+        }
+        Codes::empty(space, rotation::rotated(space), sketch::size(space))
+    }
+
+    fn empty(space: Space, code_space: Space, sketch_size: usize) -> Codes {
+        let docs = (MAX_BLOCK_BYTES / quantize::code_size(code_space).max(1)).clamp(1, MAX_BLOCK_DOCS);
+        let (shift, blocks, scratch) = (docs.ilog2(), Vec::new(), Vec::new());
+        Codes { space, code_space, shift, sketch_size, blocks, block_bytes: 0, count: 0, scratch }
     }
 
     /// Returns a document's block, and its position in it.
@@ -80,7 +89,7 @@ impl Codes {
 
     /// Sets or replaces the vector of a document. One of the wrong size has no bound.
     pub fn insert(&mut self, doc: u32, vector: &[u8]) {
-        let space = self.space;
+        let Codes { space, code_space, .. } = *self;
         if vector.len() != space.size() {
             return self.remove(doc);
         }
@@ -88,7 +97,7 @@ impl Codes {
         if self.blocks.len() <= number {
             self.blocks.resize_with(number + 1, || None);
         }
-        let size = quantize::code_size(space);
+        let size = quantize::code_size(code_space);
         let block = self.blocks[number].get_or_insert_with(|| {
             let docs = 1 << self.shift;
             // A scan reads whole chunks, also of the last code.
@@ -108,11 +117,11 @@ impl Codes {
             #[inline(always)]
             || {
                 components::visit(space, vector, Narrow(scratch));
-                let header = quantize::encode(space, scratch, code);
                 if let Some(sketches) = &mut block.sketches {
+                    rotation::rotate(space, scratch);
                     sketches.insert(space, position, scratch);
                 }
-                header
+                quantize::encode(code_space, scratch, code)
             },
         );
     }
@@ -136,7 +145,7 @@ impl Codes {
     /// Returns the memory in use. Beyond one block, free positions do not count, because eviction could not release them.
     pub fn bytes(&self) -> usize {
         let dense = (self.count + (1 << self.shift))
-            * (quantize::code_size(self.space) + size_of::<Header>() + self.sketch_size);
+            * (quantize::code_size(self.code_space) + size_of::<Header>() + self.sketch_size);
         self.block_bytes.min(dense)
             + self.blocks.capacity() * size_of::<usize>()
             + self.scratch.capacity() * size_of::<f32>()
@@ -149,7 +158,7 @@ impl Codes {
             self.block_bytes -= block.bytes(self.sketch_size);
         }
         if kept == 0 {
-            *self = Codes { sketch_size: self.sketch_size, ..Codes::new(self.space) };
+            *self = Codes::empty(self.space, self.code_space, self.sketch_size);
         }
         kept > 0
     }
@@ -188,8 +197,9 @@ impl Codes {
         debug_assert!(docs.is_sorted());
         let start = out.len();
         out.resize(start + docs.len(), f32::NEG_INFINITY);
-        let Some(code) = probe.code.as_ref().filter(|_| probe.space() == self.space) else { return };
-        let code_size = quantize::code_size(self.space);
+        let code = if self.sketch_size > 0 { &probe.rotated_code } else { &probe.code };
+        let Some(code) = code.as_ref().filter(|_| probe.space() == self.space) else { return };
+        let code_size = quantize::code_size(self.code_space);
         // The documents that filters and sketches leave are too scattered for the CPU to predict.
         for &doc in docs.iter().take(PREFETCHED_CODES) {
             let (number, position) = self.locate(doc);

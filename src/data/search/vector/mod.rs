@@ -2,7 +2,7 @@
 //!
 //! An index keeps no second copy of a vector. [`Codes`] has four bits per dimension, from which it derives a lower bound on the
 //! distance to a [`Probe`]. A search reads the stored value only if that bound could change its result, so it is exact.
-//! For HNSW, it also has a sketch of one bit per dimension, and a search settles for bounds that are very likely.
+//! For HNSW, it rotates the vectors and adds a sketch of one bit per dimension, and KNN settles for bounds that are very likely.
 
 mod codes;
 mod components;
@@ -10,6 +10,7 @@ mod probe;
 mod quantize;
 #[cfg(test)]
 mod recall_tests;
+mod rotation;
 mod scan;
 mod sketch;
 #[cfg(test)]

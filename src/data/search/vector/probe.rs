@@ -5,6 +5,7 @@ use coreslot_base::simd::Width;
 
 use super::components::{self, Visitor, sum};
 use super::quantize::ProbeCode;
+use super::rotation;
 use super::sketch::{self, SketchProbe};
 use super::{Element, Metric, Space};
 
@@ -12,10 +13,8 @@ use super::{Element, Metric, Space};
 const DEVIATIONS: f32 = 1.8;
 const DEFAULT_EFFORT: f32 = 10.0;
 const DEVIATIONS_PER_DOUBLING: f32 = 0.4;
-/// A code's error is not quite random, because codes are not rotated. So it gets more deviations than a sketch's, and more
-/// dimensions than these do not make it more predictable.
+/// A code's error is far smaller than a sketch's, so this many times the deviations cost little.
 const CODE_CAUTION: f32 = 1.5;
-const MAX_RANDOM_DIMENSIONS: usize = 512;
 /// How much of a stored vector is prefetched. The CPU predicts the rest.
 const PREFETCHED_LINES: usize = 32;
 
@@ -25,8 +24,12 @@ pub struct Probe {
     space: Space,
     components: Vec<f64>,
     squared_length: f64,
+    /// Empty if no field of its dimensions has sketches.
+    rotated: Vec<f32>,
     /// None if the vector is too unusual to have bounds.
     pub(super) code: Option<ProbeCode>,
+    /// Replaces `code` for a field with sketches.
+    pub(super) rotated_code: Option<ProbeCode>,
     /// None if the bounds are certain.
     pub(super) sketch: Option<SketchProbe>,
 }
@@ -39,20 +42,25 @@ impl Probe {
             false => vec![f64::NAN; space.dimensions],
         };
         let squared_length = sum(&components, &components, |left, right| left * right);
-        Probe { space, code: ProbeCode::new(space, &components), components, squared_length, sketch: None }
+        let code = ProbeCode::new(space, &components);
+        let (mut rotated, mut rotated_code) = (Vec::new(), None);
+        if sketch::DIMENSIONS.contains(&space.dimensions) {
+            rotated.extend(components.iter().map(|component| *component as f32));
+            rotation::rotate(space, &mut rotated);
+            let widened = Vec::from_iter(rotated.iter().copied().map(f64::from));
+            rotated_code = ProbeCode::new(rotation::rotated(space), &widened);
+        }
+        Probe { space, components, squared_length, rotated, code, rotated_code, sketch: None }
     }
 
-    /// Makes the bounds likely instead of certain, where that saves time. A higher `effort` makes them likelier.
+    /// Makes the bounds of a field with sketches likely instead of certain. A higher `effort` makes them likelier.
     #[must_use]
     pub fn approximate(mut self, effort: u64) -> Probe {
-        if sketch::DIMENSIONS.contains(&self.space.dimensions) {
+        if let Some(code) = &mut self.rotated_code {
             let deviations = DEVIATIONS + DEVIATIONS_PER_DOUBLING * (effort as f32 / DEFAULT_EFFORT).log2();
-            self.sketch = SketchProbe::new(self.space, &self.components, deviations);
-            if let Some(code) = &mut self.code {
-                // One deviation of a random error is the worst error over the root of the dimensions.
-                let dimensions = self.space.dimensions.min(MAX_RANDOM_DIMENSIONS) as f32;
-                code.error_share = (CODE_CAUTION * deviations / dimensions.sqrt()).min(1.0);
-            }
+            self.sketch = SketchProbe::new(self.space, &self.rotated, deviations);
+            // One deviation of a random error is the worst error over the root of the dimensions.
+            code.error_share = (CODE_CAUTION * deviations / (self.rotated.len() as f32).sqrt()).min(1.0);
         }
         self
     }

@@ -27,9 +27,10 @@ pub fn code_size(space: Space) -> usize {
 /// Returns a bound on the rounding errors of one step below, relative to the lengths involved.
 ///
 /// A sum has `dimensions / LANES + 2 * LANES` roundings in a row. Adding the offset to a product can cancel digits, which costs
-/// at most `4 * sqrt(dimensions)` roundings, because the approximation has a component of at least 7.5.
+/// at most `4 * sqrt(dimensions)` roundings, because the approximation has a component of at least 7.5. Rotating both vectors
+/// adds fewer than `8 * LANES` roundings, each of half an epsilon.
 fn tolerance(space: Space) -> f32 {
-    (2 * space.dimensions / LANES + 8 * LANES) as f32 * f32::EPSILON
+    (2 * space.dimensions / LANES + 12 * LANES) as f32 * f32::EPSILON
 }
 
 /// What a bound needs to know about a stored vector, besides its code.

@@ -19,6 +19,8 @@ enum Shape {
     Offset,
     /// Their lengths differ by a factor of up to 55.
     Unnormalized,
+    /// A few components dominate, as after a principal component analysis.
+    Decaying,
 }
 
 struct Field {
@@ -38,6 +40,7 @@ fn vectors(space: Space, shape: Shape, seed: u64) -> Vec<Vec<u8>> {
             let clustered = centers[number % centers.len()][index] + own / 2.0;
             let component = match shape {
                 Shape::Clusters => clustered,
+                Shape::Decaying => own / (1 + index) as f64,
                 Shape::Uniform => *own,
                 Shape::Offset => clustered + 50.0 * centers[0][index],
                 Shape::Unnormalized => clustered * (2.0 * noise[0]).exp(),
@@ -123,6 +126,12 @@ fn a_large_common_offset_costs_no_recall() {
         let outcome = Field::new(128, metric, Shape::Offset).measure(DEFAULT_EFFORT);
         assert!(outcome.has_good_recall(), "{metric:?}: {outcome:?}");
     }
+}
+
+#[test]
+fn dominant_components_cost_no_recall() {
+    let outcome = Field::new(512, Metric::L2, Shape::Decaying).measure(DEFAULT_EFFORT);
+    assert!(outcome.has_good_recall(), "{outcome:?}");
 }
 
 #[test]

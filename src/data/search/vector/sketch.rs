@@ -1,14 +1,14 @@
 //! One bit per dimension, from which a search of an HNSW field estimates distances (RaBitQ: Gao and Long, arXiv:2405.12497).
 //!
-//! A fixed rotation spreads a vector evenly over its dimensions, and its *sketch* is the signs of the result. The product of a
-//! sketch and a rotated query estimates their cosine, with an error that is nearly normal and whose deviation is known. A search
-//! skips a vector only if it would be too far even with several deviations added. Data that the signs cannot tell apart is thus
-//! not skipped, and costs time instead of recall.
+//! A *sketch* is the signs of a rotated vector. The product of a sketch and a rotated query estimates their cosine, with an
+//! error that is nearly normal and whose deviation is known. A search skips a vector only if it would be too far even with
+//! several deviations added. Data that the signs cannot tell apart is thus not skipped, and costs time instead of recall.
 //!
 //! The sketches of [`GROUP`] documents are interleaved, so that one table lookup handles four dimensions of each.
 #![allow(unsafe_code, reason = "the compiler does not choose AVX2's table lookup by itself")]
 
 use super::components::sum;
+use super::rotation::rotated;
 use super::{Metric, Space};
 use coreslot_base::prefetch::prefetch_whole;
 use std::ops::RangeInclusive;
@@ -19,7 +19,6 @@ pub const GROUP: usize = 32;
 /// With fewer dimensions, the error is too large to skip much. With more, a block of codes holds less than a group.
 pub const DIMENSIONS: RangeInclusive<usize> = 64..=4096;
 
-const LANES: usize = 8;
 /// Within this range, nothing below overflows or underflows.
 const SQUARED_LENGTHS: RangeInclusive<f32> = 1e-24..=1e24;
 /// Four entries of the tables must fit in a byte, and the sum of a sketch's entries in 16 bits.
@@ -27,61 +26,9 @@ const TOP_ENTRY: f32 = 63.0;
 /// Covers the rounding of the tables where the other error vanishes, which is for nearly parallel vectors.
 const LEAST_SQUARED_SINE: f32 = 0.02;
 
-/// Returns the dimensions after the rotation.
-fn padded(space: Space) -> usize {
-    space.dimensions.next_multiple_of(64)
-}
-
 /// Returns the bytes of one document's sketch and factors.
 pub fn size(space: Space) -> usize {
-    padded(space) / 8 + 2 * size_of::<f32>()
-}
-
-/// Replaces each pair of `left` and `right` with its sum and difference, times `factor`.
-#[inline(always)]
-fn butterflies(left: &mut [f32], right: &mut [f32], factor: f32) {
-    for (left, right) in left.iter_mut().zip(right) {
-        (*left, *right) = ((*left + *right) * factor, (*left - *right) * factor);
-    }
-}
-
-/// Applies the normalized Walsh-Hadamard transform. The length is a power of two, and at least [`LANES`].
-#[inline(always)]
-fn hadamard(values: &mut [f32]) {
-    let factor = (values.len() as f32).sqrt().recip();
-    for chunk in values.as_chunks_mut::<LANES>().0 {
-        // Three steps, each of which also moves the next index bit into place.
-        for scale in [factor, 1.0, 1.0] {
-            let [a, b, c, d, e, f, g, h] = *chunk;
-            *chunk = [a + b, c + d, e + f, g + h, a - b, c - d, e - f, g - h].map(|value| value * scale);
-        }
-    }
-    for half in (LANES.ilog2()..values.len().ilog2()).map(|bit| 1 << bit) {
-        for pair in values.chunks_exact_mut(2 * half) {
-            let (left, right) = pair.split_at_mut(half);
-            butterflies(left, right, 1.0);
-        }
-    }
-}
-
-/// Pads and rotates a vector. Each round flips some signs, transforms one end, and mixes the halves.
-#[inline(always)]
-fn rotate(space: Space, values: &mut Vec<f32>) {
-    let length = padded(space);
-    values.resize(length, 0.0);
-    let part = 1 << length.ilog2();
-    for round in 0..3 {
-        for (index, value) in (round * length as u32..).zip(values.iter_mut()) {
-            let mixed = index.wrapping_mul(0x9E37_79B1);
-            let sign = (mixed ^ mixed >> 15).wrapping_mul(0x85EB_CA6B) & 1 << 31;
-            *value = f32::from_bits(value.to_bits() ^ sign);
-        }
-        hadamard(if round == 1 { &mut values[length - part..] } else { &mut values[..part] });
-        if part < length {
-            let (left, right) = values.split_at_mut(length / 2);
-            butterflies(left, right, std::f32::consts::FRAC_1_SQRT_2);
-        }
-    }
+    rotated(space).dimensions / 8 + 2 * size_of::<f32>()
 }
 
 /// The factors of a group's vectors. They are NaN where there is no sketch.
@@ -111,7 +58,7 @@ fn byte_of(lane: usize) -> usize {
 impl Sketches {
     pub fn new(space: Space, docs: usize) -> Sketches {
         let (groups, unknown) = (docs / GROUP, Factors { lengths: [f32::NAN; _], scales: [f32::NAN; _] });
-        let rows = padded(space) / 8;
+        let rows = rotated(space).dimensions / 8;
         Sketches { bits: vec![[0; _]; groups * rows].into(), rows, factors: vec![unknown; groups].into() }
     }
 
@@ -119,14 +66,13 @@ impl Sketches {
         self.factors[position / GROUP].scales[position % GROUP] = f32::NAN;
     }
 
-    /// Sets a document's sketch. It leaves the rotated vector in `components`.
+    /// Sets a document's sketch from its rotated vector.
     #[inline(always)]
-    pub fn insert(&mut self, space: Space, position: usize, components: &mut Vec<f32>) {
+    pub fn insert(&mut self, space: Space, position: usize, components: &[f32]) {
         let squared_length = sum(components, components, |left, right| left * right);
         if !SQUARED_LENGTHS.contains(&squared_length) {
             return self.remove(position);
         }
-        rotate(space, components);
         let (group, lane) = (position / GROUP, position % GROUP);
         for (row, chunk) in self.bits[group * self.rows..].iter_mut().zip(components.as_chunks::<8>().0) {
             row[byte_of(lane)] = (0..8).fold(0, |byte, bit| byte | u8::from(chunk[bit] > 0.0) << bit);
@@ -187,14 +133,12 @@ pub struct SketchProbe {
 }
 
 impl SketchProbe {
-    /// Returns `None` if the vector is too unusual for estimates.
-    pub fn new(space: Space, components: &[f64], deviations: f32) -> Option<SketchProbe> {
-        let mut rotated = Vec::from_iter(components.iter().map(|component| *component as f32));
-        let squared_length: f32 = sum(&rotated, &rotated, |left, right| left * right);
+    /// Returns `None` if the rotated vector is too unusual for estimates.
+    pub fn new(space: Space, rotated: &[f32], deviations: f32) -> Option<SketchProbe> {
+        let squared_length: f32 = sum(rotated, rotated, |left, right| left * right);
         if !SQUARED_LENGTHS.contains(&squared_length) {
             return None;
         }
-        rotate(space, &mut rotated);
         let length = squared_length.sqrt();
         let quarters = rotated.as_chunks::<4>().0;
         let reach = |quarter: &[f32; 4]| quarter.iter().map(|value| value.abs()).sum::<f32>();
@@ -299,6 +243,7 @@ mod avx2 {
 #[cfg(test)]
 mod tests {
     use super::super::Element;
+    use super::super::rotation::rotate;
     use super::*;
     use coreslot_base::random::Random;
 
@@ -306,15 +251,12 @@ mod tests {
         Space { element: Element::Float32, dimensions, metric }
     }
 
-    /// Returns a vector that is mostly zero, and otherwise positive. Without a rotation, its signs would say little.
+    /// Returns the rotation of a vector that is mostly zero, and otherwise positive, so that its own signs would say little.
     fn sparse(dimensions: usize, random: &mut Random) -> Vec<f32> {
-        (0..dimensions)
-            .map(|index| if index == 0 || random.below(8) == 0 { 1 + random.below(99) } else { 0 } as f32)
-            .collect()
-    }
-
-    fn widened(vector: &[f32]) -> Vec<f64> {
-        vector.iter().copied().map(f64::from).collect()
+        let component = |index| if index == 0 || random.below(8) == 0 { 1 + random.below(99) } else { 0 } as f32;
+        let mut vector = (0..dimensions).map(component).collect();
+        rotate(space(dimensions, Metric::L2), &mut vector);
+        vector
     }
 
     /// Also checks that this CPU's instructions agree with the portable code.
@@ -332,11 +274,11 @@ mod tests {
             let (space, mut missed, mut skipped) = (space(dimensions, Metric::L2), 0, 0);
             for _ in 0..30 {
                 let (query, mut sketches) = (sparse(dimensions, random), Sketches::new(space, GROUP));
-                let probe = SketchProbe::new(space, &widened(&query), 2.0).unwrap();
+                let probe = SketchProbe::new(space, &query, 2.0).unwrap();
                 for lane in 0..GROUP {
-                    let mut vector = sparse(dimensions, random);
+                    let vector = sparse(dimensions, random);
                     let distance: f32 = vector.iter().zip(&query).map(|(a, b)| (a - b) * (a - b)).sum();
-                    sketches.insert(space, lane, &mut vector);
+                    sketches.insert(space, lane, &vector);
                     missed += !contenders(&sketches, &probe, distance) >> lane & 1;
                     skipped += !contenders(&sketches, &probe, distance / 2.0) >> lane & 1;
                 }
@@ -351,11 +293,11 @@ mod tests {
         let mut sketches = Sketches::new(space, GROUP);
         let vectors = [sparse(64, random), sparse(64, random), vec![0.0; 64], vec![f32::INFINITY; 64], vec![1e20; 64]];
         let vectors = vectors.into_iter().chain([vec![f32::NAN; 64], vec![1e-20; 64]]);
-        for (lane, mut vector) in vectors.enumerate() {
-            sketches.insert(space, lane, &mut vector);
+        for (lane, vector) in vectors.enumerate() {
+            sketches.insert(space, lane, &vector);
         }
         sketches.remove(1);
-        let probe = SketchProbe::new(space, &widened(&sparse(64, random)), 2.0).unwrap();
+        let probe = SketchProbe::new(space, &sparse(64, random), 2.0).unwrap();
         assert_eq!(contenders(&sketches, &probe, -1.0), !1);
     }
 

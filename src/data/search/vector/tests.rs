@@ -37,15 +37,21 @@ fn bounds(codes: &Codes, probe: &Probe, docs: &[u32]) -> Vec<f32> {
 
 /// Returns the bound and the distance.
 fn compare(space: Space, query: &[u8], stored: &[u8]) -> (f64, f64) {
-    let mut codes = Codes::new(space);
+    compare_in(Codes::new(space), space, query, stored)
+}
+
+fn compare_in(mut codes: Codes, space: Space, query: &[u8], stored: &[u8]) -> (f64, f64) {
     codes.insert(5, stored);
     let probe = Probe::new(space, query);
     (bounds(&codes, &probe, &[5])[0].into(), probe.distance(stored))
 }
 
 fn assert_bounded(space: Space, query: &[u8], stored: &[u8]) {
-    let (bound, distance) = compare(space, query, stored);
-    assert!(bound == f64::NEG_INFINITY || bound <= distance, "{space:?}: {bound} is above {distance}");
+    // VECTOR_RANGE is exact for HNSW too, whose codes are rotated.
+    for codes in [Codes::new(space), Codes::with_sketches(space)] {
+        let (bound, distance) = compare_in(codes, space, query, stored);
+        assert!(bound == f64::NEG_INFINITY || bound <= distance, "{space:?}: {bound} is above {distance}");
+    }
 }
 
 /// Returns roughly normal components, with a length of about 1.
