@@ -13,7 +13,9 @@ from lib.node import ROOT, target_dir
 
 MODEL = "Xenova/all-MiniLM-L6-v2"
 DIMENSIONS = 384
-PACKAGES = ("numpy==2.4.6", "onnxruntime==1.32.0", "tokenizers==1.0.1", "huggingface-hub==2.9.0")
+TOTAL = 117_659
+NUMPY = "numpy==2.4.6"
+PACKAGES = (NUMPY, "onnxruntime==1.32.0", "tokenizers==1.0.1", "huggingface-hub==2.9.0")
 BATCH = 16
 FOLDER = target_dir().resolve() / "glosses"
 
@@ -23,24 +25,42 @@ def shell(*command: str | Path) -> None:
     subprocess.run(["bash", "-c", 'source "$0" && "$@"', ROOT / "scripts/lib/shell.sh", *command], check=True)
 
 
-def glosses(count: int) -> list[str]:
-    """Returns the first glosses of a fixed random order."""
+def entries(count: int) -> list[str]:
+    """Returns the first lines of WordNet's data files, in a fixed random order."""
     if not (FOLDER / "wordnet").exists():
         shell("apt_unpack", FOLDER / "wordnet", "wordnet-base")
     files = sorted((FOLDER / "wordnet/usr/share/wordnet").glob("data.*"))
-    texts = [line.partition(" | ")[2].strip() for file in files for line in file.read_text().splitlines() if " | " in line]
-    random.Random(1).shuffle(texts)
-    return texts[:count]
+    lines = [line for file in files for line in file.read_text().splitlines() if " | " in line]
+    random.Random(1).shuffle(lines)
+    return lines[:count]
+
+
+def glosses(count: int) -> list[str]:
+    return [line.partition(" | ")[2].strip() for line in entries(count)]
+
+
+def headwords(count: int) -> list[str]:
+    """Returns a word or phrase that each of `glosses(count)` explains."""
+    return [line.split()[4].partition("(")[0].replace("_", " ") for line in entries(count)]
 
 
 def embeddings(count: int) -> list[bytes]:
     """Returns a FLOAT32 unit vector for each of `glosses(count)`. Computing 360 takes about a second."""
-    path, size = FOLDER / "embeddings", DIMENSIONS * 4
+    return cached("glosses", count, FOLDER / "embeddings")
+
+
+def headword_embeddings(count: int) -> list[bytes]:
+    return cached("headwords", count, FOLDER / "headword-embeddings")
+
+
+def cached(kind: str, count: int, path: Path) -> list[bytes]:
+    size = DIMENSIONS * 4
     if not path.exists() or path.stat().st_size < count * size:
         shell("pip_install", FOLDER / "python", *PACKAGES)
-        print(f"embedding {count} glosses, once", file=sys.stderr)
+        print(f"embedding {count} {kind}, once", file=sys.stderr)
         environment = os.environ | {"PYTHONPATH": f"{FOLDER / 'python'}:{ROOT / 'scripts'}", "TOKENIZERS_PARALLELISM": "false"}
-        subprocess.run(["nice", "-n", "19", sys.executable, "-m", "lib.glosses", str(count), path], env=environment, check=True)
+        command = [sys.executable, "-m", "lib.glosses", kind, str(count), str(path)]
+        subprocess.run(["nice", "-n", "19", *command], env=environment, check=True)
     data = path.read_bytes()
     return [data[start : start + size] for start in range(0, count * size, size)]
 
@@ -67,4 +87,5 @@ def embed(texts: list[str]) -> bytes:
 
 
 if __name__ == "__main__":
-    Path(sys.argv[2]).write_bytes(embed(glosses(int(sys.argv[1]))))
+    read = {"glosses": glosses, "headwords": headwords}[sys.argv[1]]
+    Path(sys.argv[3]).write_bytes(embed(read(int(sys.argv[2]))))

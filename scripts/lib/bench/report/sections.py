@@ -175,6 +175,32 @@ def show_documents(report: Result) -> Blocks:
     yield Text(f"With a filter for a million items, `BF.ADD` takes {adding} µs of CPU, and `BF.EXISTS` {testing} µs.")
 
 
+def show_vectors(report: Result) -> Blocks:
+    step = report["steps"]["vectors"]
+    sizes = (f"{name}: {it['shape'][0]:,} vectors of {it['shape'][1]} dimensions" for name, it in step["results"].items())
+    yield Text(
+        f"Method: {step['queries']} queries for the ten nearest vectors, on one core ({'; '.join(sizes)}). One run. coreslot "
+        "has default parameters and answers pipelined commands. faiss is a library, so it has no network cost. Its graph has "
+        "M 16 and efConstruction 200. It gets the lowest efSearch that reaches the recall, or scans exactly if that is faster."
+    )
+    rows, costs = [], []
+    for name, result in step["results"].items():
+        own, faiss = result[OWN], result["faiss"]
+        for share, query in own["queries"].items():
+            recalls = (f"{it['recall']:.3f}" for it in (query, own["queries after replacing"][share]))
+            others = (faiss["queries"][share][goal] for goal in ("equal", "good"))
+            times = (number(it["us"]) + ("" if it["efSearch"] else " (scan)") for it in others)
+            label = f"{name}, {int(share) / 10:g}%"
+            rows.append([label, *recalls, number(query["ns per vector"]), number(query["us"]), *times])
+        for server, figures in ((OWN, own), ("faiss", faiss)):
+            metrics = ("insert us", "replace us", "delete us", "build us", "bytes")
+            costs.append([f"{name}, {server}", *(number(figures.get(metric)) for metric in metrics)])
+    header = ["documents that pass the filter", "recall", "after replacing all", "ns per vector", "CPU per query, µs"]
+    yield Table([*header, "faiss at equal recall, µs", f"faiss at {step['good recall']}, µs"], rows)
+    yield Table(["per vector", "insert, µs", "replace, µs", "delete, µs", "rebuild, µs", "index, bytes"], costs)
+    yield Text("faiss's graph cannot replace or delete a vector. The sizes exclude the vectors themselves.")
+
+
 def compare_latency(report: Result, server: str, metric: str) -> list[float]:
     """Returns the ratio to Valkey at each load."""
     rows = report["steps"]["latency"]["latency"]["results"]
@@ -366,6 +392,12 @@ SECTIONS = {
     "cross-core": Section("Commands across cores", "The cost of keys without a common hash tag.", show_cross_core),
     "documents": Section(
         "JSON and Bloom filters", "Valkey and Redis need modules for these, and are left out.", show_documents
+    ),
+    "vectors": Section(
+        "Vector search",
+        "coreslot scans compact codes instead of walking a graph. Writes are cheaper, and unfiltered queries cost more.",
+        show_vectors,
+        is_in_manual=False,
     ),
     "durability": Section("Durability", "What stronger acknowledgements cost.", show_durability),
     "proxy": Section("Proxy", "What forwarding costs for clients without cluster support.", show_proxy),

@@ -86,6 +86,7 @@ def plan(args: argparse.Namespace) -> list[Step]:
         step("commands", "commands", 0.4, f"{suite} types,values,tls ROUNDS --only '{','.join(COMMANDS)}'", "openssl"),
         step("cross-core", "cross-core", 0.3, f"{suite} cross-core ROUNDS"),
         step("documents", "documents", 0.2, f"{measure}/documents ROUNDS"),
+        step("vectors", "vectors", 12, "scripts/lib/bench/vectors.py"),
         step("policies", "durability", 0.2, f"{measure}/policies ROUNDS"),
         step("proxy", "proxy", 0.1, f"{measure}/proxy ROUNDS"),
         step("instructions", "instructions", 3, f"{measure}/curve --cores 1 4 16 64", "valgrind"),
