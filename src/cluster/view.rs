@@ -60,7 +60,7 @@ pub struct OwnStatus {
     pub lapses: bool,
     /// Set by `lease`: the time of the last tick or packet.
     pub clock: Option<Now>,
-    /// Set by `failure`: whether this primary of a group reaches some voters, but no majority.
+    /// Set by `failure`: whether this primary of a group has stopped, and reaches some voters, but no majority.
     pub is_cut_off: bool,
     /// Set by `election`: whether the current attempt has requested votes.
     pub is_candidate: bool,

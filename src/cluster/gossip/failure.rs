@@ -9,18 +9,18 @@
 //! In a cluster with Redis or Valkey nodes, Redis's rules apply instead of these two. Those nodes keep a primary marked FAIL for
 //! a while after it answers again, so only a failover ends the outage quickly.
 //!
-//! A group's primary that reaches no majority is *cut off*, and says so in each packet. The voters that still hear it count that time as
-//! silence. They would otherwise block its replacement, although it cannot serve.
+//! A group's primary that has stopped for lack of a majority is *cut off*, and says so in each packet. The voters that still hear it count
+//! that time as silence. They would otherwise block its replacement, although it cannot serve.
 //!
-//! **Invariant:** a voter treats a primary that answers as down only while that primary has no majority. The partition is then the same as
-//! a complete one, for which `tests/model` checks the election. `group/tests.rs` tries the partial ones.
+//! **Invariant:** a voter treats a primary that answers as down only after that primary has stopped. It then resumes only if a majority
+//! confirms it, as after a complete partition, for which `tests/model` checks the election. `group/tests.rs` tries the partial ones.
 
 use crate::lease::has_outlasted_lease;
 use crate::nodes::{FailureReport, Link, Node, NodeIx, Reply, UNANSWERED_MS};
 use crate::now::Now;
 use crate::view::View;
 use crate::wire::Contact;
-use coreslot_contract::topology::{NodeFlags, NodeId};
+use coreslot_contract::topology::{DownReason, NodeFlags, NodeId};
 
 /// Node timeouts before FAIL is cleared on a reachable slot owner. Source: Redis 7.0 `CLUSTER_FAIL_UNDO_TIME_MULT`.
 const UNDO_TIMEOUTS: u64 = 2;
@@ -71,6 +71,7 @@ impl FailureDetector {
         }
         // A primary that reaches no other voter has nobody to tell, and its first packets after the partition must count.
         let is_cut_off = lacks_quorum && voters - silent > 1 && view.is_group() && view.leads(view.me());
+        let is_cut_off = is_cut_off && view.state.down() == Some(DownReason::Minority);
         view.pending.announce |= std::mem::replace(&mut view.own.is_cut_off, is_cut_off) != is_cut_off;
         self.cut_off_at.take_if(|at| now.since(*at) > RECONNECT_MS).is_some()
     }

@@ -90,10 +90,34 @@ fn a_primary_that_reaches_no_majority_is_replaced_whoever_it_reaches() {
             network.members[1].cluster.replication(newest);
             network.run(TIMEOUT_MS);
             cut_primary(&mut network, reached);
-            network.run_until(2 * TIMEOUT_MS, |network| serves(network, 1) && !serves(network, 0));
+            network.run_until(3 * TIMEOUT_MS, |network| serves(network, 1));
+            assert!(!serves(&network, 0));
             network
                 .run_until(1000, |network| reached.iter().all(|it| named_primary(network, *it) == Some(network.id(1))));
         }
+    }
+}
+
+#[test]
+fn a_primary_stops_before_it_is_replaced_although_the_partition_changes() {
+    for first_ms in [TIMEOUT_MS / 2, TIMEOUT_MS * 9 / 10, TIMEOUT_MS * 3 / 2] {
+        let mut network = group(4, 1);
+        cut_primary(&mut network, &[1]);
+        network.run(first_ms);
+        network.cut = [1, 2, 3].into_iter().flat_map(|replica| [[0, replica], [replica, 4]]).collect();
+        network.run_until(3 * TIMEOUT_MS, |network| (1..4).any(|replica| serves(network, replica)));
+        assert!(!serves(&network, 0), "{first_ms}");
+    }
+}
+
+#[test]
+fn a_primary_that_still_serves_is_not_cut_off() {
+    let mut network = group(6, 1);
+    for reached in (1..7).cycle().take(30) {
+        cut_primary(&mut network, &[reached]);
+        network.run(TIMEOUT_MS / 12);
+        let is_doubted = |member| serves(&network, member) || network.view(member, 0).unwrap().is_cut_off();
+        assert!(!serves(&network, 0) || !(1..7).any(is_doubted));
     }
 }
 
@@ -114,7 +138,7 @@ fn a_primary_that_was_cut_off_resumes_if_nobody_has_replaced_it() {
             network.set(replica, Machine::Dead);
         }
         network.run(down_ms);
-        assert!(network.view(3, 0).unwrap().is_cut_off());
+        assert_eq!(network.view(3, 0).unwrap().is_cut_off(), down_ms > TIMEOUT_MS);
         network.set(1, Machine::Up);
         network.run_until(2000, |network| serves(network, 0) && named_primary(network, 3) == Some(network.id(0)));
         assert_keeps_serving(&mut network, 0);
