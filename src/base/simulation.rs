@@ -383,6 +383,12 @@ pub enum SearchPath {
     Suspended,
     /// A search started again, because a document changed before its fields were loaded.
     Repeated,
+    /// A node left some slots of a cluster's search to another.
+    Redirected,
+    /// A search started again, because keys began to leave one of its slots.
+    TrackedAll,
+    /// A primary adopted a definition from another.
+    Adopted,
 }
 
 static SEARCH_HOOK: OnceLock<fn(SearchPath)> = OnceLock::new();

@@ -169,6 +169,8 @@ pub struct Cluster {
     migration: migration::Migration,
     core_layout: core_layout::CoreLayout,
     group: group::Group,
+    /// A note for the data plane, until the driver takes it.
+    note: Option<(NodeId, Vec<u8>)>,
     /// Packets of this kind are dropped on receipt, for tests.
     dropped_kind: Option<MessageKind>,
     topology_filter: Option<shortcuts::TopologyFilter>,
@@ -196,6 +198,7 @@ impl Cluster {
             migration,
             core_layout: Default::default(),
             group: Default::default(),
+            note: None,
             dropped_kind: None,
             topology_filter: None,
         })

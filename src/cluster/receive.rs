@@ -12,6 +12,7 @@ use super::wire::poll::Poll;
 use super::wire::{Body, Extensions, GossipEntry, GossipKind, Header, Packet, SlotBits};
 use super::{Action, Cluster, LinkId};
 use coreslot_contract::publications::Published;
+use coreslot_contract::topology::NodeId;
 
 impl Cluster {
     /// Handles a packet from the remote address `ip`.
@@ -29,6 +30,12 @@ impl Cluster {
         }
         self.failover_step(now);
         self.settle(now)
+    }
+
+    /// Takes the note of the packet that has just been received, and its sender.
+    #[doc(hidden)]
+    pub fn take_note(&mut self) -> Option<(NodeId, Vec<u8>)> {
+        self.note.take()
     }
 
     /// Counts a malformed packet.
@@ -61,6 +68,10 @@ impl Cluster {
         }
         // All other packets need a known sender.
         let sender = sender?;
+        if let Some(note) = body.note() {
+            self.note = Some((header.sender, note.to_vec()));
+            return Some(());
+        }
         let Cluster { view, bus, lease, failover, migration, .. } = self;
         if let Some(text) = body.poll_text() {
             failover.poll_received(view, bus, incoming, Poll::parse(text)?);

@@ -142,6 +142,15 @@ impl Cluster {
         self.settle(now)
     }
 
+    /// Sends a note to those of these nodes that it has a link to.
+    #[doc(hidden)]
+    pub fn send_note(&mut self, to: impl Iterator<Item = NodeId>, note: &[u8], now: Now) -> Vec<Action> {
+        let links = Vec::from_iter(to.filter_map(|id| Some(self.view.nodes[self.view.find_peer(id)?].link?.id)));
+        let packet = self.view.packet(crate::wire::Body::of_note(note));
+        self.bus.send(&mut self.view, &links, packet);
+        self.settle(now)
+    }
+
     pub(super) fn lease_tick(&mut self, now: Now) {
         count_foreign_nodes(&mut self.view);
         if self.lease.tick(&mut self.view, now) {

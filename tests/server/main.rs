@@ -65,6 +65,8 @@ mod roles;
 mod saved_config;
 mod script_limits;
 mod search;
+mod search_aggregation;
+mod search_cluster;
 mod search_definitions;
 mod service;
 mod several_cores;

@@ -39,18 +39,6 @@ fn example_of_the_manual_runs() {
 }
 
 #[test]
-fn cluster_of_several_shards_rejects_queries() {
-    let nodes = [(); 2].map(|()| Node::start(&["--cluster-enabled", "yes"]));
-    Node::form_cluster(&[&nodes[0], &nodes[1]], 2);
-    let mut client = nodes[0].connect();
-    client.run_all(CREATE);
-    for command in ["FT.SEARCH i *", "FT.INFO i", "FT.DROPINDEX i DD", "EVAL return(redis.call('FT.DROP','i')) 0"] {
-        assert!(client.run(command).contains("needs all 16384 slots"), "{command}");
-    }
-    client.run_all("FT.DROPINDEX i");
-}
-
-#[test]
 fn query_waits_for_the_index_and_sees_its_pipeline() {
     for cores in ["1", "3"] {
         let node = start(cores, &[]);

@@ -52,6 +52,7 @@ const PUBLISH_BATCH: u8 = 6;
 const STEP_DOWN: u8 = 7;
 /// See `poll.rs`.
 const POLL: u8 = 8;
+const NOTE: u8 = 9;
 
 /// The magic bytes that mark the *extras*: coreslot's own fields, in header bytes that Redis leaves zero.
 const EXTRAS: &[u8; 2] = b"cs";
@@ -299,7 +300,7 @@ impl<'p> Reader<'p> {
 
     fn module(&mut self) -> Result<Body, Malformed> {
         let (module, length, [kind]) = (self.array::<8>()?, self.u32()? as usize, self.array()?);
-        if &module != MODULE || kind > POLL {
+        if &module != MODULE || kind > NOTE {
             return Err(Malformed::Kind(MessageKind::Module as u16));
         }
         if length != self.0.len() {
@@ -307,6 +308,7 @@ impl<'p> Reader<'p> {
         }
         let offer = match kind {
             POLL => return Body::from_poll_text(self.take(length)?).ok_or(Malformed::Length),
+            NOTE => return Ok(Body::of_note(self.take(length)?)),
             STEP_DOWN => return Ok(Body::StepDown),
             TAKE_OVER => return Ok(Body::TakeOver),
             OPEN_SLOTS_KNOWN => return Ok(Body::OpenSlotsKnown),
@@ -417,6 +419,7 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
             put(out, &[&config_epoch.to_be_bytes(), node.as_bytes(), &slots[..]])
         }
         _ if let Some(text) = body.poll_text() => put_module(out, POLL, &[text]),
+        _ if let Some(note) = body.note() => put_module(out, NOTE, &[note]),
         Body::OpenSlots(open) => put_open_slots(out, open),
         Body::OpenSlotsKnown => put_module(out, OPEN_SLOTS_KNOWN, &[]),
         Body::StepDown => put_module(out, STEP_DOWN, &[]),

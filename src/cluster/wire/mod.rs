@@ -3,6 +3,7 @@
 pub mod codec;
 mod extensions;
 pub(crate) mod member;
+mod note;
 pub(crate) mod poll;
 
 use super::options::MAX_IP_LENGTH;
@@ -270,7 +271,7 @@ impl Packet {
 impl Body {
     /// Calls `count` with the message kind. For a `PublishBatch`, calls it once for each message in the batch.
     pub fn count(&self, mut count: impl FnMut(MessageKind)) {
-        let Body::PublishBatch(batch) = self else { return count(self.kind()) };
+        let (Body::PublishBatch(batch), None) = (self, self.note()) else { return count(self.kind()) };
         batch.iter().for_each(|one| count(if one.sharded { MessageKind::PublishShard } else { MessageKind::Publish }));
     }
 

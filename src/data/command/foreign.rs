@@ -34,8 +34,6 @@ pub fn explain(args: &[&[u8]]) -> String {
 pub fn search_refusal(name: &[u8]) -> Option<Error> {
     let name = name.get(..name.len().min(32))?.to_ascii_uppercase();
     let feature = match name.strip_prefix(b"FT.")? {
-        b"AGGREGATE" | b"CURSOR" => "aggregation",
-        b"HYBRID" => "hybrid search",
         b"PROFILE" => "query profiles",
         b"SUGADD" | b"SUGDEL" | b"SUGGET" | b"SUGLEN" => "suggestions",
         b"SPELLCHECK" | b"DICTADD" | b"DICTDEL" | b"DICTDUMP" => "spelling correction",

@@ -191,8 +191,9 @@ impl Plane {
         self.expire_local_ttls();
         if self.core() == CoreId(0) {
             let (indexes, now_ms) = (&self.catalogue.indexes, self.now.mono_ns / 1_000_000);
-            if self.role.keeps_expired() {
-                // A replica does not see its primary's queries, so the idle time starts when it is promoted.
+            self.gossip.tick(indexes, &self.topology, (&mut self.random, now_ms), &mut self.outbox);
+            if self.role.keeps_expired() || !indexes.is_blank() && self.routes.slots_with_data(&self.topology) == 0 {
+                // A replica, or a primary without slots, does not see all queries. Its idle time starts when it gets slots.
                 indexes.touch_all(now_ms);
             } else if !self.cron.keeps_expired {
                 self.drops.start_expired(indexes, now_ms);
@@ -202,6 +203,7 @@ impl Plane {
         if let Some(size) = self.push.invalidations.take_size_change() {
             self.outbox.broadcast(|| Notice::Readers(size));
         }
+        self.cursors.expire(&self.catalogue.indexes, self.now.mono_ns / 1_000_000);
         self.scripts.reclaim();
         self.check_clients();
         self.memory.trackers.retire(&self.clients);

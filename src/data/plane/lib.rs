@@ -215,6 +215,10 @@ pub struct Plane {
     catalogue: catalogue::Catalogue,
     /// The indexes whose documents this core is deleting.
     drops: catalogue::drops::Drops,
+    /// What core 0 knows of the other primaries' definitions.
+    gossip: catalogue::gossip::Gossip,
+    /// The search cursors that this core has created.
+    cursors: catalogue::cursors::Cursors,
     /// Scripts and functions.
     scripts: Scripts,
     /// The node's role and persistence state.
@@ -269,6 +273,8 @@ impl Plane {
             splits: Splits::new(options.core, &options.common.splits, [options.clock, options.wall_clock]),
             catalogue: catalogue::Catalogue::default(),
             drops: Default::default(),
+            gossip: Default::default(),
+            cursors: Default::default(),
             scripts: Scripts::new(options.clock).sharing(options.common.scripts.clone()),
             replication: Replication::new(options.core, options.cores),
             proxy: proxy::Proxy::default(),

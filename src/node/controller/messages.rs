@@ -3,8 +3,10 @@
 use super::requester::Requester;
 use super::{Controller, FOR_SLOTS, apply_errors};
 use coreslot_base::ids::{CoreId, QueryId};
+use coreslot_contract::topology::NodeId;
 use coreslot_cores::bus::driver::Outgoing;
 use coreslot_cores::unpinned;
+use coreslot_plane::catalogue::SEND_NOTE;
 use coreslot_plane::message::query::{Answer, Query};
 use coreslot_plane::message::{Message, Notice, ThreadId};
 
@@ -12,7 +14,13 @@ impl Controller {
     /// Handles a message from the mesh.
     pub(super) fn route(&mut self, from: ThreadId, message: Message, outgoing: &mut Outgoing) {
         match message {
-            Message::Ask(QueryId::UNANSWERED, Query::Command(command)) => self.on_slot_state(&command.args, outgoing),
+            Message::Ask(QueryId::UNANSWERED, Query::Command(command)) => match &command.args[..] {
+                [name, note, nodes @ ..] if name == SEND_NOTE => {
+                    let nodes = nodes.iter().filter_map(|id| NodeId::parse(id));
+                    self.with_cluster(outgoing, |cluster| cluster.send_note(nodes, note, super::now()));
+                }
+                args => self.on_slot_state(args, outgoing),
+            },
             Message::Ask(id, query) => self.handle_query(Requester { core: from, id }, query, outgoing),
             Message::Resolve(number, target) => self.resolver.resolve(from, number, *target),
             Message::Reassign(step) => self.on_halt_step(from, step, outgoing),

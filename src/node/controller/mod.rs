@@ -528,7 +528,16 @@ impl ControlPlane for Controller {
         if matches!(packet.body, Body::StepDown) && is_diverged {
             return;
         }
-        self.with_cluster(outgoing, |cluster| cluster.received(link, packet, ip, now()));
+        let mut note = None;
+        self.with_cluster(outgoing, |cluster| {
+            let actions = cluster.received(link, packet, ip, now());
+            note = cluster.take_note();
+            actions
+        });
+        if let Some((from, note)) = note {
+            let task = coreslot_plane::catalogue::note_task(from, note);
+            outgoing.messages.push((ThreadId(0), Message::Ask(QueryId::UNANSWERED, Query::Run(task))));
+        }
     }
 
     fn malformed(&mut self, kind: Option<MessageKind>, ip: &str, error: codec::Malformed) {

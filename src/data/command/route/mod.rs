@@ -125,21 +125,17 @@ impl Routes {
         if self.cluster { *self.with_data.get_or_init(|| Slot::all().filter(has).count()) } else { SLOTS }
     }
 
-    /// Fails unless this node has the keys of all slots, and may serve reads.
+    /// Fails if the cluster's state forbids reads.
     #[doc(hidden)]
-    pub fn check_whole_keyspace(&self, topology: &Topology) -> Result<(), Error> {
-        if !self.cluster {
-            return Ok(());
-        }
-        if !topology.cluster_ok() && !self.reads_when_down {
-            return Err(Error::ClusterDown);
-        }
-        if self.slots_with_data(topology) < SLOTS || !topology.migrating.is_empty() || !topology.unsynced.is_empty() {
-            return Err(Error::new(
-                "ERR Search needs all 16384 slots in this node's shard. Use one shard, a group or a standalone node",
-            ));
-        }
-        Ok(())
+    pub fn check_readable(&self, topology: &Topology) -> Result<(), Error> {
+        if self.cluster && !topology.cluster_ok() && !self.reads_when_down { Err(Error::ClusterDown) } else { Ok(()) }
+    }
+
+    /// Returns whether this node has the keys of all slots.
+    #[doc(hidden)]
+    pub fn has_whole_keyspace(&self, topology: &Topology) -> bool {
+        !self.cluster
+            || self.slots_with_data(topology) == SLOTS && topology.migrating.is_empty() && topology.unsynced.is_empty()
     }
 
     /// Replaces the mapping of slots to cores.

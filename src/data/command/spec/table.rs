@@ -180,7 +180,7 @@ mod tests {
         // Newer subcommands of CLIENT, CLUSTER, COMMANDLOG, HOTKEYS, LATENCY and SCRIPT.
         let subcommands = 6 + 9 + 4 + 6 + 1 + 1;
         // JSON.*, BF.* and FT.*, then the subcommands of JSON.DEBUG.
-        let (newer, subcommands) = (newer + 25 + 11 + 22, subcommands + 2);
+        let (newer, subcommands) = (newer + 25 + 11 + 26, subcommands + 2);
         assert_eq!((TOP_LEVEL, COUNT), (240 + newer, 366 + newer + subcommands));
     }
 

@@ -5,7 +5,7 @@
 //! are never deleted. A drop that a crash or a failover interrupts can be repeated.
 
 use super::indexes::{Indexes, Instance};
-use coreslot_base::ids::{ClientRef, CoreId};
+use coreslot_base::ids::{CoreId, QueryId};
 use coreslot_base::limits::DOCUMENTS_DELETED_PER_STEP;
 use coreslot_resp::Error;
 use std::collections::VecDeque;
@@ -16,8 +16,10 @@ const MAX_DOUBLINGS: u32 = 10;
 /// A drop in progress.
 pub(crate) struct Job {
     pub instance: Instance,
-    /// The client that waits for it, or `None` if the index has expired.
-    pub client: Option<ClientRef>,
+    /// The query with which a client waits for its result, or `None` if the index has expired.
+    pub client: Option<QueryId>,
+    /// Whether it only deletes the documents, for a drop that another node drives.
+    pub keeps_index: bool,
     /// The store that is being emptied, or `None` if the next step locks all.
     pub store: Option<CoreId>,
     /// How many more documents this pass may delete from that store. It starts at the store's number of keys, which only runs out
@@ -29,6 +31,10 @@ pub(crate) struct Job {
 }
 
 impl Job {
+    fn new(instance: Instance, client: Option<QueryId>, keeps_index: bool) -> Job {
+        Job { instance, client, keeps_index, store: None, allowance: None, passes: 0, result: None }
+    }
+
     /// Returns whether it is the expiry of an index, and has not taken a step yet.
     pub fn is_new_expiry(&self) -> bool {
         self.client.is_none() && self.passes == 0
@@ -65,8 +71,13 @@ pub(crate) struct Drops {
 }
 
 impl Drops {
-    pub fn start(&mut self, instance: Instance, client: Option<ClientRef>) {
-        self.jobs.push_back(Job { instance, client, store: None, allowance: None, passes: 0, result: None });
+    pub fn start(&mut self, instance: Instance, client: Option<QueryId>) {
+        self.jobs.push_back(Job::new(instance, client, false));
+    }
+
+    /// Starts to delete the documents of an index.
+    pub fn start_emptying(&mut self, instance: Instance, client: QueryId) {
+        self.jobs.push_back(Job::new(instance, Some(client), true));
     }
 
     /// Starts to drop the indexes that have been idle for too long.

@@ -1,5 +1,6 @@
 //! The definitions of the search indexes and their aliases, and the commands that change them. Nothing here touches a store.
 
+use super::stamps::{Entries, Entry, Kind, MAX_TOMBSTONES, Name, Stamp};
 use crate::scripts::runtime::Attempt;
 use coreslot_base::limits::{MAX_SEARCH_ALIASES, MAX_SEARCH_INDEXES};
 use coreslot_command::spec::access::{ACCESS, DELETE};
@@ -9,6 +10,8 @@ use coreslot_script::functions::Policy;
 use coreslot_search::Aliases;
 use coreslot_search::limits::MAX_NAME_LENGTH;
 use coreslot_search::schema::Schema;
+use coreslot_search::wire::Write;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 // Clients compare these texts, which have no error code in Redis either.
@@ -65,6 +68,8 @@ pub(crate) struct Indexes {
     /// The instance of each of `schemas`.
     instances: Vec<Instance>,
     aliases: Aliases,
+    /// Only a cluster has any. A stamp without a definition is a tombstone.
+    stamps: Arc<BTreeMap<Name, Stamp>>,
 }
 
 /// Returns whether the command with this name drops an index.
@@ -91,6 +96,11 @@ impl Indexes {
     /// Returns the current definition of an index, unless it has been dropped.
     pub fn schema_of(&self, instance: &Instance) -> Option<&Arc<Schema>> {
         self.instances.iter().position(|other| other == instance).map(|at| &self.schemas[at])
+    }
+
+    /// Returns the instance of the index with this name or alias.
+    pub fn instance(&self, name: &[u8]) -> Option<&Instance> {
+        self.resolve(name).map(|at| &self.instances[at])
     }
 
     /// Records a use of the index with this name or alias, which delays its expiry if it is `TEMPORARY`.
@@ -121,6 +131,49 @@ impl Indexes {
         self.schemas.iter().map(|schema| create_command(schema)).chain(aliases)
     }
 
+    /// Returns the commands that restore the stamps. They follow those of `commands`.
+    pub fn stamp_commands(&self) -> impl Iterator<Item = Vec<Vec<u8>>> {
+        self.stamps.iter().map(|(name, stamp)| stamp.command(name))
+    }
+
+    /// Returns whether it has neither a definition nor a tombstone.
+    pub fn is_blank(&self) -> bool {
+        self.schemas.is_empty() && self.stamps.is_empty()
+    }
+
+    pub fn entries(&self) -> Entries {
+        let stamped =
+            self.stamps.iter().map(|(name, stamp)| (name.clone(), Entry { stamp: *stamp, command: Vec::new() }));
+        let mut entries = BTreeMap::from_iter(stamped);
+        for command in self.commands() {
+            let kind = if command[0] == b"FT.CREATE" { Kind::Index } else { Kind::Alias };
+            let entry = entries.entry((kind, command[1][..].into())).or_default();
+            entry.command = command;
+        }
+        Entries(entries)
+    }
+
+    /// Returns whether none of these encoded entries is newer than its own.
+    pub fn has_adopted(&self, entries: &[u8]) -> Result<bool, Error> {
+        Ok(Entries::decode(entries)?.newer_than(&self.entries()).is_empty())
+    }
+
+    pub fn set_stamp(&mut self, name: Name, stamp: Stamp) {
+        Arc::make_mut(&mut self.stamps).insert(name, stamp);
+        if self.stamps.len() <= MAX_TOMBSTONES {
+            return;
+        }
+        let is_defined = |(kind, name): &Name| match kind {
+            Kind::Index => self.position(name).is_ok(),
+            Kind::Alias => self.aliases.contains_key(name),
+        };
+        let tombstones = Vec::from_iter(self.stamps.iter().filter(|(name, _)| !is_defined(name)));
+        let oldest = tombstones.iter().min_by_key(|(_, stamp)| stamp.time()).map(|(name, _)| (*name).clone());
+        if let Some(oldest) = oldest.filter(|_| tombstones.len() > MAX_TOMBSTONES) {
+            Arc::make_mut(&mut self.stamps).remove(&oldest);
+        }
+    }
+
     fn position(&self, name: &[u8]) -> Result<usize, usize> {
         self.schemas.binary_search_by(|schema| (*schema.name).cmp(name))
     }
@@ -147,6 +200,10 @@ impl Indexes {
             "ft.aliasdel" | "ft._aliasdelifx" => {
                 (author.admit)(self.aliased(args[1]).ok_or(Error::new("Alias does not exist"))?, ACCESS)?;
                 Arc::make_mut(&mut self.aliases).remove(args[1]);
+            }
+            "ft._stamp" => {
+                let (name, stamp) = Stamp::parse(args)?;
+                self.set_stamp(name, stamp);
             }
             _ => return Err(Error::new(format!("ERR '{name}' does not define an index"))),
         }
@@ -256,6 +313,9 @@ impl Indexes {
             for (alias, index) in old.aliases.iter() {
                 Arc::make_mut(&mut self.aliases).entry(alias.clone()).or_insert_with(|| index.clone());
             }
+            for (name, stamp) in old.stamps.iter() {
+                Arc::make_mut(&mut self.stamps).entry(name.clone()).or_insert(*stamp);
+            }
         }
         Ok(())
     }
@@ -269,8 +329,15 @@ pub(super) fn create_command(schema: &Schema) -> Vec<Vec<u8>> {
 }
 
 /// Returns the command that drops an index and keeps its documents.
-pub(super) fn drop_command(schema: &Schema) -> [&[u8]; 3] {
-    [b"FT._DROPINDEXIFX", &schema.name, FORCE_KEEP_DOCUMENTS]
+pub(super) fn drop_command(index: &[u8]) -> [&[u8]; 3] {
+    [b"FT._DROPINDEXIFX", index, FORCE_KEEP_DOCUMENTS]
+}
+
+/// Returns bytes that are equal for equal definitions.
+pub(crate) fn definition(schema: &Schema) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    bytes.put_list(create_command(schema).iter());
+    bytes
 }
 
 pub(super) fn alias_command(alias: &[u8], index: &[u8]) -> Vec<Vec<u8>> {

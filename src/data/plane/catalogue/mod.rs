@@ -5,10 +5,14 @@
 //!
 //! To add a kind of object, add a field to `Catalogue` and a variant to `Edit`.
 
+pub(crate) mod cursors;
 pub(crate) mod drops;
+pub(crate) mod gossip;
 pub(crate) mod indexes;
+mod merge;
 mod records;
 mod search;
+pub(crate) mod stamps;
 
 use crate::Plane;
 use crate::message::query::{Answer, Query, Task};
@@ -24,8 +28,13 @@ use coreslot_script::functions::Policy;
 use coreslot_storage::rdb::keyless::Record;
 use coreslot_storage::rdb::write::{self, Style};
 use coreslot_storage::store::Store;
+#[doc(hidden)]
+pub use gossip::SEND_NOTE;
 use indexes::Indexes;
 pub use records::search_commands;
+pub(crate) use search::needs_all_shards;
+#[doc(hidden)]
+pub use search::note_task;
 use std::sync::Arc;
 
 /// The node's objects without keys. Clones share their contents.
@@ -92,7 +101,7 @@ impl Catalogue {
         if !entries.is_empty() || policy == Policy::Flush && !self.libraries.is_empty() {
             edits.push(Edit::Libraries(Change::Restore(entries.into(), policy), Attempt::Replay));
         }
-        if !indexes.schemas().is_empty() || !self.indexes.schemas().is_empty() {
+        if !indexes.is_blank() || !self.indexes.is_blank() {
             edits.push(Edit::Indexes(indexes));
         }
         Ok(edits)

@@ -13,7 +13,7 @@ use coreslot_storage::rdb::write;
 
 /// Writes the auxiliary fields of all indexes and aliases.
 pub(super) fn write(indexes: &Indexes, out: &mut Vec<u8>) {
-    for command in indexes.commands() {
+    for command in indexes.commands().chain(indexes.stamp_commands()) {
         let mut encoded = Vec::new();
         Reply::new(&mut encoded, Proto::Resp2).bulks(command);
         write::aux(out, SEARCH_DEFINITION, &encoded);
@@ -22,6 +22,13 @@ pub(super) fn write(indexes: &Indexes, out: &mut Vec<u8>) {
 
 /// Returns the FT.CREATE and FT.ALIASADD commands that a record stands for, and an error in place of each that cannot be read.
 pub fn search_commands(record: Record<'_>) -> Vec<Result<Vec<Vec<u8>>, Error>> {
+    let mut commands = all_commands(record);
+    commands.retain(|command| !command.as_ref().is_ok_and(|command| command[0].eq_ignore_ascii_case(b"FT._STAMP")));
+    commands
+}
+
+/// Like `search_commands`, with the stamps.
+fn all_commands(record: Record<'_>) -> Vec<Result<Vec<Vec<u8>>, Error>> {
     match record {
         Record::Library(_) => Vec::new(),
         Record::SearchDefinition(encoded) => vec![decode(encoded).ok_or(Error::new("ERR its definition is corrupt"))],
@@ -48,14 +55,14 @@ fn decode(encoded: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
     let args = Vec::from_iter(spans.iter().map(|span| span.of(encoded)));
     let spec = spec::lookup(&args).filter(|spec| spec.arity_fits(args.len()))?;
-    matches!(spec.full_name(), "ft.create" | "ft.aliasadd").then(|| owned(&args))
+    matches!(spec.full_name(), "ft.create" | "ft.aliasadd" | "ft._stamp").then(|| owned(&args))
 }
 
 /// Returns the indexes that `records` define. With `skips`, one that is not supported is left out instead of being an error.
 pub(super) fn read<'a>(records: impl Iterator<Item = Record<'a>>, skips: bool, now_ms: u64) -> Result<Indexes, Error> {
     let mut indexes = Indexes::default();
     let mut author = Author { attempt: Attempt::Replay, now_ms, admit: &mut |_, _| Ok(()) };
-    for command in records.flat_map(search_commands) {
+    for command in records.flat_map(all_commands) {
         let loaded = command.and_then(|command| {
             let name = String::from_utf8_lossy(&command[0]).to_ascii_lowercase();
             indexes.execute(&name, &borrowed(&command), &mut author)

@@ -3,25 +3,68 @@
 use super::Edit;
 use super::drops::Job;
 use super::indexes::{Author, Indexes, UNKNOWN_INDEX, drop_command, is_drop};
+use super::{gossip, merge};
 use crate::Plane;
 use crate::executor::{Call, Modes, Path};
+use crate::message::ThreadId;
+use crate::message::query::{Answer, Task};
+use crate::request::borrowed;
 use crate::request::{CommandLine, Request};
 use crate::scripts::runtime::Attempt;
 use crate::shard_lock::Purpose;
 use bumpalo::Bump;
 use coreslot_base::ids::{ClientSlot, CoreId, Db};
 use coreslot_base::limits::DOCUMENTS_DELETED_PER_STEP;
+use coreslot_base::simulation::SearchPath;
 use coreslot_command::search::no_such_index;
 use coreslot_command::spec::access::ACCESS;
 use coreslot_command::spec::flag;
+use coreslot_contract::topology::NodeId;
 use coreslot_resp::{Error, Proto};
 use coreslot_search::schema::Schema;
 use std::sync::Arc;
 
+/// Returns the error for a transaction or script whose command would have to wait for other nodes.
+pub(crate) fn needs_all_shards() -> Error {
+    Error::new("ERR This command needs all shards of the cluster: run it outside MULTI and scripts")
+}
+
+/// Returns the task with which core 0 handles another node's note.
+pub fn note_task(from: NodeId, note: Vec<u8>) -> Task {
+    // Only a serving primary may change its data, and not while a failover has paused its writes. The next digest makes up for it.
+    let may_change = |plane: &Plane| {
+        let state = plane.role.state();
+        let is_primary = !state.replica && !plane.topology.myself().is_replica();
+        is_primary && plane.topology.cluster_ok() && !state.loading && !plane.holds.is_paused()
+    };
+    let adopt = move |plane: &mut Plane| {
+        let entries = plane.gossip.take_inbox();
+        if !may_change(plane) {
+            return;
+        }
+        for command in merge::commands(&plane.catalogue.indexes, &entries, plane.now.mono_ns / 1_000_000) {
+            let args = borrowed(&command);
+            let command = plane.registry.find_original(&args).expect("it is in the command table");
+            let result = plane.change_indexes(None, (command, &args));
+            debug_assert!(result.is_ok(), "an entry does not fit the definitions: {result:?}");
+            SearchPath::Adopted.reached();
+        }
+    };
+    Arc::new(move |plane, _| {
+        let now_ms = plane.now.mono_ns / 1_000_000;
+        if may_change(plane) && plane.gossip.receive(&plane.catalogue.indexes, (from, &note), now_ms, &mut plane.outbox)
+        {
+            plane.lock_shards(plane.options.all_cores(), Purpose::Background(Box::new(adopt)), &Bump::new());
+        }
+        Answer::Done
+    })
+}
+
 impl Plane {
-    /// Returns the index or alias that a query names in its first argument, if the client may read its keys. This counts as a use.
+    /// Returns the index or alias that a query names, if the client may read its keys. This counts as a use.
     pub(crate) fn open_index(&mut self, at: ClientSlot, request: &Request<'_>) -> Result<Arc<Schema>, Error> {
-        let (command, name) = (request.admitted(), request.args[1]);
+        let command = request.admitted();
+        let name = request.args[if command.spec.full_name() == "ft.cursor" { 2 } else { 1 }];
         let Some(schema) = self.catalogue.indexes.find(name) else {
             return Err(match command.spec.full_name() {
                 "ft.info" => Error::new(UNKNOWN_INDEX),
@@ -30,6 +73,10 @@ impl Plane {
         };
         self.access.admit_prefixes(&self.clients[at], (command, request.args), &schema.prefixes, ACCESS, self.now)?;
         self.catalogue.indexes.touch(name, self.now.mono_ns / 1_000_000);
+        let is_local = matches!(command.spec.full_name(), "ft.cursor" | "ft.explain" | "ft.explaincli");
+        if is_local && schema.temporary.is_some() {
+            gossip::announce_use(&schema.name, &self.topology, &mut self.outbox);
+        }
         Ok(schema.clone())
     }
 
@@ -56,8 +103,8 @@ impl Plane {
         let Some(removal) = self.catalogue.indexes.removal(name, args, author.admit)? else { return Ok(()) };
         let Some(schema) = self.catalogue.indexes.schema_of(&removal.instance).cloned() else { return Ok(()) };
         if removal.deletes_documents {
-            if client.is_some() {
-                self.routes.check_whole_keyspace(&self.topology)?;
+            if client.is_some() && !self.routes.has_whole_keyspace(&self.topology) {
+                return Err(needs_all_shards());
             }
             let now = if self.replication.applying { 0 } else { self.now.unix_ms };
             self.delete_documents(&schema, &self.options.all_cores(), usize::MAX, now);
@@ -66,8 +113,31 @@ impl Plane {
         indexes.remove(&schema.name);
         self.edit_catalogue(Edit::Indexes(indexes))?;
         self.stats.counters.changed += 1;
-        self.replication.log.command_if_on(Db(0), &drop_command(&schema));
+        self.replication.log.command_if_on(Db(0), &drop_command(&schema.name));
         Ok(())
+    }
+
+    /// In a cluster, stamps the changes that this node has just made, and sends them to the other primaries. All shards must still be
+    /// locked. The stamps are logged after the change, so that an interrupted log never gives a new stamp to an old definition.
+    pub(crate) fn spread_changes(&mut self, before: &Indexes) {
+        if !self.settings.cluster_enabled || self.topology.is_group() || self.role.state().replica {
+            return;
+        }
+        let changes = merge::restamp(&before.entries(), &self.catalogue.indexes.entries(), (self.options.wall_clock)());
+        if changes.is_empty() {
+            return;
+        }
+        let mut indexes = Indexes::clone(&self.catalogue.indexes);
+        for (name, entry) in &changes.0 {
+            indexes.set_stamp(name.clone(), entry.stamp);
+            // Another server would discard the whole transaction. If an unlogged stamp is lost, the other primaries send it again.
+            if self.topology.foreign_nodes == 0 || !self.replication.log.is_in_unit() {
+                self.replication.log.command_if_on(Db(0), &borrowed(&entry.stamp.command(name)));
+            }
+        }
+        // Only an edit of the libraries can fail.
+        _ = self.edit_catalogue(Edit::Indexes(indexes));
+        gossip::announce(&changes, &self.topology, &mut self.outbox);
     }
 
     /// Deletes about `budget` documents from the locked stores of `cores`. Returns their number, and whether none are left.
@@ -103,9 +173,8 @@ impl Plane {
     pub(crate) fn continue_drops(&mut self) -> bool {
         let bump = Bump::new();
         if let Some(Job { client, result: Some(result), .. }) = self.drops.take_ended() {
-            if let Some(client) = client.filter(|client| self.clients.get(*client).is_some()) {
-                self.resume(client.index, |plane| result.and_then(|()| plane.ok(client.index)));
-                self.resume_client(client.index, &bump);
+            if let Some(query) = client {
+                self.answered(ThreadId::BUS, query, Answer::Value(Box::new(result)), &bump);
             }
             return true;
         }
@@ -132,10 +201,13 @@ impl Plane {
                 Some(schema) => {
                     let now = plane.lock_time(&locked);
                     let (deleted, is_empty) = plane.delete_documents(&schema, &locked, job.budget(), now);
-                    if is_empty && job.store.is_none() {
-                        let args = drop_command(&schema);
+                    if is_empty && job.store.is_none() && job.keeps_index {
+                        job.result = Some(Ok(()));
+                    } else if is_empty && job.store.is_none() {
+                        let (args, before) = (drop_command(&schema.name), plane.catalogue.indexes.clone());
                         let command = plane.registry.find_original(&args).expect("it is in the command table");
                         job.result = Some(plane.change_indexes(None, (command, &args)));
+                        plane.spread_changes(&before);
                     } else {
                         let left = plane.stores.at(locked[0]).filter(|_| !is_empty).map(|store| store.len(Db(0)));
                         job.advance(deleted, left, plane.options.cores);

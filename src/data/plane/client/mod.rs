@@ -5,6 +5,8 @@
 
 pub mod awaited;
 pub mod backlog;
+#[doc(hidden)]
+pub mod charge;
 mod describe;
 mod gaps;
 pub mod long_argument;
@@ -94,6 +96,9 @@ pub struct Client {
     pub backlog: Backlog,
     /// Its last measured memory usage.
     pub weight: MeasuredMemory,
+    /// The memory of its queries and cursors.
+    #[doc(hidden)]
+    pub account: charge::Account,
     /// Whether the client's input has reached EOF. The connection may stay open to send outstanding replies.
     pub ended: bool,
     /// Set if the connection is to be handed over to the bus core for replication, once its replies are sent.
@@ -212,6 +217,7 @@ impl Client {
             wait: Wait::default(),
             backlog: Backlog::default(),
             weight: MeasuredMemory::default(),
+            account: charge::Account::default(),
             ended: false,
             handoff: None,
         };
@@ -382,6 +388,7 @@ impl Client {
             + watched
             + subscribed
             + prefixes
+            + self.account.bytes()
     }
 
     /// Returns the part of [`memory`](Self::memory) that only refers to a stored value, or to a message that other clients share. It

@@ -84,8 +84,13 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, db: Option<Db
     // Memory is always freed later, in bounded steps, so SYNC and ASYNC are the same thing here.
     FlushMode::parse(&request.args[1..], &plane.settings)?;
     plane.on_locked_node(at, request, move |plane, args| {
+        let before = plane.catalogue.indexes.clone();
         plane.flush_stores(db);
         plane.replication.log.command_if_on(plane.clients[at].session.db, args);
+        // A node without slots is being cleared for another use. It only forgets the definitions.
+        if plane.routes.slots_with_data(&plane.topology) > 0 {
+            plane.spread_changes(&before);
+        }
         let replies_later = db.is_none() && plane.settings.has_save_points && plane.save_after_flushall(at);
         if replies_later { Ok(Flow::Done) } else { plane.ok(at) }
     })
@@ -96,7 +101,7 @@ impl Plane {
     /// may start an RDB save.
     pub(crate) fn flush_stores(&mut self, db: Option<Db>) {
         self.stats.counters.changed += 1;
-        if db.is_none_or(|db| db == Db(0)) && !self.catalogue.indexes.schemas().is_empty() {
+        if db.is_none_or(|db| db == Db(0)) && !self.catalogue.indexes.is_blank() {
             // Only an edit of the libraries can fail.
             _ = self.edit_catalogue(Edit::Indexes(Default::default()));
         }

@@ -90,11 +90,6 @@ impl Plane {
         self.request_shards(cores, (purpose, self.cross_core.gate.enter()), bump)
     }
 
-    /// Requests the locks of all shards for work that is already in flight, and restarts the work once they are granted.
-    pub(crate) fn relock_all(&mut self, work: (Purpose, Pass), bump: &Bump) -> Flow {
-        self.request_shards(self.options.all_cores(), work, bump)
-    }
-
     /// Executes a command on the shards of `cores`, after all earlier commands of its client.
     pub(crate) fn span(&mut self, at: ClientSlot, request: &Request<'_>, cores: Vec<CoreId>) -> Flow {
         if !self.clients[at].queue.is_empty() {
@@ -115,6 +110,7 @@ impl Plane {
     }
 
     /// Locks all shards and repeats the command's admission checks. If they pass, runs `work` with the command's arguments.
+    /// Outside a transaction, `work` may leave the reply to a query.
     pub(crate) fn on_locked_node(
         &mut self,
         at: ClientSlot,
@@ -173,7 +169,7 @@ impl Plane {
     }
 
     /// Starts a lock request. Its work runs immediately if it needs only this core's shard and that shard is idle.
-    fn request_shards(&mut self, cores: Vec<CoreId>, work: (Purpose, Pass), bump: &Bump) -> Flow {
+    pub(crate) fn request_shards(&mut self, cores: Vec<CoreId>, work: (Purpose, Pass), bump: &Bump) -> Flow {
         let home = self.core();
         let (is_remote, is_empty) = (cores.iter().any(|core| *core != home), cores.is_empty());
         let id = self.cross_core.requests.start(cores, work);
@@ -267,7 +263,11 @@ impl Plane {
             Purpose::GlobalOp(number, order) => self.run_global_op(number, *order),
             Purpose::Work(client, work) => {
                 work(self);
-                self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
+                if self.cross_core.queries.has_client(client) {
+                    flow = Flow::Wait;
+                } else {
+                    self.stats.stop_timer(self.clients.at_mut(client.index), 0, self.now);
+                }
             }
             Purpose::Background(work) => work(self),
             Purpose::Wake(key) => key.unpark(&mut self.stores, self.options.hasher),

@@ -22,6 +22,9 @@ use std::sync::Arc;
 
 type Continuation = dyn FnOnce(&mut Plane, Vec<Answer>) -> Done;
 
+/// The rest of a command, which needs a `T`.
+pub(crate) type Next<T> = Box<dyn FnOnce(&mut Plane, T) -> Done>;
+
 struct Pending {
     client: ClientRef,
     asked: Vec<ThreadId>,
@@ -44,6 +47,19 @@ impl Queries {
     /// Returns the client waiting for this query.
     pub(crate) fn client_of(&self, query: QueryId) -> Option<ClientRef> {
         self.pending.get(&query).map(|pending| pending.client)
+    }
+
+    /// Starts a query that no thread is sent. Whatever the client waits for answers it with a `T`, in the name of the bus core.
+    pub(crate) fn expect<T: Send + 'static>(&mut self, client: ClientRef, next: Next<T>) -> QueryId {
+        let next = Box::new(move |plane: &mut Plane, answers| next(plane, values(answers).pop().expect("one answer")));
+        let (number, asked, answers) = (self.next_id(), vec![ThreadId::BUS], vec![None]);
+        self.pending.insert(number, Pending { client, asked, answers, next, ordered: None });
+        number
+    }
+
+    /// Returns whether a client waits for a query.
+    pub(crate) fn has_client(&self, client: ClientRef) -> bool {
+        self.pending.values().any(|pending| pending.client == client)
     }
 
     /// Returns whether any query in flight involves a data core.

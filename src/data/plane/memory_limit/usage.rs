@@ -86,6 +86,8 @@ pub struct SharedState {
     /// Counts the late locks that were granted.
     pub(crate) late_locks: Sequence,
     pub(crate) fences: Counts,
+    /// The number of search cursors, and their bytes.
+    pub(crate) cursors: Counts,
     pub(super) trackers: Connected,
     /// Memory usage per core.
     usage: SharedStats<FIELDS>,
@@ -117,6 +119,7 @@ impl Default for SharedState {
             rounds: RoundLock::default(),
             late_locks: Sequence::default(),
             fences: Counts::new(FENCE_COUNTS),
+            cursors: Counts::new(2),
             heap: HeapGauge::default(),
             subscribers: Subscribers::default(),
             admitted: Quota::default(),

@@ -94,6 +94,21 @@ impl Relay<'_> {
         if let Some(link) = self.proxy.links.find(node.id, purpose, &forwarder.identity) {
             return Ok(link);
         }
+        let is_tracked = purpose == Purpose::Commands && forwarder.identity.tracking.is_some();
+        let listener = is_tracked.then(|| self.link_to(forwarder, index, Purpose::Pushes)).transpose()?;
+        let link = self.open_link(index, purpose, &forwarder.identity)?;
+        listener.into_iter().for_each(|listener| self.await_listener(link, listener));
+        Ok(link)
+    }
+
+    /// Opens a link to the node at this topology index. At `proxy-max-links`, it closes an idle one first.
+    pub(super) fn open_link(
+        &mut self,
+        index: u16,
+        purpose: Purpose,
+        identity: &Arc<Identity>,
+    ) -> Result<LinkId, Error> {
+        let node = &self.topology.nodes[usize::from(index)];
         let ip = if node.ip.is_empty() && index == self.topology.me {
             Ok(Ipv4Addr::LOCALHOST.into())
         } else {
@@ -101,17 +116,12 @@ impl Relay<'_> {
         };
         let ip =
             ip.map_err(|_| Error::new(format!("ERR Node {} announces no IP address, which the proxy needs", node.id)))?;
-        let (node, now) = ((node.id, SocketAddr::new(ip, node.port)), self.now);
-        let is_tracked = purpose == Purpose::Commands && forwarder.identity.tracking.is_some();
-        let listener = is_tracked.then(|| self.link_to(forwarder, index, Purpose::Pushes)).transpose()?;
         if self.proxy.links.all.len() >= self.settings.max_links {
-            let idle = self.proxy.links.select(|link| link.identity.owner.is_none() && link.expected.is_empty());
+            let idle = self.proxy.links.select(|link| link.identity.owner.is_none() && link.is_idle());
             let full = Error::new("ERR The proxy has as many connections to nodes as it may: raise proxy-max-links");
             self.proxy.links.close(*idle.first().ok_or(full)?);
         }
-        let link = self.proxy.links.open(node, purpose, &forwarder.identity, now);
-        listener.into_iter().for_each(|listener| self.await_listener(link, listener));
-        Ok(link)
+        Ok(self.proxy.links.open((node.id, SocketAddr::new(ip, node.port)), purpose, identity, self.now))
     }
 
     /// Sends a call, and adds it to the client's wave. The call's encoded commands are `wave.text[start..]`. The replies to the

@@ -101,11 +101,13 @@ pub(super) fn plan(command: &Command, args: &[&[u8]]) -> Result<Plan, Error> {
         "monitor" | "sync" | "psync" | "clusterscan" => {
             return Err(Error::new(format!("ERR '{name}' would show one node only: use each node's own port")));
         }
-        // A query may take long, so it gets a link of its own.
-        "ft.search" => Plan::Primaries(Merge::All, Kind::Blocking),
-        "ft.info" | "ft._list" | "ft.explain" | "ft.explaincli" => Plan::Primaries(Merge::All, Kind::Read),
+        // Any primary can answer. The name chooses one, so that a cursor is found again. A query may take long, so it gets a link
+        // of its own.
+        "ft.search" | "ft.aggregate" | "ft.hybrid" | "ft.info" => Plan::One(Slot::of_key(args[1]), Kind::Blocking),
+        "ft.cursor" => Plan::One(Slot::of_key(args[2]), Kind::Write),
+        "ft._list" | "ft.explain" | "ft.explaincli" => Plan::One(Slot::of_key(b""), Kind::Read),
         _ if name.starts_with("ft.") && command.spec.is(flag::WRITE) && !command.spec.has_keys() => {
-            Plan::Primaries(Merge::All, Kind::Write)
+            Plan::One(Slot::of_key(b""), Kind::Write)
         }
         _ if !command.spec.has_keys() => Plan::Here,
         _ => {

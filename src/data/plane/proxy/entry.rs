@@ -5,6 +5,8 @@ use super::{Effect, Relay};
 use crate::Plane;
 use crate::cross_core::transaction::WATCH_INSIDE_MULTI;
 use crate::holds::Reason;
+use crate::message::ThreadId;
+use crate::message::query::Answer;
 use crate::push::pubsub::admit_subscriber;
 use crate::request::{Command, Flow, Request, StallReason};
 use bumpalo::Bump;
@@ -40,6 +42,9 @@ impl Plane {
         let mut clients = std::mem::take(&mut self.proxy.resumable);
         clients.drain(..).for_each(|client| self.resume_if_drained(client, bump));
         self.proxy.resumable = clients;
+        while let Some((query, replies)) = self.proxy.errands.take_complete() {
+            self.answered(ThreadId::BUS, query, Answer::Value(Box::new(replies)), bump);
+        }
     }
 
     /// Resumes a proxied client that was waiting for its output to drain.

@@ -7,7 +7,7 @@
 
 use crate::links::{LinkId, Order};
 use coreslot_base::hash::HashMap;
-use coreslot_base::ids::{ClientRef, Db};
+use coreslot_base::ids::{ClientRef, Db, QueryId};
 use coreslot_contract::ack_policy::AckPolicy;
 use coreslot_contract::topology::NodeId;
 use coreslot_resp::frame::Framer;
@@ -40,6 +40,8 @@ pub(super) enum Purpose {
     NearReads(u64),
     /// Receiving pub/sub messages and tracking invalidations.
     Pushes,
+    /// One errand at a time (`errands.rs`). The number tells the links of concurrent errands apart.
+    Errands(u32),
 }
 
 /// An expected reply.
@@ -66,6 +68,8 @@ pub(super) struct Link {
     pub remote_id: Option<i64>,
     pub output: Vec<u8>,
     pub expected: VecDeque<Expected>,
+    /// The batch of the errand in flight, and its position there.
+    pub errand: Option<(QueryId, usize)>,
     /// The first retryable error among the current call's discarded replies.
     pub skipped_error: Option<Box<[u8]>>,
     pub input: Vec<u8>,
@@ -94,6 +98,11 @@ pub(super) fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
 }
 
 impl Link {
+    /// Returns whether it expects no reply.
+    pub fn is_idle(&self) -> bool {
+        self.expected.is_empty() && self.errand.is_none()
+    }
+
     /// Adds a command to the handshake.
     pub fn add_to_handshake(&mut self, args: &[impl AsRef<[u8]>]) {
         encode(&mut self.handshake, args);
@@ -148,6 +157,7 @@ impl Links {
             remote_id: None,
             output: Vec::new(),
             expected: VecDeque::new(),
+            errand: None,
             skipped_error: None,
             input: Vec::new(),
             framer: Framer::default(),

@@ -18,6 +18,7 @@
 mod calls;
 mod dispatch;
 mod entry;
+pub(crate) mod errands;
 mod forwarder;
 pub mod links;
 mod listen;
@@ -48,6 +49,7 @@ pub struct Proxy {
     pub links: Links,
     /// The state of each proxied client, indexed by `ClientSlot`. An entry is taken out while it is in use.
     forwarders: Vec<Option<Box<Forwarder>>>,
+    errands: errands::Errands,
     /// Incremented on each topology change.
     generation: u64,
     effects: Vec<Effect>,

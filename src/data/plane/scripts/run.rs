@@ -474,7 +474,7 @@ impl Plane {
                 let request = self.cross_core.requests.start(vec![self.core()], (purpose, job.pass));
                 self.scripts.behind_rounds.push(request);
             } else {
-                self.relock_all((purpose, job.pass), bump);
+                self.request_shards(self.options.all_cores(), (purpose, job.pass), bump);
             }
             return;
         }

@@ -6,7 +6,7 @@ use super::run::Rows;
 use crate::aggregate::{Columns, Origin, Pipeline, Steps, Value, fill};
 use crate::args::{self, Args, bad_value, error, parse_integer, parse_number, shown, unsupported};
 use crate::limits::{MAX_OPTIONS, MAX_WINDOW};
-use crate::query::{Nearest, Target};
+use crate::query::{Nearest, Node, NodeKind, Target};
 use crate::request::{Content, Parser, Request};
 use crate::schema::{FieldKind, Schema};
 use crate::search::Hit;
@@ -218,11 +218,22 @@ pub(super) fn parse(
         }
         _ => Err(error("The queries of FT.HYBRID cannot have KNN or yield a distance: use VSIM")),
     };
-    let (text, mut vector) = (Request { with_scores: true, ..request(text)? }, request(clauses.filter)?);
+    let (mut text, mut vector) = (Request { with_scores: true, ..request(text)? }, request(clauses.filter)?);
+    unscore_tags(&mut text.query.filter);
     let (target, metric) = target(schema, &parser, names)?;
     let count = if clauses.radius.is_some() { clauses.window } else { clauses.neighbors.min(clauses.window) };
     vector.query.nearest = Some(Nearest { target: Target { effort: clauses.effort, ..target }, count });
     Ok(([text, vector], Fusion { method: clauses.method, metric, radius: clauses.radius }, pipeline))
+}
+
+/// As in Redis, tags only filter the text query. The parser bounds the depth.
+fn unscore_tags(node: &mut Node) {
+    match &mut node.kind {
+        NodeKind::Tags { .. } => node.weight = 0.0,
+        NodeKind::And { children, .. } | NodeKind::Or(children) => children.iter_mut().for_each(unscore_tags),
+        NodeKind::Not(child) | NodeKind::Optional(child) => unscore_tags(child),
+        _ => {}
+    }
 }
 
 impl Fusion {

@@ -170,11 +170,7 @@ impl Command {
         passes + parts + if let State::Running(run) = &self.state { run.bytes() } else { 0 }
     }
 
-    /// Merges the parts so far for one step. Returns whether none is left.
-    pub fn merge(&mut self) -> Result<bool, Error> {
-        self.merge_within(&mut Budget::step())
-    }
-
+    /// Merges parts. Returns whether none is left.
     fn merge_within(&mut self, budget: &mut Budget) -> Result<bool, Error> {
         while let Some(part) = self.parts.front_mut() {
             let (pass, reader) = (&mut self.passes[part.pass], &mut Reader(&part.bytes[part.read..]));

@@ -1,8 +1,15 @@
 //! The FT.* commands.
 
+mod coverage;
+mod cursor;
 mod definitions;
+mod errand;
+mod job;
 mod query;
+mod rounds;
+mod serve;
 mod settings;
+mod tour;
 
 use crate::request::SessionHandler;
 
@@ -15,16 +22,20 @@ pub const NODE_HANDLERS: &[(&str, SessionHandler)] = &[
     ("ft._dropifx", definitions::change),
     ("ft._dropindexifx", definitions::change),
     ("ft._list", definitions::list),
+    ("ft._stamp", definitions::stamp),
+    ("ft.aggregate", query::search),
     ("ft.aliasadd", definitions::change),
     ("ft.aliasdel", definitions::change),
     ("ft.aliasupdate", definitions::change),
     ("ft.alter", definitions::change),
     ("ft.config", settings::config),
     ("ft.create", definitions::create),
+    ("ft.cursor", cursor::command),
     ("ft.drop", definitions::change),
     ("ft.dropindex", definitions::change),
     ("ft.explain", query::explain),
     ("ft.explaincli", query::explain),
+    ("ft.hybrid", query::search),
     ("ft.info", query::info),
     ("ft.search", query::search),
 ];

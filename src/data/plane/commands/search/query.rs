@@ -1,85 +1,138 @@
-//! FT.SEARCH, FT.EXPLAIN and FT.INFO. The client's core carries a search's rounds to the stores, and serves other clients between them.
-//!
-//! A search always has a query in flight, so no halt can move slots between its stores.
+//! FT.SEARCH, FT.AGGREGATE, FT.HYBRID, FT.EXPLAIN and FT.INFO. A node that has all slots answers by itself. Any other merges the parts
+//! of the slots' owners, of which it may be one.
 
+use super::cursor;
+use super::errand::{Errand, Subject, Task};
+use super::job::Job;
+use super::rounds::{Extent, Running, advance};
+use super::serve::{self, verb_of};
+use super::tour::{Order, Tour, travel};
 use crate::Plane;
-use crate::message::ThreadId;
-use crate::request::{Done, Request};
-use crate::shard::Shard;
-use coreslot_base::ids::{ClientSlot, CoreId};
-use coreslot_base::simulation::SearchPath;
+use crate::catalogue::indexes::{Instance, definition};
+use crate::request::{Done, Request, borrowed, owned};
+use coreslot_base::ids::ClientSlot;
 use coreslot_resp::Error;
-use coreslot_search::{Output, Round, Search, Status, request};
+use coreslot_search::command::{Command, Context, Verb};
+use coreslot_search::schema::Schema;
+use coreslot_search::{Search, Status, request};
+use rand_xoshiro::rand_core::Rng;
+use std::rc::Rc;
+use std::sync::Arc;
 
-/// A search in progress.
-struct Running {
-    search: Search,
-    /// The monotonic time in nanoseconds at which it fails.
-    deadline: Option<u64>,
-    /// Whether its last round used up its budget.
-    is_suspended: bool,
+/// A client's query.
+struct Query {
+    verb: Verb,
+    schema: Arc<Schema>,
+    instance: Instance,
+    args: Vec<Vec<u8>>,
+    context: Context,
 }
 
-impl Running {
-    fn absorb(&mut self, outputs: Vec<Output>) -> Result<(), Error> {
-        self.is_suspended = outputs.iter().any(Output::is_suspended);
-        self.search.absorb(outputs)
+impl Query {
+    fn parse(&self) -> Result<Command, Error> {
+        Command::parse(self.verb, &self.schema, &borrowed(&self.args[2..]), self.context)
     }
 }
 
 pub(super) fn search(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    let schema = plane.open_index(at, request)?;
-    let request =
-        request::Request::parse_with_dialect(&schema, &request.args[2..], plane.options.common.default_dialect())?;
-    let deadline = request.timeout_ms.map(|ms| plane.now.mono_ns.saturating_add(ms.saturating_mul(1_000_000)));
-    let search = Search::new(schema, request, plane.clients[at].session.proto, plane.options.cores)?;
-    advance(plane, at, Running { search, deadline, is_suspended: false })
-}
-
-/// Runs rounds until one has to wait.
-fn advance(plane: &mut Plane, at: ClientSlot, mut running: Running) -> Done {
-    loop {
-        // Both can change between rounds.
-        plane.routes.check_whole_keyspace(&plane.topology)?;
-        if plane.role.state().loading && !plane.role.state().loading_beside {
-            return Err(Error::Loading);
-        }
-        let Some(round) = running.search.next_round() else {
-            return plane.respond(at, |reply| running.search.reply(reply));
-        };
-        running.is_suspended |= running.search.is_suspended();
-        plane.catalogue.indexes.touch(running.search.index_name(), plane.now.mono_ns / 1_000_000);
-        if running.is_suspended && running.deadline.is_some_and(|deadline| (plane.options.clock)() > deadline) {
-            return Err(Error::new("Timeout limit was reached: raise TIMEOUT, or make the query more selective"));
-        }
-        let cores = Vec::from_iter(round.stores().map(|store| CoreId(store as u8)));
-        let is_local = cores == [plane.core()] && !running.is_suspended && plane.can_ask_stores(at);
-        if !is_local && !plane.transacting(at) {
-            if running.is_suspended {
-                let client = &plane.clients[at];
-                if client.ended || client.session.closing {
-                    return Err(Error::new("ERR The search was stopped, because its connection is closing"));
-                }
-                SearchPath::Suspended.reached();
-            }
-            let threads = cores.into_iter().map(ThreadId::from);
-            return plane.on_shards_later(
-                at,
-                threads,
-                move |shard| run(&round, shard),
-                move |plane, outputs| {
-                    running.absorb(outputs)?;
-                    advance(plane, at, running)
-                },
-            );
-        }
-        let held = cores.iter().map(|core| run(&round, plane.shard(*core).expect("this core holds the store")));
-        running.absorb(held.collect())?;
+    if let Some(errand) = Errand::decode(request.args[1]) {
+        return serve::errand(plane, at, request, errand?);
     }
+    let (verb, schema) = (verb_of(request).expect("it handles only queries"), plane.open_index(at, request)?);
+    let instance = plane.catalogue.indexes.instance(&schema.name).expect("it has just been opened").clone();
+    let (dialect, proto) = (plane.options.common.default_dialect(), plane.clients[at].session.proto);
+    let context = Context { dialect, proto, seed: plane.random.next_u64() };
+    let query = Query { verb, schema, instance, args: owned(request.args), context };
+    let is_whole = plane.routes.has_whole_keyspace(&plane.topology);
+    if verb != Verb::Search || !is_whole {
+        let command = query.parse()?;
+        let job = Job::new(plane.now, command.timeout_ms());
+        return if is_whole { pass_here(plane, at, (query, command, 0), job) } else { ask_all(plane, at, query, job) };
+    }
+    // With one part, the reply needs no merge.
+    let parsed = request::Request::parse_with_dialect(&query.schema, &request.args[2..], dialect)?;
+    let job = Job::new(plane.now, parsed.timeout_ms);
+    let search = Search::new(query.schema.clone(), parsed, proto, plane.options.cores)?;
+    let respond = move |plane: &mut Plane, running: Running| match running.extent {
+        Extent::Lost => ask_all(plane, at, query, running.job),
+        _ => plane.respond(at, |reply| running.search.reply(reply)),
+    };
+    advance(plane, at, Running::new(search, job, Extent::All), Box::new(respond))
 }
 
-fn run(round: &Round, shard: Shard<'_>) -> Output {
-    round.run(shard.core.index(), shard.store, shard.now)
+/// A query, what has been collected for it, and the number of its next pass.
+type Progress = (Query, Command, usize);
+
+/// Runs the remaining passes on this node alone.
+fn pass_here(plane: &mut Plane, at: ClientSlot, (query, mut command, pass): Progress, job: Job) -> Done {
+    if pass == command.passes() {
+        return finish(plane, at, (query.instance, command), job);
+    }
+    let running = Running::new(command.search(pass, None, plane.options.cores), job, Extent::All);
+    let next = move |plane: &mut Plane, mut running: Running| {
+        if matches!(running.extent, Extent::Lost) {
+            return ask_all(plane, at, query, running.job);
+        }
+        command.add_part(pass, running.search.into_part().0, 0)?;
+        running.job.held = command.bytes();
+        pass_here(plane, at, (query, command, pass + 1), running.job)
+    };
+    advance(plane, at, running, Box::new(next))
+}
+
+/// Starts a query from the beginning, on the owners of all slots.
+fn ask_all(plane: &mut Plane, at: ClientSlot, query: Query, job: Job) -> Done {
+    plane.routes.check_readable(&plane.topology)?;
+    let (user, index) = (plane.clients[at].session.login.user.name.clone(), query.schema.name[..].into());
+    let subject = Subject { user, index, definition: definition(&query.schema), context: query.context };
+    let (order, command) = (Rc::new(Order { subject, args: query.args.clone() }), query.parse()?);
+    pass_everywhere(plane, at, (query, command, 0), (order, false), job)
+}
+
+/// Runs the remaining passes on the owners of all slots. Scores depend on all documents, so a pass may need a survey first.
+fn pass_everywhere(
+    plane: &mut Plane,
+    at: ClientSlot,
+    (query, mut command, pass): Progress,
+    (order, is_surveyed): (Rc<Order>, bool),
+    job: Job,
+) -> Done {
+    if pass == command.passes() {
+        return finish(plane, at, (query.instance, command), job);
+    }
+    let is_survey = !is_surveyed && command.needs_statistics(pass);
+    let task = if is_survey { Task::Statistics(pass) } else { Task::Part(pass, command.statistics(pass)) };
+    let tour = Tour::new(order.clone(), task, job, &plane.topology)?;
+    let next = move |plane: &mut Plane, tour: Result<Tour, Error>| {
+        let Tour { mut job, parts, .. } = tour?;
+        for (bytes, start) in parts {
+            match is_survey {
+                true => command.add_statistics(pass, &bytes[start..])?,
+                false => command.add_part(pass, bytes, start)?,
+            }
+        }
+        job.held = command.bytes();
+        pass_everywhere(plane, at, (query, command, pass + usize::from(!is_survey)), (order, is_survey), job)
+    };
+    travel(plane, at, tour, Box::new(next))
+}
+
+/// Merges the parts in steps, and replies.
+fn finish(plane: &mut Plane, at: ClientSlot, (index, mut command): (Instance, Command), mut job: Job) -> Done {
+    job.held = 0;
+    while !command.step()? {
+        job.check_time(plane.options.clock)?;
+        if !plane.transacting(at) {
+            job.suspend(command.bytes(), &mut plane.clients[at], &mut plane.memory.clients)?;
+            let resume = move |plane: &mut Plane, _| finish(plane, at, (index, command), job);
+            return plane.on_shards_later(at, [plane.core().into()], |_| (), resume);
+        }
+    }
+    let milliseconds = job.elapsed_ms(plane.options.clock);
+    match command.cursor() {
+        Some(options) => cursor::open(plane, at, index, (command.into_answer(), options)),
+        None => plane.respond(at, |reply| command.reply(milliseconds, reply)),
+    }
 }
 
 pub(super) fn explain(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
@@ -99,15 +152,24 @@ pub(super) fn explain(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) 
 }
 
 pub(super) fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
+    if let Some(errand) = Errand::decode(request.args[1]) {
+        return serve::errand(plane, at, request, errand?);
+    }
     let schema = plane.open_index(at, request)?;
-    plane.routes.check_whole_keyspace(&plane.topology)?;
-    let measured = schema.clone();
-    let measure = move |shard: Shard<'_>| Status::of(shard.store, &measured, shard.now);
-    plane.on_shards(at, plane.data_cores(), measure, move |plane, parts| {
+    plane.routes.check_readable(&plane.topology)?;
+    if plane.routes.has_whole_keyspace(&plane.topology) {
+        let measured = schema.clone();
+        let respond = move |plane: &mut Plane, status: Status| plane.respond(at, |reply| status.reply(&schema, reply));
+        return serve::measure(plane, at, measured, Box::new(respond));
+    }
+    let order = Order::about(Some(&schema), &plane.clients[at].session, request.args);
+    let tour = Tour::new(order, Task::Status, Job::new(plane.now, None), &plane.topology)?;
+    let respond = move |plane: &mut Plane, tour: Result<Tour, Error>| {
         let mut status = Status::default();
-        for part in parts {
-            status.merge(part.ok_or_else(|| Error::new("TRYAGAIN The index was dropped or altered"))?);
+        for (bytes, start) in tour?.parts {
+            status.merge(Status::decode(&schema, &bytes[start..])?);
         }
         plane.respond(at, |reply| status.reply(&schema, reply))
-    })
+    };
+    travel(plane, at, tour, Box::new(respond))
 }
