@@ -123,6 +123,21 @@ fn a_cluster_that_cannot_be_queried_is_never_healthy() {
 }
 
 #[test]
+fn a_missing_search_index_is_reported_until_it_has_spread() {
+    let nodes = [(); 2].map(|()| Node::start(&[&ARGS[..], &["--enable-debug-command", "yes"]].concat()));
+    Node::form_cluster(&nodes.each_ref(), 2);
+    // Definitions travel in module packets.
+    run(&nodes[1], "DEBUG DROP-CLUSTER-PACKET-FILTER 9");
+    run(&nodes[0], "FT.CREATE books SCHEMA a TAG");
+    let options = "--ignore no-replica,placement";
+    let expected = format!("search index books is missing on 127.0.0.1:{}, so its queries fail", nodes[1].port());
+    assert_eq!(await_rules(&nodes[0], options, "indexes")[0]["problem"], expected);
+    assert!(nodes[0].connect().run("FT.SEARCH books *").contains("has another definition"));
+    run(&nodes[1], "DEBUG DROP-CLUSTER-PACKET-FILTER -1");
+    await_rules(&nodes[0], options, "");
+}
+
+#[test]
 fn function_libraries_are_compared_between_shards() {
     // The last node has no slots, so it needs no libraries.
     let nodes = [Node::start(&ARGS), Node::redis(&ARGS), Node::start(&ARGS), Node::start(&ARGS)];

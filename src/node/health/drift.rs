@@ -1,4 +1,4 @@
-//! Rules about settings, users, function libraries and versions that differ between nodes.
+//! Rules about settings, users, function libraries, search indexes and versions that differ between nodes.
 
 use super::Severity::Warning;
 use super::report::{Node, Report};
@@ -24,6 +24,7 @@ pub(super) fn assess(nodes: &[&Node]) -> Vec<Finding> {
     findings.extend(nodes.iter().filter_map(|replica| maxmemory(nodes, replica)));
     findings.extend(users.into_iter().filter_map(|name| user(nodes, &versions, name)));
     findings.extend(libraries(nodes));
+    findings.extend(indexes(nodes));
     findings.extend(minority(&versions).map(|others| {
         let entry = shell_quote(&versions[0].1[0].address);
         let fix = format!("upgrade the older nodes one at a time, or: coreslot cluster replace {entry} OLD NEW");
@@ -126,6 +127,20 @@ fn libraries(nodes: &[&Node]) -> Vec<Finding> {
     }));
     let names = serving.iter().filter_map(|node| node.report()?.libraries.as_ref()).flat_map(|all| all.keys());
     BTreeSet::from_iter(names).into_iter().filter_map(|name| library(&serving, name)).collect()
+}
+
+/// Compares the search indexes of the primaries that serve slots.
+fn indexes(nodes: &[&Node]) -> Option<Finding> {
+    let serving = Vec::from_iter(nodes.iter().copied().filter(|node| !node.slots.is_empty()));
+    let mut names = serving.iter().filter_map(|node| node.report()?.indexes.as_ref()).flatten();
+    let (name, missing) =
+        names.find_map(|name| Some((name, lacking(&serving, |it| Some(it.indexes.as_ref()?.contains(name)))?)))?;
+    let problem = format!("search index {} is missing on {}, so its queries fail", shell_quote(name), list(&missing));
+    let fix = format!(
+        "definitions spread between coreslot primaries, so check the bus: {}",
+        cli(missing[0], "cluster links")
+    );
+    Some(Finding::new(Warning, "indexes", &missing, problem, fix))
 }
 
 fn library(nodes: &[&Node], name: &str) -> Option<Finding> {

@@ -47,6 +47,7 @@ pub const ALL_RULES: &[&str] = &[
     "core-load",
     "core-ports",
     "store-locks",
+    "indexes",
 ];
 
 /// The rules of release 0.3.
@@ -135,6 +136,7 @@ pub fn not_checked(nodes: &[Node]) -> Vec<String> {
         ("CONFIG GET", "settings"),
         ("ACL LIST", "users"),
         ("FUNCTION LIST", "function libraries"),
+        ("FT._LIST", "search indexes"),
     ];
     let describe = |(command, subject)| {
         let refused = |node: &&Node| node.report().is_some_and(|report| report.refused.contains(&command));

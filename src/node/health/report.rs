@@ -209,6 +209,8 @@ pub struct Report {
     pub(super) users: Option<BTreeMap<String, User>>,
     /// A digest of the code of each function library.
     pub(super) libraries: Option<BTreeMap<String, u64>>,
+    /// The names of the search indexes, in order.
+    pub(super) indexes: Option<Vec<String>>,
 }
 
 /// Digests of an ACL user's rules.

@@ -166,6 +166,16 @@ fn collect(mut client: SimpleClient, depth: Depth) -> io::Result<Visit> {
             report.add_setting(&name.text(), &value.text());
         }
         ask("ACL LIST", None)?.list().iter().for_each(|line| report.add_user(&line.text()));
+        match report.info.text("search_number_of_indexes") {
+            "" => {}
+            "0" => report.indexes = Some(Vec::new()),
+            _ if let Reply::List(names) = ask("FT._LIST", None)? => {
+                let mut names = Vec::from_iter(names.iter().map(Reply::text));
+                names.sort();
+                report.indexes = Some(names);
+            }
+            _ => {}
+        }
         if report.info.text("redis_version").starts_with("6.") {
             report.set_libraries(std::iter::empty());
         } else if report.has_data()

@@ -210,6 +210,9 @@ fn failover_to_an_empty_replica_is_not_advised() {
 #[allow(deprecated)]
 fn the_former_list_of_rules_is_unchanged() {
     assert!(
-        ALL_RULES.iter().filter(|rule| !["rollback", "certificate", "store-locks"].contains(rule)).eq(&super::RULES)
+        ALL_RULES
+            .iter()
+            .filter(|rule| !["rollback", "certificate", "store-locks", "indexes"].contains(rule))
+            .eq(&super::RULES)
     );
 }

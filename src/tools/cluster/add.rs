@@ -41,6 +41,7 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let nodes = new.iter().map(Node::of).collect::<Result<Vec<_>>>()?;
     let is_new = |node: &Node| new.iter().any(|member| member.id == node.row.id);
     let (plan, rebalance) = if options.get_flag("shard") {
+        super::indexes::warn_if_mixed(&entry, &[&new[0]])?;
         let plan = plan_shard(&cluster, nodes)?;
         let rebalance = Rebalance::plan(options, &plan, |node| !is_new(node) && node.row.slots.is_empty())?;
         (plan, Some(rebalance))

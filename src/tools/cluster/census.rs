@@ -4,7 +4,7 @@ pub mod formats;
 
 use super::capacity::{data_size, memory_shortfall};
 use super::mark::Mark;
-use super::member::{Member, Request};
+use super::member::Request;
 use super::router::{Batch, Router};
 use super::{Result, option, switch};
 use crate::base::glob::{self, Case};
@@ -246,22 +246,14 @@ impl Census {
         !self.extras.definitions.is_empty()
     }
 
-    /// Creates the search indexes and their aliases on each node. Only warns if that fails, because the keys matter more.
-    pub fn create_indexes(&self, nodes: &[Member]) -> Result {
+    /// Returns the commands that create the search indexes and their aliases. Warns of those that cannot be created.
+    pub fn definitions(&self) -> Vec<Request> {
         for error in &self.extras.unsupported_indexes {
             print(format!("warning: a search index is not restored: {error}"));
         }
         let mut commands = Vec::from_iter(self.extras.definitions.iter().cloned());
         commands.sort_by_key(|command| !command[0].eq_ignore_ascii_case(b"FT.CREATE"));
-        for node in nodes.iter().filter(|_| !commands.is_empty()) {
-            for (command, reply) in commands.iter().zip(node.pipeline(&commands)?) {
-                if let Reply::Error(error) = reply {
-                    let (verb, name) = (command[0].escape_ascii(), command[1].escape_ascii());
-                    print(format!("warning: {verb} {name} failed on {node}: {error}"));
-                }
-            }
-        }
-        Ok(())
+        commands
     }
 
     /// Returns the mark of the restore during which the files were saved.

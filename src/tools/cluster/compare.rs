@@ -16,7 +16,7 @@ use super::member::{Member, Request, keyed};
 use super::router::{Batch, Router};
 use crate::node::simple_client::Reply;
 use crate::tools::progress::{POLL_INTERVAL, Progress, print};
-use dialect::{Dialect, all_libraries, has_search_indexes};
+use dialect::{Dialect, all_libraries};
 use digest::{Digest, Verdict, Versions};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -113,15 +113,25 @@ impl Comparison {
         Ok(None)
     }
 
+    /// Returns the name of a search index that only one side has, or that the two define differently.
+    fn other_index(&self) -> Result<Option<Vec<u8>>> {
+        let outlines = |side: usize| {
+            let outlines = super::indexes::outlines(&self.sides[side].primaries()[0]);
+            outlines.map_err(|error| format!("the search indexes were not compared: {error}"))
+        };
+        // Only database 0 has indexes.
+        let original = if self.selection.target_db(0).is_some() { outlines(0)? } else { return Ok(None) };
+        let copy = outlines(1)?;
+        Ok(original.keys().chain(copy.keys()).find(|name| original.get(*name) != copy.get(*name)).cloned())
+    }
+
     /// Describes the state that was not verified, and the differences that were tolerated.
     pub fn warnings(&self) -> Vec<String> {
         let tolerated =
             self.tolerated.iter().map(|(how, (count, key))| format!("{count} keys {how}. The first is {key}"));
         let unreadable = (self.unreadable > 0)
             .then(|| format!("only the type and TTL of {} keys of unsupported types were compared", self.unreadable));
-        let indexes = self.nodes().find(|node| has_search_indexes(node));
-        let indexes = indexes.map(|node| format!("the search indexes of {node} were not compared"));
-        tolerated.chain(unreadable).chain(indexes).collect()
+        tolerated.chain(unreadable).collect()
     }
 
     /// Visits the keys of the original, then those that only the copy has. Returns the original's key count.

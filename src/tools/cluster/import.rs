@@ -11,7 +11,7 @@ mod live;
 use super::capacity::{Watch, data_size};
 use super::census::{Census, Selection, check_database, memory_shortfalls};
 use super::compare::Comparison;
-use super::compare::dialect::{check_holds_data, has_search_indexes};
+use super::compare::dialect::check_holds_data;
 use super::compatibility::{find_unsupported, version_problem};
 use super::download::{Offer, request_snapshot};
 use super::formats::check_values;
@@ -139,9 +139,6 @@ impl Import<'_> {
                 check_database(&self.target, target_db)?;
                 (total, bytes) = (total + keys, bytes + data_size(&info) / info.keys() * keys);
             }
-            if has_search_indexes(node) {
-                print(format!("warning: search indexes of {node} are not copied"));
-            }
         }
         Ok((total, bytes))
     }
@@ -238,6 +235,10 @@ impl Import<'_> {
         let followers = match replicas {
             Some(Replicas { followers, files, census }) => {
                 print(format!("copied {} keys", upload(&files, &census, selection, target, true, &mut watch)?.0));
+                for command in census.definitions() {
+                    copier.definitions().push(&String::from_utf8_lossy(&command[0]).to_lowercase(), command);
+                }
+                copier.copy_definitions()?;
                 followers
             }
             None => self.scan(&mut copier, &mut watch).map(|()| Vec::new())?,
@@ -288,6 +289,9 @@ impl Import<'_> {
 
     fn scan(&self, copier: &mut Copier, watch: &mut Watch) -> Result {
         print("warning: copying by SCAN and DUMP. WRITES TO THE SOURCE MUST STOP, because they are not copied");
+        if !super::indexes::names(&self.source.primaries()[0]).is_empty() {
+            print("warning: search indexes can only be copied by replication: create them on the target");
+        }
         let (mut count, mut progress) = (0, Progress::start());
         for node in self.source.primaries() {
             let origin = Origin::new(node)?;

@@ -16,6 +16,7 @@ mod download;
 mod formats;
 mod group;
 mod import;
+mod indexes;
 mod keeper;
 mod keys;
 mod lock;

@@ -61,6 +61,9 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
     let alternative = if options.get_flag("keep-old") { ", or move in without --keep-old" } else { "" };
     check_promotions(&cluster, &outcome).map_err(|error| error + alternative)?;
     outcome.warn(&cluster)?;
+    if primaries.len() > 1 {
+        super::indexes::warn_if_mixed(primaries[0].live()?, &Vec::from_iter(successors))?;
+    }
     refuse(options, [problems(options, &plan, &new)?, outcome.missing_acknowledgers(&cluster)].concat())?;
     if options.get_flag("dry-run") {
         for (member, primary) in successors.iter().zip(&primaries) {

@@ -147,7 +147,7 @@ fn restore(options: &ArgMatches, paths: &[PathBuf], mut target: Router) -> Resul
     let (written, kept) = upload(&files, &census, &selection, &target, replaces, &mut watch)
         .inspect_err(|_| print("the restore is incomplete: some keys may have been written"))?;
     watch.finish()?;
-    census.create_indexes(target.primaries())?;
+    super::indexes::define(target.primaries(), &census.definitions())?;
     print(format!("restored {written} keys"));
     if kept > 0 {
         print(format!("{kept} keys already existed, and were kept. Use --replace to overwrite them"));

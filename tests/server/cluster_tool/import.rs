@@ -35,13 +35,27 @@ fn signal(name: &str, process: u32) {
 }
 
 #[test]
-fn a_source_with_search_indexes_is_imported_without_them() {
+fn search_indexes_are_imported_and_compared() {
     let (fleet, source) = (Fleet::new(), Node::start(&SOURCE));
-    let nodes = fleet.cluster(1, 0, &[]);
-    run_all(&source, "FT.CREATE old PREFIX 1 old: SCHEMA a TAG,HSET old:1 a 1,HSET kept a 1");
+    let nodes = fleet.cluster(2, 0, &[]);
+    run_all(
+        &source,
+        "FT.CREATE old PREFIX 1 old: SCHEMA a TAG,FT.CREATE first SCHEMA a TAG,HSET old:1 a 1,HSET kept a 1",
+    );
     let on_synced = |_| run_all(&source, "FT.CREATE new SCHEMA a TAG,FT.ALIASADD alias new,FT.DROPINDEX old DD");
     prints(import(&fleet, &format!("{} --from {}", at(&nodes[0]), plain(&source)), on_synced), "Switch the clients");
-    assert_eq!(nodes[0].connect().run("KEYS *").strings(), ["kept"]);
+    for node in &nodes {
+        run_all(node, "AUTH ops secret,ACL SETUSER default +@all");
+        assert_eq!(node.connect().run("FT._LIST").strings(), ["first", "new"]);
+        assert_eq!(node.connect().run("FT.SEARCH alias * NOCONTENT"), "*2\r\n:1\r\n$4\r\nkept\r\n");
+    }
+    let compare = || {
+        let args = ["cluster", "compare", "--clusters", &plain(&source), &plain(&nodes[1])];
+        std::process::Command::new(crate::common::program()).args(args).output().unwrap()
+    };
+    assert!(compare().status.success(), "{:?}", compare());
+    run_all(&source, "FT.ALTER first SCHEMA ADD b TAG");
+    assert!(String::from_utf8_lossy(&compare().stdout).contains("the search index \"first\""), "{:?}", compare());
 }
 
 #[test]

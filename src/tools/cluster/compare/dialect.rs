@@ -39,10 +39,6 @@ pub fn all_libraries(node: &Member) -> Result<BTreeMap<String, Vec<u8>>> {
     Ok(libraries)
 }
 
-pub fn has_search_indexes(node: &Member) -> bool {
-    node.call("FT._LIST").is_ok_and(|indexes| !indexes.list().is_empty())
-}
-
 /// The properties of one side of a comparison. The nodes of a cluster may run different versions.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Dialect {

@@ -24,7 +24,7 @@ const CONFIRM_BATCH: usize = 200;
 pub fn command() -> Command {
     let server = |name, help| Arg::new(name).value_name("HOST:PORT").required(true).help(help);
     Command::new("compare")
-        .about("Compare the values, TTLs and functions of two servers or clusters, in all databases")
+        .about("Compare the values, TTLs, functions and search indexes of two servers or clusters, in all databases")
         .after_help("Clients may keep writing. The exit status is 1 if the servers differ, or cannot be read.")
         .arg(server("original", "A Redis, Valkey or coreslot server, standalone or in a cluster"))
         .arg(server("copy", "Its replica, or another server that should have the same data"))
@@ -69,6 +69,10 @@ pub fn run(options: &ArgMatches, access: &Access) -> Result {
         Ok(None) => {}
         Ok(Some(node)) if is_whole => report.differences.push(format!("the functions of {node}")),
         Ok(Some(_)) => report.differences.push("the functions".into()),
+        Err(error) => warn(&error),
+    }
+    match comparison.other_index() {
+        Ok(name) => report.differences.extend(name.map(|name| format!("the search index \"{}\"", name.escape_ascii()))),
         Err(error) => warn(&error),
     }
     comparison.warnings().iter().for_each(|warning| warn(warning));

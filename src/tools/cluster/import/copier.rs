@@ -6,6 +6,7 @@ use crate::tools::cluster::capacity::read_groups;
 use crate::tools::cluster::census::{Selection, check_database};
 use crate::tools::cluster::compare::dialect::{expiry_time, is_legacy, server_time};
 use crate::tools::cluster::compatibility::is_supported;
+use crate::tools::cluster::indexes::Changes;
 use crate::tools::cluster::member::{Info, Member, keyed, request};
 use crate::tools::cluster::router::{Batch, Router};
 use crate::tools::progress::print;
@@ -64,13 +65,29 @@ pub struct Copier {
     checked_db: u32,
     /// The function libraries that were copied.
     libraries: BTreeMap<String, Vec<u8>>,
+    definitions: Changes,
     /// The skipped types and commands for which a warning was already printed.
     skipped: BTreeSet<String>,
 }
 
 impl Copier {
     pub fn new(router: Router, selection: Selection) -> Copier {
-        Copier { router, selection, checked_db: 0, libraries: BTreeMap::new(), skipped: BTreeSet::new() }
+        Copier {
+            router,
+            selection,
+            checked_db: 0,
+            libraries: BTreeMap::new(),
+            definitions: Changes::default(),
+            skipped: BTreeSet::new(),
+        }
+    }
+
+    pub fn definitions(&mut self) -> &mut Changes {
+        &mut self.definitions
+    }
+
+    pub fn copy_definitions(&mut self) -> Result {
+        self.definitions.apply(self.router.primaries())
     }
 
     pub fn router(&mut self) -> &mut Router {

@@ -174,6 +174,7 @@ impl Follower {
         input.drain(..size);
         (self.offset, self.input) = (start + size as u64, input);
         self.send(copier)?;
+        copier.copy_definitions()?;
         for (db, keys) in batches(&std::mem::take(&mut self.stale_expiries), MAX_KEYS_PER_COPY) {
             self.copy_again(db, &copier.copy_expiries(&self.origin, db, &keys)?);
         }
@@ -197,8 +198,13 @@ impl Follower {
         match name.split('|').next().unwrap_or(name) {
             // Function libraries are copied at the end of the import.
             "ping" | "replconf" | "multi" | "exec" | "publish" | "spublish" | "script" | "function" => return Ok(()),
-            // Indexes are not copied. The documents that a drop deletes arrive as deletions.
-            _ if name.starts_with("ft.") => return Ok(()),
+            _ if name.starts_with("ft.") => {
+                // Every shard has all definitions.
+                if self.slots.has(Slot::of_key(b"")) && copier.target_db(0)?.is_some() && command.args.len() > 1 {
+                    copier.definitions().push(name, command.args.iter().map(|arg| arg.to_vec()).collect());
+                }
+                return Ok(());
+            }
             "select" => {
                 self.send(copier)?;
                 self.db = command.number(1).ok_or("the source sent an invalid SELECT")?;
