@@ -42,7 +42,10 @@ const CONVERSIONS: [Conversion; 6] = {
 };
 
 /// In the order of their discriminants.
-const SEARCH_PATHS: [SearchPath; 3] = [SearchPath::Deferred, SearchPath::Suspended, SearchPath::Repeated];
+const SEARCH_PATHS: [SearchPath; 6] = {
+    use SearchPath::*;
+    [Deferred, Suspended, Repeated, Redirected, TrackedAll, Adopted]
+};
 
 static COUNTS: Mutex<BTreeMap<Goal, u64>> = Mutex::new(BTreeMap::new());
 

@@ -36,6 +36,9 @@ fn of_schema(schema: &Schema) -> Vec<u8> {
 
 /// Executes a logged command, which must change something. `name` is its name in lower case.
 pub fn apply(entries: &mut Vec<Vec<u8>>, name: &str, args: &[&[u8]]) -> Result<(), String> {
+    if name == "ft._stamp" {
+        return Ok(());
+    }
     let find = |kind: &[u8], name: &[u8]| entries.iter().position(|entry| words(entry).starts_with(&[kind, name]));
     let (index, alias) = (find(CREATE, args[1]), find(ALIAS, args[1]));
     let resolved = index.or_else(|| find(CREATE, words(&entries[alias?])[2]));

@@ -66,6 +66,9 @@ impl Situation {
     pub fn key(&self, step: &Step, fault: &Fault, target: Node) -> u64 {
         let mut hasher = Xxh3::new();
         deployment().setup.waits_for_replica().hash(&mut hasher);
+        if deployment().setup.has_index {
+            "search".hash(&mut hasher);
+        }
         if deployment().setup.is_group {
             (deployment().setup.has_witness(), voters::listed(kernel::now()).len(), deployment().nodes().count())
                 .hash(&mut hasher);

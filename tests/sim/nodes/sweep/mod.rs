@@ -6,6 +6,7 @@
 //! - every acknowledged write survives, unless an [`allowance`] covers each of its copies in the [`ledger`];
 //! - a node that knows of its replacement acknowledges nothing ([`claims`]);
 //! - [`readers`] get stale data only where the guarantees allow it;
+//! - the [`searcher`] gets a complete answer or an error;
 //! - a shard that can serve does so within a limit, even while the fault lasts ([`outage`]);
 //! - the whole cluster recovers within a bound, without an operator ([`recovery`]).
 //!
@@ -25,6 +26,7 @@ mod readers;
 mod recovery;
 mod runner;
 mod scenario;
+mod searcher;
 mod setup;
 mod steps;
 mod verdict;

@@ -137,6 +137,7 @@ pub fn check() {
             Ok(())
         });
     }
+    within_bound(|| require(super::searcher::judge(), "a search fails", String::new));
     for row in rows {
         kernel::print(&format!("\n{}\t{row}", verdict::ALLOWED));
     }

@@ -122,6 +122,7 @@ pub fn prepare() {
             Ok(())
         });
     }
+    super::searcher::populate();
     kernel::sleep(100 * MS);
     if deployment.setup.persistence != Persistence::None {
         for node in deployment.nodes() {
@@ -141,6 +142,7 @@ pub fn prepare() {
 
 pub fn start_clients() {
     writers::start();
+    super::searcher::start();
     lag::start();
     outage::watch();
 }

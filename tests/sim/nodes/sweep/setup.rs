@@ -93,6 +93,8 @@ pub struct Setup {
     /// Whether the home shard has all slots. Outside a group, its primary is then the only voter.
     pub is_single_shard: bool,
     pub is_group: bool,
+    /// Whether a client searches the cluster.
+    pub has_index: bool,
     /// An explicit `cluster-startup-wait`.
     pub startup_wait: Option<u64>,
     directives: &'static str,
@@ -110,6 +112,7 @@ const fn setup(name: &'static str, persistence: Persistence, replicas: usize, po
         has_short_lease: false,
         is_single_shard: false,
         is_group: false,
+        has_index: false,
         startup_wait: None,
         directives: "",
     }
@@ -121,7 +124,7 @@ const fn group(name: &'static str, persistence: Persistence, replicas: usize, po
 
 /// In the first eight, any two values of persistence, replicas, policy and offsets occur together. The others each have a standing
 /// condition, without which some bugs take several faults to show.
-pub static SETUPS: [Setup; 20] = {
+pub static SETUPS: [Setup; 21] = {
     use Persistence::{Always, EverySecond, Snapshots};
     use Policy::{Disk, Memory, Replicas, ReplicasDisk};
     [
@@ -155,6 +158,7 @@ pub static SETUPS: [Setup; 20] = {
         Setup { has_short_lease: true, ..setup("none-2-strict-lease", Persistence::None, 2, Replicas, NEIGHBOR) },
         Setup { has_short_lease: true, ..setup("everysec-1-disk-lease", EverySecond, 1, Disk, PRIMARY) },
         Setup { is_single_shard: true, ..setup("snapshots-2-single", Snapshots, 2, Memory, PRIMARY) },
+        Setup { has_index: true, directives: "data-cores 2", ..setup("always-1-search", Always, 1, Memory, PRIMARY) },
         Setup { directives: "data-cores 2", ..group("group-snapshots-1", Snapshots, 1, Memory) },
         group("group-everysec-1-strict", EverySecond, 1, Replicas),
         Setup { lag: Some(Lag::Latency(REPLICA + 1)), ..group("group-always-2-strict-lag", Always, 2, Replicas) },

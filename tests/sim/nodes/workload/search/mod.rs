@@ -23,8 +23,8 @@ use documents::{KEYS_PER_TAG, KINDS, Kind};
 use query::{Query, View};
 use std::collections::BTreeSet;
 
-/// The error of a node that lacks some slots.
-const SHARDED: &str = "ERR Search needs all";
+/// The error of a transaction or script on a node that lacks some slots.
+const SHARDED: &str = "needs all shards";
 
 /// The other errors that a query may get, besides a rejection.
 const EXCUSES: [&str; 5] =
@@ -78,11 +78,7 @@ pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
         let query = Query::choose(session.chance.pick(&KINDS), &mut session.chance);
         let command = query.command(session.chance.pick(&definitions::names(query.kind)));
         let writes = session.node == primary;
-        if round.fleet.plan.shards > 1 {
-            let commands = [changes(session), vec![command]].concat();
-            let reply = session.pipeline(&commands)?.pop().expect("the last reply");
-            is_answered(session, &reply);
-        } else if session.chance.once_in(2) {
+        if round.fleet.plan.shards == 1 && session.chance.once_in(2) {
             search_atomically(session, (&query, command), writes)?;
         } else {
             search_during_writes(session, writer.as_mut(), (&query, command), writes, &mut seen)?;
@@ -99,13 +95,13 @@ fn changes(session: &mut Session<'_>) -> Vec<Args> {
         .collect()
 }
 
-/// Returns whether a query has an answer. Panics if it should have none, or if its error has no excuse.
+/// Returns whether a query has an answer. Panics if its error has no excuse.
 fn is_answered(session: &Session<'_>, reply: &Value) -> bool {
     let (plan, text) = (&session.round.fleet.plan, reply.text());
     let is_excused = is_rejection(reply)
         || EXCUSES.iter().any(|excuse| text.contains(excuse))
-        || plan.is_cluster && text.starts_with(SHARDED) && (plan.shards > 1 || !session.round.faults.is_empty());
-    assert!(if reply.is_error() { is_excused } else { plan.shards == 1 }, "FT.SEARCH is answered with {reply:?}");
+        || plan.is_cluster && text.contains(SHARDED) && !session.round.faults.is_empty();
+    assert!(!reply.is_error() || is_excused, "FT.SEARCH is answered with {reply:?}");
     !reply.is_error()
 }
 
@@ -142,7 +138,9 @@ fn may_rewind(session: &Session<'_>) -> bool {
     let round = session.round;
     let stays_primary = round.layout.primaries.contains(&session.node) && !round.may_change_roles();
     let keeps_history = round.keeps_all_writes() && !round.has_operation(Operation::Rechain);
-    round.has_fault(|fault| fault == Fault::ClockJump) || !stays_primary && !keeps_history
+    // With several shards, primaries answer the query, and this node's own reads may lag behind them.
+    round.has_fault(|fault| fault == Fault::ClockJump)
+        || !stays_primary && (!keeps_history || round.fleet.plan.shards > 1)
 }
 
 /// Sends a query directly after a write of its own, while `writer` changes any documents.
@@ -209,28 +207,31 @@ pub fn check(fleet: &Fleet, layout: &Layout, chance: &mut Chance) {
             if listed == lasting { Ok(()) } else { Err(format!("node{node} has {listed:?}")) }
         });
         for kind in KINDS {
-            eventually("the documents stay unchanged", || check_node(fleet, node, kind, chance));
+            eventually("the documents stay unchanged", || check_node(fleet, layout, node, kind, chance));
         }
     }
 }
 
 /// Panics if an answer is wrong. Fails if there is none, or if keys expire meanwhile.
-fn check_node(fleet: &Fleet, node: Node, kind: Kind, chance: &mut Chance) -> Result<(), String> {
+fn check_node(fleet: &Fleet, layout: &Layout, node: Node, kind: Kind, chance: &mut Chance) -> Result<(), String> {
     let (mut client, index) = (fleet.connect(node)?, definitions::names(kind)[0]);
     if fleet.plan.is_cluster {
         client.run("READONLY")?;
     }
-    if fleet.plan.shards > 1 {
-        let reply = client.call(Query::all(kind).command(index))?;
-        assert!(reply.is_error(), "node{node} answers for one of several shards: {reply:?}");
-        return if reply.text().starts_with(SHARDED) { Ok(()) } else { Err(format!("node{node}: {reply:?}")) };
-    }
     let mut queries = vec![Query::all(kind)];
     queries.extend((0..IDLE_QUERIES).map(|_| Query::choose(kind, chance)));
     let keys = documents::keys(0..TAGS.len());
-    let before = view(kind, &keys, &ask(&mut client, &reads(kind, &keys))?);
+    let read_all = |client: &mut Client| -> Result<View, Lost> {
+        if fleet.plan.shards == 1 {
+            return Ok(view(kind, &keys, &ask(client, &reads(kind, &keys))?));
+        }
+        let read = |owner: &Node| Ok(view(kind, &keys, &ask(&mut fleet.connect(*owner)?, &reads(kind, &keys))?));
+        Ok(layout.primaries.iter().map(read).collect::<Result<Vec<_>, Lost>>()?.into_iter().flatten().collect())
+    };
+    let before = read_all(&mut client)?;
     let answers = ask(&mut client, &Vec::from_iter(queries.iter().map(|query| query.command(index))))?;
-    let after = view(kind, &keys, &ask(&mut client, &reads(kind, &keys))?);
+    let listed = list_by_cursor(&mut client, index)?;
+    let after = read_all(&mut client)?;
     if before.len() < keys.len() || before != after || answers.iter().any(Value::is_error) {
         return Err(format!("node{node} answers {answers:?}"));
     }
@@ -239,7 +240,24 @@ fn check_node(fleet: &Fleet, node: Node, kind: Kind, chance: &mut Chance) -> Res
             panic!("the idle node{node} differs from a scan: {problem}\n  {query:?}\n  {answer:?}");
         }
     }
-    check_wide_index(&mut client, node, kind)
+    let matches = before.iter().filter(|(_, fields)| fields.as_ref().is_some_and(|it| queries[0].rank(it).is_some()));
+    assert_eq!(listed, Vec::from_iter(matches.map(|(key, _)| key.clone())), "the cursor of the idle node{node}");
+    if fleet.plan.shards == 1 { check_wide_index(&mut client, node, kind) } else { Ok(()) }
+}
+
+/// Returns the keys of an index in order, as groups that a cursor hands out.
+fn list_by_cursor(client: &mut Client, index: &str) -> Result<Vec<String>, String> {
+    let pipeline = "LOAD 1 @__key GROUPBY 1 @__key SORTBY 1 @__key MAX 10000 WITHCURSOR COUNT 7";
+    let (mut keys, mut command) = (Vec::new(), format!("FT.AGGREGATE {index} * {pipeline}"));
+    loop {
+        let reply = client.run(&command)?;
+        let [rows, cursor] = reply.items() else { return Err(format!("{reply:?}")) };
+        keys.extend(rows.items()[1..].iter().map(|row| row.items()[1].text().to_owned()));
+        if cursor.text() == "0" {
+            return Ok(keys);
+        }
+        command = format!("FT.CURSOR READ {index} {}", cursor.text());
+    }
 }
 
 /// Checks the index that has followed the commands of all other workloads.

@@ -124,7 +124,7 @@ impl Query {
     }
 
     /// Returns the rank of a document, or `None` if it does not match.
-    fn rank(&self, fields: &Fields) -> Option<u64> {
+    pub fn rank(&self, fields: &Fields) -> Option<u64> {
         let rank = match self.order {
             Order::Any => 0,
             Order::Number => number(fields, "n").unwrap_or(u64::MAX),
