@@ -400,3 +400,14 @@ fn reply_has_a_limit() {
     let error = world.search("*", &copies(300), |_| {}).unwrap_err();
     assert!(error.to_string().contains("results exceed"), "{error}");
 }
+
+#[test]
+fn a_term_that_appears_during_a_search_is_still_negated() {
+    let mut world = World::new(1, 1);
+    let doc = Doc { tag: 0, deadline: None, ..world.random_doc() };
+    world.put("d:1", Some(doc.clone()));
+    world.install();
+    world.settle();
+    let retag = |world: &mut World| world.put("d:1", Some(Doc { tag: 1, ..doc.clone() }));
+    assert_eq!(world.search("-@tag:{t1}", "NOCONTENT WITHSCORES", retag).unwrap().0, 0);
+}

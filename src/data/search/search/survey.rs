@@ -113,7 +113,13 @@ impl Survey {
         }
     }
 
-    pub fn finish(self, plan: &Plan) -> Vocabulary {
+    pub fn finish(mut self, plan: &Plan) -> Vocabulary {
+        // A document may get such a term before the scan, and must then not match its negation.
+        for (number, lookup) in plan.lookups.iter().enumerate() {
+            if let Pattern::Exact(word) = &lookup.pattern {
+                self.terms.entry((number, lookup.class.name(word))).or_insert(0);
+            }
+        }
         let all = self.docs as f64;
         let rarity = |docs: f64| match plan.request.scorer {
             Scorer::Bm25Std(_) => (1.0 + (all.max(docs) - docs + 0.5) / (docs + 0.5)).ln(),
