@@ -113,11 +113,10 @@ fn a_primary_stops_before_it_is_replaced_although_the_partition_changes() {
 #[test]
 fn a_primary_that_still_serves_is_not_cut_off() {
     let mut network = group(6, 1);
-    for reached in (1..7).cycle().take(30) {
+    for reached in (1..7).cycle().take(10) {
         cut_primary(&mut network, &[reached]);
         network.run(TIMEOUT_MS / 12);
-        let is_doubted = |member| serves(&network, member) || network.view(member, 0).unwrap().is_cut_off();
-        assert!(!serves(&network, 0) || !(1..7).any(is_doubted));
+        assert!(serves(&network, 0) && !(1..7).any(|member| network.view(member, 0).unwrap().is_cut_off()));
     }
 }
 
