@@ -385,8 +385,6 @@ pub enum SearchPath {
     Repeated,
     /// A node left some slots of a cluster's search to another.
     Redirected,
-    /// A search started again, because keys began to leave one of its slots.
-    TrackedAll,
     /// A primary adopted a definition from another.
     Adopted,
 }

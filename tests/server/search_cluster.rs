@@ -241,6 +241,19 @@ fn a_temporary_index_deletes_its_documents_on_all_nodes() {
 }
 
 #[test]
+fn a_node_that_has_missed_a_drop_does_not_expire_the_index() {
+    let nodes = cluster::<3>(3);
+    let mut client = proxy(&nodes[0]);
+    fill(&mut client, 90);
+    let create = "FT.CREATE i TEMPORARY 2 SCHEMA n NUMERIC";
+    nodes[0].connect().run_all(&format!("{create}; FT.DROP i KEEPDOCS; {create}"));
+    nodes[1].connect().run_all("CLIENT PAUSE 3000 WRITE");
+    nodes[0].connect().run_all("FT.DROP i KEEPDOCS");
+    eventually("all nodes have dropped it", || nodes.iter().all(|node| names(node).is_empty()));
+    assert_eq!(client.run("DBSIZE").int(), 90);
+}
+
+#[test]
 fn a_mixed_cluster_says_why_it_cannot_search() {
     let nodes = [Node::start(&ARGS), Node::redis(&ARGS[..2])];
     Node::form_cluster(&nodes.each_ref(), 2);
@@ -261,7 +274,7 @@ fn the_stamps_of_a_saved_sample_load() {
     let nodes = nodes.each_ref().map(start);
     assert_eq!(names(&nodes[0]), ["stamped"]);
     assert!(names(&nodes[1]).contains(&"books".into()));
-    nodes[1].connect().run_all("CONFIG SET cluster-require-full-coverage no");
+    nodes.iter().for_each(|node| node.connect().run_all("CONFIG SET cluster-require-full-coverage no"));
     nodes[0].connect().run_all(&format!("CLUSTER MEET 127.0.0.1 {}", nodes[1].main_port()));
     eventually("the sample's tombstone has dropped the other's index", || {
         let names = names(&nodes[1]);

@@ -196,7 +196,7 @@ impl Plane {
                 // A replica, or a primary without slots, does not see all queries. Its idle time starts when it gets slots.
                 indexes.touch_all(now_ms);
             } else if !self.cron.keeps_expired {
-                self.drops.start_expired(indexes, now_ms);
+                self.drops.start_expired(indexes, self.gossip.complete_until(&self.topology, now_ms));
             }
         }
         self.push.invalidations.limit_readers(&mut self.stores, self.settings.tracking_table_max_keys);

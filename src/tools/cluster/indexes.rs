@@ -63,8 +63,11 @@ pub fn names(node: &Member) -> Vec<Vec<u8>> {
     listed.iter().flat_map(Reply::list).map(|name| name.bytes().to_vec()).collect()
 }
 
-/// Returns what all servers report alike of each index: its type of keys, its prefixes, and each field's path, name and type.
-pub fn outlines(node: &Member) -> Result<BTreeMap<Vec<u8>, Vec<Vec<Vec<u8>>>>> {
+/// What all servers report alike of an index: its type of keys with its prefixes, and then each field's path, name and type.
+pub type Outline = Vec<Vec<Vec<u8>>>;
+
+/// Returns the outline of each index, by its name.
+pub fn outlines(node: &Member) -> Result<BTreeMap<Vec<u8>, Outline>> {
     let names = names(node);
     if names.is_empty() && node.info()?.number("search_number_of_indexes") > 0 {
         node.call("FT._LIST")?;

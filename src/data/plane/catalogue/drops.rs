@@ -83,10 +83,21 @@ impl Drops {
     /// Starts to drop the indexes that have been idle for too long.
     pub fn start_expired(&mut self, indexes: &Indexes, now_ms: u64) {
         for instance in indexes.expired(now_ms) {
-            if self.stepping.as_ref() != Some(instance) && self.jobs.iter().all(|job| job.instance != *instance) {
+            if !self.has(instance) {
                 self.start(instance.clone(), None);
             }
         }
+    }
+
+    /// Starts to drop an index that has expired on another node. No use can prevent that.
+    pub fn follow_expiry(&mut self, instance: Instance) {
+        if !self.has(&instance) {
+            self.jobs.push_back(Job { passes: 1, ..Job::new(instance, None, false) });
+        }
+    }
+
+    fn has(&self, instance: &Instance) -> bool {
+        self.stepping.as_ref() == Some(instance) || self.jobs.iter().any(|job| job.instance == *instance)
     }
 
     /// Returns whether a drop is ready for its next step, or has ended.

@@ -3,6 +3,7 @@
 use super::Edit;
 use super::drops::Job;
 use super::indexes::{Author, Indexes, UNKNOWN_INDEX, drop_command, is_drop};
+use super::stamps::Change;
 use super::{gossip, merge};
 use crate::Plane;
 use crate::executor::{Call, Modes, Path};
@@ -42,7 +43,10 @@ pub fn note_task(from: NodeId, note: Vec<u8>) -> Task {
         if !may_change(plane) {
             return;
         }
-        for command in merge::commands(&plane.catalogue.indexes, &entries, plane.now.mono_ns / 1_000_000) {
+        for instance in merge::expired(&plane.catalogue.indexes, &entries) {
+            plane.drops.follow_expiry(instance);
+        }
+        for command in merge::commands(&plane.catalogue.indexes, &entries) {
             let args = borrowed(&command);
             let command = plane.registry.find_original(&args).expect("it is in the command table");
             let result = plane.change_indexes(None, (command, &args));
@@ -119,11 +123,12 @@ impl Plane {
 
     /// In a cluster, stamps the changes that this node has just made, and sends them to the other primaries. All shards must still be
     /// locked. The stamps are logged after the change, so that an interrupted log never gives a new stamp to an old definition.
-    pub(crate) fn spread_changes(&mut self, before: &Indexes) {
+    pub(crate) fn spread_changes(&mut self, before: &Indexes, removal: Change) {
         if !self.settings.cluster_enabled || self.topology.is_group() || self.role.state().replica {
             return;
         }
-        let changes = merge::restamp(&before.entries(), &self.catalogue.indexes.entries(), (self.options.wall_clock)());
+        let changes =
+            merge::restamp(&before.entries(), &self.catalogue.indexes.entries(), removal, (self.options.wall_clock)());
         if changes.is_empty() {
             return;
         }
@@ -207,7 +212,7 @@ impl Plane {
                         let (args, before) = (drop_command(&schema.name), plane.catalogue.indexes.clone());
                         let command = plane.registry.find_original(&args).expect("it is in the command table");
                         job.result = Some(plane.change_indexes(None, (command, &args)));
-                        plane.spread_changes(&before);
+                        plane.spread_changes(&before, job.client.map_or(Change::Expiry, |_| Change::Deletion));
                     } else {
                         let left = plane.stores.at(locked[0]).filter(|_| !is_empty).map(|store| store.len(Db(0)));
                         job.advance(deleted, left, plane.options.cores);

@@ -2,7 +2,7 @@
 //! [`Entry`] that they have seen. So they agree once they have exchanged their entries, in whatever order.
 //!
 //! A new definition's version is its time, and exceeds that of the entry it replaces. A deletion leaves a *tombstone*, whose version is
-//! only one higher. A node that deletes an old definition late thus cannot delete its successor.
+//! only a [`Change`] higher. A node that deletes an old definition late thus cannot delete its successor.
 
 use coreslot_base::limits::{MAX_SEARCH_ALIASES, MAX_SEARCH_INDEXES};
 use coreslot_resp::Error;
@@ -30,11 +30,24 @@ pub(crate) struct Stamp {
     time: u64,
 }
 
+/// What a change adds to a version, at least. Of two changes to one version, the greater wins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// A `TEMPORARY` index has expired. The other nodes that have this version delete their documents too.
+    Expiry = 1,
+    Deletion = 2,
+    Definition = 3,
+}
+
 impl Stamp {
     /// Returns the stamp of the next change.
-    pub fn next(self, is_deletion: bool, now_us: u64) -> Stamp {
-        let version = self.version.saturating_add(1);
-        Stamp { version: if is_deletion { version } else { version.max(now_us) }, time: now_us }
+    pub fn next(self, change: Change, now_us: u64) -> Stamp {
+        let version = self.version.saturating_add(change as u64);
+        Stamp { version: if change == Change::Definition { version.max(now_us) } else { version }, time: now_us }
+    }
+
+    pub fn is_expiry_of(self, earlier: Stamp) -> bool {
+        self.version == earlier.next(Change::Expiry, 0).version
     }
 
     pub fn time(self) -> u64 {

@@ -3,6 +3,7 @@
 
 use crate::Plane;
 use crate::catalogue::Edit;
+use crate::catalogue::stamps::Change;
 use crate::client::SCRIPT_CLIENT;
 use crate::client::session::Session;
 use crate::commands::discovery::{describe_cluster, info};
@@ -89,7 +90,7 @@ fn flush(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, db: Option<Db
         plane.replication.log.command_if_on(plane.clients[at].session.db, args);
         // A node without slots is being cleared for another use. It only forgets the definitions.
         if plane.routes.slots_with_data(&plane.topology) > 0 {
-            plane.spread_changes(&before);
+            plane.spread_changes(&before, Change::Deletion);
         }
         let replies_later = db.is_none() && plane.settings.has_save_points && plane.save_after_flushall(at);
         if replies_later { Ok(Flow::Done) } else { plane.ok(at) }

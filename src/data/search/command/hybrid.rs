@@ -245,7 +245,7 @@ impl Fusion {
     /// Returns a row for each document that is in either list. They are ordered by their combined scores.
     pub fn rows(&self, pipeline: Arc<Pipeline>, text: Vec<Hit>, mut vector: Vec<Hit>) -> Rows {
         vector.retain(|hit| hit.place.rank.number().is_some_and(|it| self.radius.is_none_or(|radius| it <= radius)));
-        let mut found: BTreeMap<Box<[u8]>, (Hit, [Option<f64>; 3])> = BTreeMap::new();
+        let mut found: BTreeMap<_, (Hit, [Option<f64>; 3])> = BTreeMap::new();
         for (figure, mut hits) in [(TEXT, text), (VECTOR, vector)] {
             hits.sort_unstable();
             for (rank, hit) in (1..).map(f64::from).zip(hits) {

@@ -37,6 +37,7 @@ fn of_schema(schema: &Schema) -> Vec<u8> {
 /// Executes a logged command, which must change something. `name` is its name in lower case.
 pub fn apply(entries: &mut Vec<Vec<u8>>, name: &str, args: &[&[u8]]) -> Result<(), String> {
     if name == "ft._stamp" {
+        crate::nodes::coverage::count_write(args);
         return Ok(());
     }
     let find = |kind: &[u8], name: &[u8]| entries.iter().position(|entry| words(entry).starts_with(&[kind, name]));

@@ -23,7 +23,7 @@ fn change(node: &mut Indexes, line: &str, now_us: u64) -> Entries {
         "FLUSHALL" => *node = Indexes::default(),
         _ => _ = execute(node, &Vec::from_iter(line.split(' ').map(str::as_bytes))),
     }
-    let changes = restamp(&before, &node.entries(), now_us);
+    let changes = restamp(&before, &node.entries(), Change::Deletion, now_us);
     for (name, entry) in &changes.0 {
         assert!(execute(node, &borrowed(&entry.stamp.command(name))));
     }
@@ -31,7 +31,7 @@ fn change(node: &mut Indexes, line: &str, now_us: u64) -> Entries {
 }
 
 fn adopt(node: &mut Indexes, entries: &Entries) {
-    for command in commands(node, &Entries::decode(&entries.encode()).unwrap(), 0) {
+    for command in commands(node, &Entries::decode(&entries.encode()).unwrap()) {
         assert!(execute(node, &borrowed(&command)), "{command:?}");
     }
 }
@@ -104,4 +104,16 @@ fn the_newest_deletions_keep_their_tombstones() {
     change(&mut node, "FT.DROPINDEX old", 100);
     adopt(&mut node, &stale);
     assert_eq!((has(&node, "old"), node.entries().0.len()), (false, MAX_TOMBSTONES));
+}
+
+#[test]
+fn only_the_expiry_of_the_same_version_deletes_documents() {
+    let mut node = Indexes::default();
+    change(&mut node, "FT.CREATE a TEMPORARY 1 SCHEMA f TAG", 100);
+    let [expiry, deletion] =
+        [Change::Expiry, Change::Deletion].map(|removal| restamp(&node.entries(), &Entries::default(), removal, 200));
+    assert_eq!((expired(&node, &expiry).len(), commands(&node, &expiry).len()), (1, 0));
+    assert!(expired(&node, &deletion).is_empty() && !deletion.newer_than(&expiry).is_empty());
+    change(&mut node, "FT.ALTER a SCHEMA ADD g TAG", 1);
+    assert!([expiry, deletion].iter().all(|it| expired(&node, it).is_empty() && commands(&node, it).is_empty()));
 }

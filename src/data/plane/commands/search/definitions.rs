@@ -7,6 +7,7 @@ use super::tour::{Order, PATIENCE_MS, Tour, travel};
 use crate::Plane;
 use crate::catalogue::gossip;
 use crate::catalogue::indexes::{Indexes, Instance, is_drop};
+use crate::catalogue::stamps::Change;
 use crate::request::{Done, Flow, Request};
 use coreslot_base::ids::{ClientSlot, Db};
 use coreslot_command::spec::access::ACCESS;
@@ -53,7 +54,7 @@ pub(super) fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -
     plane.on_locked_node(at, request, move |plane, args| {
         let before = plane.catalogue.indexes.clone();
         plane.change_indexes(Some(at), (command, args))?;
-        plane.spread_changes(&before);
+        plane.spread_changes(&before, Change::Deletion);
         await_adoption(plane, at, &before, Order::about(None, &plane.clients[at].session, args))
     })
 }

@@ -49,6 +49,11 @@ pub(super) struct Errand {
     pub excluded: Vec<Box<[u8]>>,
 }
 
+/// Returns the error for a client that the other nodes cannot recognize.
+pub(super) fn needs_password() -> Error {
+    Error::new("NOPERM A search logs in to the other nodes as its client: authenticate with a password")
+}
+
 fn put_slots(out: &mut Vec<u8>, slots: &SlotSet) {
     let ranges = slots.ranges();
     out.put_count(ranges.len());

@@ -1,7 +1,7 @@
 //! Runs the errands of another node's client, and reports the results.
 
 use super::coverage::{Coverage, destinations};
-use super::errand::{Errand, Report, Task};
+use super::errand::{Errand, Report, Task, needs_password};
 use super::job::Job;
 use super::rounds::{Extent, Running, advance};
 use crate::Plane;
@@ -10,7 +10,6 @@ use crate::cross_core::query::Next;
 use crate::request::{Done, Flow, Request};
 use crate::shard::Shard;
 use coreslot_base::ids::ClientSlot;
-use coreslot_base::simulation::SearchPath;
 use coreslot_command::spec::access::{ACCESS, DELETE};
 use coreslot_resp::Error;
 use coreslot_search::command::{Command, Verb};
@@ -36,9 +35,7 @@ pub(super) fn errand(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, e
         return Err(corrupt());
     }
     if client.session.login.user.name != subject.user {
-        return Err(Error::new(
-            "NOPERM A search logs in to the other nodes as its client: authenticate with a password",
-        ));
+        return Err(needs_password());
     }
     let behind = |what: &str| Error::new(format!("TRYAGAIN Node {} {what}", plane.topology.myself().id));
     if let Task::Adopt(entries) = &errand.task {
@@ -117,7 +114,6 @@ fn search(
         let Extent::Some(coverage) = &running.extent else { unreachable!("only all slots can be lost") };
         let unfinished = coverage.unfinished();
         if !unfinished.without(&tracked).is_empty() {
-            SearchPath::TrackedAll.reached();
             return search(plane, at, (command, pass), (errand, true), running.job);
         }
         let (part, mut seen) = running.search.into_part();

@@ -4,7 +4,7 @@
 //! again. The tour ends with all slots finished, or with an error.
 
 use super::coverage::{Destination, destinations};
-use super::errand::{Errand, Report, Subject, Task};
+use super::errand::{Errand, Report, Subject, Task, needs_password};
 use super::job::Job;
 use crate::Plane;
 use crate::catalogue::indexes::definition;
@@ -116,6 +116,9 @@ impl Tour {
                 continue;
             }
             let error = Error::new(String::from_utf8_lossy(reply[1..].trim_ascii_end()).into_owned());
+            if reply.starts_with(b"-NOAUTH") {
+                return Err(needs_password());
+            }
             if !TEMPORARY.iter().any(|start| reply.starts_with(start)) {
                 return Err(error);
             }
@@ -163,6 +166,11 @@ pub(super) fn travel(plane: &mut Plane, at: ClientSlot, mut tour: Tour, next: Ne
     }
     if plane.transacting(at) {
         return next(plane, Err(needs_all_shards()));
+    }
+    let Subject { index, definition: wanted, .. } = &tour.order.subject;
+    let is_current = || plane.catalogue.indexes.find(index).is_some_and(|schema| definition(schema) == *wanted);
+    if tour.stalled.is_some() && !matches!(tour.task, Task::Adopt(_)) && !is_current() {
+        return next(plane, Err(Error::new("TRYAGAIN The index was dropped or altered during the search")));
     }
     let bytes = tour.bytes();
     if let Err(error) = tour.job.check_time(plane.options.clock) {

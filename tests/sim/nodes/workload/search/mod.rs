@@ -23,12 +23,18 @@ use documents::{KEYS_PER_TAG, KINDS, Kind};
 use query::{Query, View};
 use std::collections::BTreeSet;
 
-/// The error of a transaction or script on a node that lacks some slots.
-const SHARDED: &str = "needs all shards";
+/// The errors of a node that a fault has left with an outdated view of the slots.
+const UNSETTLED: [&str; 2] = ["needs all shards", "do not agree on the owner"];
 
 /// The other errors that a query may get, besides a rejection.
-const EXCUSES: [&str; 5] =
-    ["The index does not fit", "no such index", "during the search", "UNCONFIRMED", "cluster-confine-scripts is on"];
+const EXCUSES: [&str; 6] = [
+    "The index does not fit",
+    "no such index",
+    "another definition",
+    "during the search",
+    "UNCONFIRMED",
+    "cluster-confine-scripts is on",
+];
 
 /// The number of random queries for each index of an idle node.
 const IDLE_QUERIES: usize = 4;
@@ -100,7 +106,7 @@ fn is_answered(session: &Session<'_>, reply: &Value) -> bool {
     let (plan, text) = (&session.round.fleet.plan, reply.text());
     let is_excused = is_rejection(reply)
         || EXCUSES.iter().any(|excuse| text.contains(excuse))
-        || plan.is_cluster && text.contains(SHARDED) && !session.round.faults.is_empty();
+        || plan.is_cluster && UNSETTLED.iter().any(|it| text.contains(it)) && !session.round.faults.is_empty();
     assert!(!reply.is_error() || is_excused, "FT.SEARCH is answered with {reply:?}");
     !reply.is_error()
 }
