@@ -100,6 +100,17 @@ fn flushall_cancels_bgsave_and_saves_if_configured() {
 }
 
 #[test]
+fn a_failed_bgsave_is_retried_although_no_save_point_is_due() {
+    let node = start(&["--data-cores", "2", "--save", "3600 1000"]);
+    let (mut client, obstacle) = (node.connect(), node.folder().join("dump.rdb"));
+    std::fs::create_dir(&obstacle).expect("a folder in the snapshot's place");
+    client.run_all("BGSAVE");
+    eventually("writes are rejected", || client.run("SET key 1").contains("MISCONF"));
+    std::fs::remove_dir(&obstacle).expect("the folder is empty");
+    eventually("writes resume", || client.run("SET key 1") == "+OK\r\n");
+}
+
+#[test]
 fn a_snapshot_over_the_network_has_a_checksum() {
     let node = start(&["--data-cores", "2", "--repl-diskless-sync-delay", "0"]);
     node.connect().run("DEBUG POPULATE 100 key");

@@ -239,7 +239,8 @@ impl RdbState {
         let (age, changes) = (now.saturating_sub(self.saved_at), changed.saturating_sub(self.facts.changed));
         let may_try = !self.facts.failed || now > self.attempted_at + RETRY_SECS;
         let reached = |&(seconds, min_changes): &(i64, i64)| changes as i64 >= min_changes && age as i64 > seconds;
-        let is_due = may_try && (self.is_due || save_points(config).iter().any(reached));
+        // Only a successful save ends MISCONF, and rejected writes would never reach a save point.
+        let is_due = may_try && (self.is_due || self.facts.failed || save_points(config).iter().any(reached));
         if is_due {
             log::info!("{changes} changes in {age} seconds. Saving...");
         }
