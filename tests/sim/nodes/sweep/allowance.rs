@@ -141,7 +141,7 @@ impl Loss<'_> {
         let limit = NODE_TIMEOUT * 3 / 2 + 3 * TICK;
         self.incidents_of(self.write.node).any(|it| {
             let was_won_meanwhile = |takeover: &Takeover| {
-                takeover.mandate == Mandate::Elected && takeover.node != it.node && covers(it, takeover.decided)
+                takeover.node != it.node && takeover.election.is_some_and(|time| covers(it, time))
             };
             it.trouble == Trouble::Partitioned
                 && (it.start - IN_FLIGHT..it.start + limit).contains(&self.write.sent)

@@ -124,6 +124,8 @@ pub struct Takeover {
     /// When it has won. That is earlier than `time` if it has stopped before it could announce that.
     pub decided: u64,
     pub mandate: Mandate,
+    /// When it won its election. A primary that resumes may have needed one too.
+    pub election: Option<u64>,
     pub role: claims::Role,
 }
 
@@ -142,6 +144,8 @@ pub struct Ledger {
     returning: BTreeSet<Node>,
     /// The replica that has won an election and does not lead yet, and when.
     winners: BTreeMap<Node, u64>,
+    /// The primaries that have won an election and not served since, and when they won.
+    reelected: BTreeMap<Node, u64>,
 }
 
 pub fn lock() -> MutexGuard<'static, Ledger> {
@@ -314,6 +318,7 @@ impl Ledger {
             self.winners.insert(node, kernel::now());
         } else {
             self.returning.insert(node);
+            self.reelected.insert(node, kernel::now());
         }
     }
 
@@ -334,7 +339,10 @@ impl Ledger {
         let role = claims::role(node);
         let is_home = role.is_in_shard_of(Tag::Resident);
         self.winners.retain(|rival, _| claims::role(*rival).is_in_shard_of(Tag::Resident) != is_home);
-        self.takeovers.push(Takeover { node, time, decided: won.unwrap_or(time), mandate, role });
+        let decided = won.unwrap_or(time);
+        let reelected = self.reelected.remove(&node).filter(|_| mandate == Mandate::Resumed);
+        let election = if mandate == Mandate::Elected { Some(decided) } else { reelected };
+        self.takeovers.push(Takeover { node, time, decided, mandate, election, role });
     }
 
     /// Records that a client may rely on a write.
