@@ -173,6 +173,9 @@ fn a_group_is_judged_by_its_voters() {
     expect(&group("xyx", "ok"), "placement", "losing zone x would lose the majority of the voters");
     expect(&group("xxy", "ok"), "placement", "losing zone x would lose every copy");
     expect(&group("xyz", "fail"), "cluster-down!", "no majority has confirmed its primary h:0");
+    let mut nodes = group("xyz", "ok");
+    nodes[1].contact = group("xyz", "fail").swap_remove(1).contact;
+    expect(&nodes, "node-down", "cannot be reached from h:1");
     for (down, rules) in [(0, "coverage! node-down"), (1, "node-down no-replica"), (2, "node-down")] {
         let mut nodes = group("xyz", "ok");
         nodes[down].flags.push("fail".into());

@@ -408,7 +408,12 @@ impl Change {
             })?;
             replicate(member, &primary.id, is_forced)?;
         }
-        membership::join(&self.group, &new)?;
+        // A member may be replaced because the bus does not reach it.
+        let mut awaited = self.group.clone();
+        for node in self.leaving.iter().filter(|node| node.row.id != primary.id) {
+            awaited.remove(&node.row.id);
+        }
+        membership::join(&awaited, &new)?;
         for member in &new {
             member.wait_for_sync()?;
             wait_until(&format!("{primary} knows that {member} follows it"), || {

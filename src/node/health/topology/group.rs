@@ -23,7 +23,7 @@ pub(super) fn assess(topology: &Topology<'_>) -> Vec<Finding> {
     let voters = topology.select(|node| node.is("voter"));
     let copies = topology.select(|node| node.is("voter") && !node.is("witness") && !node.is_down());
     let group = Group { topology, primary, voters, copies };
-    let mut findings = Vec::from_iter(group.outage());
+    let mut findings = Vec::from_iter(group.outage().or_else(|| group.partition()));
     findings.extend(group.size());
     findings.extend(group.outsiders());
     findings.extend(topology.nodes.iter().filter(|node| node.is_suspected()).map(|node| group.suspect(node)));
@@ -67,6 +67,15 @@ impl Group<'_> {
                 format!("check the bus ports, and the log for failed handshakes: {}", cli(primary, "cluster links"));
             Finding::new(Critical, "cluster-down", &[primary], problem, fix)
         })
+    }
+
+    /// Reports the members that some others reach, so that none is considered failed, but that lack the primary or a majority.
+    fn partition(&self) -> Option<Finding> {
+        let is_cut_off = |node: &Node| node.report().is_some_and(|report| report.info.text("group_state") == "fail");
+        let members = self.topology.select(|node| is_cut_off(node) && !node.is_suspected());
+        let fix = format!("check that the bus ports are reachable: {}", cli(members.first()?, "cluster links"));
+        let problem = format!("the primary or a majority of the voters cannot be reached from {}", list(&members));
+        Some(Finding::new(Warning, "node-down", &members, problem, fix))
     }
 
     fn size(&self) -> Option<Finding> {
