@@ -1,4 +1,4 @@
-//! LZF for snapshots. The library clears 256 KiB for each string that it compresses, and copies repeated text byte by byte.
+//! LZF for snapshots and lists. The library clears 256 KiB for each string that it compresses, and copies repeated text byte by byte.
 //!
 //! ```text
 //! 000LLLLL bytes...              L + 1 literal bytes

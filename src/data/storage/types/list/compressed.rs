@@ -4,7 +4,7 @@ use super::super::listpack::Listpack;
 use crate::codec::lzf;
 use coreslot_base::heap::{Defrag, Relocator};
 
-/// Listpacks below this size are not worth compressing, because compression takes at least 35 us regardless of length.
+/// Listpacks below this size are not worth compressing.
 const MIN_BYTES: usize = 1024;
 
 /// An LZF-compressed listpack.
@@ -21,9 +21,10 @@ impl Compressed {
         if bytes.len() < MIN_BYTES {
             return None;
         }
-        let mut buffer = vec![0; bytes.len() - bytes.len() / 8];
-        let length = lzf_rust::compress(bytes, &mut buffer).ok()?;
-        Some(Compressed { bytes: buffer[..length].into(), size: bytes.len() as u32 })
+        let mut buffer = Vec::with_capacity(bytes.len());
+        lzf::compress(bytes, &mut buffer);
+        let is_smaller = buffer.len() <= bytes.len() - bytes.len() / 8;
+        is_smaller.then(|| Compressed { bytes: buffer[..].into(), size: bytes.len() as u32 })
     }
 
     /// Decompresses the listpack.
