@@ -14,10 +14,11 @@ use crate::message::{Message, ThreadId};
 use crate::request::{Done, Flow, StallReason};
 use crate::shard::{Shard, key_count};
 use bumpalo::Bump;
+use coreslot_base::hash::HashMap;
 use coreslot_base::ids::{ClientRef, ClientSlot, CoreId, QueryId};
 use coreslot_slot::Slot;
 use coreslot_storage::store::Store;
-use std::collections::HashMap;
+
 use std::sync::Arc;
 
 type Continuation = dyn FnOnce(&mut Plane, Vec<Answer>) -> Done;
@@ -29,6 +30,8 @@ struct Pending {
     client: ClientRef,
     asked: Vec<ThreadId>,
     answers: Vec<Option<Answer>>,
+    /// The number of answers that are `None`.
+    missing: usize,
     next: Box<Continuation>,
     /// For a query of several stores: the query, and the count of late locks when it was sent.
     ordered: Option<(Query, u64)>,
@@ -53,7 +56,7 @@ impl Queries {
     pub(crate) fn expect<T: Send + 'static>(&mut self, client: ClientRef, next: Next<T>) -> QueryId {
         let next = Box::new(move |plane: &mut Plane, answers| next(plane, values(answers).pop().expect("one answer")));
         let (number, asked, answers) = (self.next_id(), vec![ThreadId::BUS], vec![None]);
-        self.pending.insert(number, Pending { client, asked, answers, next, ordered: None });
+        self.pending.insert(number, Pending { client, asked, answers, missing: 1, next, ordered: None });
         number
     }
 
@@ -75,7 +78,8 @@ impl Queries {
     /// Panics unless each pending query is still missing an answer, and its client is stalled waiting for that answer.
     pub(crate) fn check_invariants(&self, clients: &Clients) {
         for pending in self.pending.values() {
-            assert!(pending.answers.iter().any(Option::is_none), "a complete query is still pending");
+            assert_eq!(pending.missing, pending.answers.iter().filter(|answer| answer.is_none()).count());
+            assert!(pending.missing > 0, "a complete query is still pending");
             let client = clients.get(pending.client).filter(|_| pending.client.index != SCRIPT_CLIENT);
             assert!(
                 client.is_none_or(|client| client.stall == Some(StallReason::Answer)),
@@ -98,10 +102,13 @@ impl Queries {
     /// Records an answer. If it was the last one missing, removes and returns the query.
     fn record(&mut self, from: ThreadId, number: QueryId, answer: Answer) -> Option<Pending> {
         let pending = self.pending.get_mut(&number)?;
-        let index = pending.asked.iter().position(|peer| *peer == from);
+        // Most queries ask all data cores, in order.
+        let usual = usize::from(from.0);
+        let is_usual = pending.asked.get(usual) == Some(&from);
+        let index = if is_usual { Some(usual) } else { pending.asked.iter().position(|peer| *peer == from) };
         debug_assert!(index.is_some_and(|index| pending.answers[index].is_none()), "unexpected answer from {from:?}");
-        pending.answers[index?] = Some(answer);
-        pending.answers.iter().all(Option::is_some).then(|| self.pending.remove(&number))?
+        pending.missing -= usize::from(pending.answers[index?].replace(answer).is_none());
+        (pending.missing == 0).then(|| self.pending.remove(&number))?
     }
 }
 
@@ -201,11 +208,12 @@ impl Plane {
             }
         }
         let client = self.clients[at].reference;
-        if answers.iter().all(Option::is_some) {
+        let missing = answers.iter().filter(|answer| answer.is_none()).count();
+        if missing == 0 {
             return next(self, answers.into_iter().flatten().collect());
         }
         let ordered = is_ordered.then(|| (query, self.options.common.late_locks.peek()));
-        self.cross_core.queries.pending.insert(number, Pending { client, asked, answers, next, ordered });
+        self.cross_core.queries.pending.insert(number, Pending { client, asked, answers, missing, next, ordered });
         Ok(Flow::Wait)
     }
 
@@ -286,6 +294,7 @@ impl Plane {
                 self.outbox.send(*peer, Message::Ask(number, query.clone()));
                 *answer = None;
             }
+            pending.missing = pending.asked.len();
             self.cross_core.queries.needs_order = true;
             self.cross_core.queries.pending.insert(number, pending);
             return;
