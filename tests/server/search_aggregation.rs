@@ -82,3 +82,20 @@ fn groups_and_cursors_count_toward_their_client() {
         eventually("the client is evicted", || node.info("evicted_clients") == number.to_string());
     }
 }
+
+#[test]
+fn hybrid_returns_a_cursor_for_each_list_of_hits() {
+    let node = Node::start(&["--data-cores", "3"]);
+    let mut client = node.connect();
+    client.run_all("FT.CREATE i SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
+    for n in 1..=9 {
+        client.run_all(&format!("HSET d:{n} n {n} t {} v AA{n}A", if n > 6 { "rare" } else { "other" }));
+    }
+    let reply = client.run("FT.HYBRID i SEARCH rare VSIM @v $q KNN 2 K 5 LOAD 1 @n WITHCURSOR COUNT 3 PARAMS 2 q AA0A");
+    let text = reply.text();
+    let ids = Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix(':')));
+    let mut read = |id: &str| batch(&client.run(&format!("FT.CURSOR READ i {id}")));
+    assert_eq!(read(ids[0]), (vec![7, 8, 9], "0".into()));
+    assert_eq!(read(ids[1]), (vec![1, 2, 3], ids[1].into()));
+    assert_eq!(read(ids[1]), (vec![4, 5], "0".into()));
+}

@@ -1,4 +1,4 @@
-//! The cursors of FT.AGGREGATE. A cursor holds the rest of a complete answer, so later writes and slot moves cannot affect it.
+//! The cursors of FT.AGGREGATE and FT.HYBRID. A cursor holds the rest of a complete answer, so later writes and slot moves cannot affect it.
 //!
 //! It stays on the core that created it, which its ID names. Any connection can read it, because client libraries use pools.
 
@@ -59,20 +59,19 @@ pub(crate) struct Cursor {
     options: CursorOptions,
     /// The monotonic time of its last use.
     used_ms: u64,
-    _memory: Option<(Share, Charge)>,
+    memory: Option<(Share, Charge)>,
 }
 
 impl Cursor {
-    /// Fails if rows will be left after the first read, and the node has no room for them. `used` counts the node's cursors.
-    pub fn new(
-        index: Instance,
-        (answer, options): (Answer, CursorOptions),
-        used: &Counts,
-        account: &mut Account,
-    ) -> Result<Cursor, Error> {
-        let share = (answer.rows_left() > options.count).then(|| Share::take(used, answer.bytes())).transpose()?;
-        let memory = share.map(|share| (share, account.charge(answer.bytes())));
-        Ok(Cursor { index, answer, options, used_ms: 0, _memory: memory })
+    pub fn new(index: Instance, answer: Answer, options: CursorOptions) -> Cursor {
+        Cursor { index, answer, options, used_ms: 0, memory: None }
+    }
+
+    /// Counts a cursor that will outlive its command. Fails if the node has no room for it. `used` counts the node's cursors.
+    pub fn charge(&mut self, used: &Counts, account: &mut Account) -> Result<(), Error> {
+        let bytes = self.answer.bytes();
+        self.memory = Some((Share::take(used, bytes)?, account.charge(bytes)));
+        Ok(())
     }
 }
 
@@ -102,9 +101,14 @@ impl Cursors {
         let has_more = cursor.answer.rows_left() > 0;
         reply.int(if has_more { id.0 as i64 } else { 0 });
         if has_more {
-            self.0.insert(id, Cursor { used_ms: now_ms, ..cursor });
+            self.keep(id, cursor, now_ms);
         }
         bytes
+    }
+
+    pub fn keep(&mut self, id: CursorId, cursor: Cursor, now_ms: u64) {
+        debug_assert!(cursor.memory.is_some(), "a cursor that is kept counts toward the limits");
+        self.0.insert(id, Cursor { used_ms: now_ms, ..cursor });
     }
 
     /// Returns the reply to FT.CURSOR. The client's permissions have been checked for `index`.

@@ -53,7 +53,7 @@ pub(super) fn parse_options<'a>(
     Err(error(format_args!("{command} is limited to {MAX_OPTIONS} options")))
 }
 
-fn parse_cursor(args: &mut Args<'_>) -> Result<CursorOptions, Error> {
+pub(super) fn parse_cursor(args: &mut Args<'_>) -> Result<CursorOptions, Error> {
     let mut options = CursorOptions { count: CURSOR_ROWS, max_idle_ms: MAX_CURSOR_IDLE_MS };
     for _ in ["COUNT", "MAXIDLE"] {
         if args.accept("COUNT") {

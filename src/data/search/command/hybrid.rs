@@ -1,7 +1,8 @@
 //! FT.HYBRID: its arguments, and the fusion of a text query's hits with a vector's neighbors.
 
 use super::Context;
-use super::aggregate::parse_options;
+use super::aggregate::{parse_cursor, parse_options};
+use super::answer::CursorOptions;
 use super::run::Rows;
 use crate::aggregate::{Columns, Origin, Pipeline, Steps, Value, fill};
 use crate::args::{self, Args, bad_value, error, parse_integer, parse_number, shown, unsupported};
@@ -42,6 +43,8 @@ pub(super) struct Fusion {
     method: Method,
     metric: Metric,
     radius: Option<f64>,
+    /// If set, the hits are not combined. Each of the two lists gets a cursor instead.
+    pub cursor: Option<CursorOptions>,
 }
 
 /// The options that precede the steps.
@@ -199,16 +202,20 @@ pub(super) fn parse(
     }
     let names = [args.value("VSIM")?, args.value("VSIM")?];
     clauses.parse_vector(&mut args)?;
+    let mut cursor = None;
     parse_options("FT.HYBRID", args, (&mut parser, &mut steps), |option, args| {
         match args::keyword(option).as_slice() {
             b"COMBINE" => clauses.parse_combine(args)?,
             b"NOSORT" => {}
-            b"WITHCURSOR" | b"EXPLAINSCORE" => return Err(unsupported(format_args!("{} in FT.HYBRID", shown(option)))),
+            b"WITHCURSOR" => cursor = Some(parse_cursor(args)?),
+            b"EXPLAINSCORE" => return Err(unsupported("EXPLAINSCORE in FT.HYBRID")),
             _ => return Ok(false),
         }
         Ok(true)
     })?;
-    steps.limit_by_default(ROWS);
+    if cursor.is_none() {
+        steps.limit_by_default(ROWS);
+    }
     let columns = clauses.columns(steps.has_load())?;
     let pipeline = Arc::new(steps.finish(schema, columns, parser.parameters(), context.seed)?);
 
@@ -223,7 +230,7 @@ pub(super) fn parse(
     let (target, metric) = target(schema, &parser, names)?;
     let count = if clauses.radius.is_some() { clauses.window } else { clauses.neighbors.min(clauses.window) };
     vector.query.nearest = Some(Nearest { target: Target { effort: clauses.effort, ..target }, count });
-    Ok(([text, vector], Fusion { method: clauses.method, metric, radius: clauses.radius }, pipeline))
+    Ok(([text, vector], Fusion { method: clauses.method, metric, radius: clauses.radius, cursor }, pipeline))
 }
 
 /// As in Redis, tags only filter the text query. The parser bounds the depth.

@@ -75,6 +75,8 @@ enum State {
     Merging(Next),
     Paging(Page),
     Running(Run),
+    /// The hits of the text query and of the vector of `FT.HYBRID WITHCURSOR`.
+    Listing(Box<[Run; 2]>),
 }
 
 enum Next {
@@ -104,7 +106,8 @@ impl Command {
             }
             Verb::Hybrid => {
                 let ([text, vector], fusion, pipeline) = hybrid::parse(schema, args, context)?;
-                (vec![plan(text)?, plan(vector)?], Next::Hybrid(fusion, pipeline), None)
+                let cursor = fusion.cursor;
+                (vec![plan(text)?, plan(vector)?], Next::Hybrid(fusion, pipeline), cursor)
             }
         };
         let passes = plans.into_iter().map(Pass::new).collect();
@@ -167,7 +170,12 @@ impl Command {
     pub fn bytes(&self) -> usize {
         let passes: usize = self.passes.iter().map(|pass| pass.best.bytes() + pass.table.bytes()).sum();
         let parts: usize = self.parts.iter().map(|part| part.bytes.len()).sum();
-        passes + parts + if let State::Running(run) = &self.state { run.bytes() } else { 0 }
+        let rows = match &self.state {
+            State::Running(run) => run.bytes(),
+            State::Listing(runs) => runs.iter().map(Run::bytes).sum(),
+            State::Merging(_) | State::Paging(_) => 0,
+        };
+        passes + parts + rows
     }
 
     /// Merges parts. Returns whether none is left.
@@ -214,6 +222,13 @@ impl Command {
                         Answer::of_aggregate(pass.plan.proto),
                     ))
                 }
+                (Next::Hybrid(fusion, pipeline), [text, vector]) if fusion.cursor.is_some() => {
+                    let lists = [(text.take_hits(), Vec::new()), (Vec::new(), vector.take_hits())];
+                    State::Listing(Box::new(lists.map(|(text_hits, vector_hits)| {
+                        let source = fusion.rows(pipeline.clone(), text_hits, vector_hits);
+                        Run::new(pipeline.clone(), source, Table::default(), Answer::of_aggregate(text.plan.proto))
+                    })))
+                }
                 (Next::Hybrid(fusion, pipeline), [text, vector]) => {
                     let source = fusion.rows(pipeline.clone(), text.take_hits(), vector.take_hits());
                     State::Running(Run::new(
@@ -229,6 +244,7 @@ impl Command {
         match &mut self.state {
             State::Merging(_) => unreachable!("it has just been replaced"),
             State::Running(run) => run.step(budget),
+            State::Listing(runs) => Ok(runs[0].step(budget)? && runs[1].step(budget)?),
             State::Paging(page) => {
                 page.step(&self.passes[0].plan);
                 if !page.has_more() {
@@ -244,6 +260,14 @@ impl Command {
         match &self.state {
             State::Paging(page) => page.reply(&self.passes[0].plan, reply),
             _ => self.into_answer().reply(usize::MAX, milliseconds, reply),
+        }
+    }
+
+    /// Returns the complete answers of a command with [cursors](Self::cursor): one for FT.AGGREGATE, and two for FT.HYBRID.
+    pub fn into_cursors(self) -> Vec<Answer> {
+        match self.state {
+            State::Listing(runs) => Vec::from(runs.map(Run::into_answer)),
+            _ => vec![self.into_answer()],
         }
     }
 

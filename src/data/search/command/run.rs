@@ -31,7 +31,7 @@ impl Run {
         self.table.bytes() + self.next.bytes() + self.answer.bytes()
     }
 
-    /// Returns whether the answer is complete.
+    /// Returns whether the answer is complete. Further steps then change nothing.
     pub fn step(&mut self, budget: &mut Budget) -> Result<bool, Error> {
         let stages = &self.pipeline.stages;
         loop {

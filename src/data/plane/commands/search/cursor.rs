@@ -1,4 +1,4 @@
-//! FT.CURSOR, and the reply of `FT.AGGREGATE WITHCURSOR`.
+//! FT.CURSOR, and the replies to `WITHCURSOR`.
 
 use crate::Plane;
 use crate::catalogue::cursors::{Cursor, CursorId, Use, not_found};
@@ -9,16 +9,42 @@ use coreslot_resp::Error;
 use coreslot_search::command::{Answer, CursorOptions};
 use rand_xoshiro::rand_core::Rng;
 
-/// Replies with the first rows of an answer, and keeps the rest.
-pub(super) fn open(plane: &mut Plane, at: ClientSlot, index: Instance, rows: (Answer, CursorOptions)) -> Done {
-    let core = plane.core();
-    let client = &mut plane.clients[at];
-    let cursor = Cursor::new(index, rows, &plane.options.common.cursors, &mut client.account)?;
+/// Creates a cursor for each answer. FT.AGGREGATE has one, and replies with its first rows. FT.HYBRID replies with the IDs of two.
+pub(super) fn open(
+    plane: &mut Plane,
+    at: ClientSlot,
+    index: Instance,
+    answers: Vec<Answer>,
+    options: CursorOptions,
+) -> Done {
+    let (core, now_ms) = (plane.core(), plane.now.mono_ns / 1_000_000);
+    let (client, reads_now) = (&mut plane.clients[at], answers.len() == 1);
     plane.memory.clients.mark_changed(client.reference);
-    let ids = std::iter::repeat_with(|| CursorId::new(plane.random.next_u64(), core));
-    let id = ids.take(8).find(|id| !plane.cursors.has(*id)).ok_or(Error::new("TRYAGAIN No cursor ID was free"))?;
-    let bytes = plane.cursors.read(id, cursor, plane.now.mono_ns / 1_000_000);
-    plane.respond(at, |reply| reply.raw(&bytes))
+    let mut created = Vec::new();
+    for answer in answers {
+        let is_kept = !reads_now || answer.rows_left() > options.count;
+        let mut cursor = Cursor::new(index.clone(), answer, options);
+        if is_kept {
+            cursor.charge(&plane.options.common.cursors, &mut client.account)?;
+        }
+        let is_free = |id: &CursorId| !plane.cursors.has(*id) && created.iter().all(|(other, _)| other != id);
+        let id = std::iter::repeat_with(|| CursorId::new(plane.random.next_u64(), core)).take(8).find(is_free);
+        created.push((id.ok_or(Error::new("TRYAGAIN No cursor ID was free"))?, cursor));
+    }
+    if let Some((id, cursor)) = created.pop_if(|_| reads_now) {
+        let bytes = plane.cursors.read(id, cursor, now_ms);
+        return plane.respond(at, |reply| reply.raw(&bytes));
+    }
+    let ids = Vec::from_iter(created.iter().map(|(id, _)| id.0 as i64));
+    for (id, cursor) in created {
+        plane.cursors.keep(id, cursor, now_ms);
+    }
+    plane.respond(at, |reply| {
+        reply.map(3);
+        reply.field("SEARCH").int(ids[0]);
+        reply.field("VSIM").int(ids[1]);
+        reply.field("warnings").array(0);
+    })
 }
 
 fn number(arg: &[u8]) -> Option<u64> {

@@ -130,7 +130,7 @@ fn finish(plane: &mut Plane, at: ClientSlot, (index, mut command): (Instance, Co
     }
     let milliseconds = job.elapsed_ms(plane.options.clock);
     match command.cursor() {
-        Some(options) => cursor::open(plane, at, index, (command.into_answer(), options)),
+        Some(options) => cursor::open(plane, at, index, command.into_cursors(), options),
         None => plane.respond(at, |reply| command.reply(milliseconds, reply)),
     }
 }
