@@ -383,6 +383,10 @@ pub enum SearchPath {
     Suspended,
     /// A search started again, because a document changed before its fields were loaded.
     Repeated,
+    /// A search found its only match, or that it has none, in its first round.
+    LookedUp,
+    /// A pattern of a search selects a term that was created after its survey.
+    NewTerm,
     /// A node left some slots of a cluster's search to another.
     Redirected,
     /// A primary adopted a definition from another.

@@ -73,3 +73,6 @@ pub const MAX_CURSOR_IDLE_MS: u64 = 300_000;
 /// The cursors of a node, and their bytes. They outlive their connections.
 pub const MAX_CURSORS: usize = 1024;
 pub const MAX_CURSOR_BYTES: usize = 1 << 30;
+
+/// The new terms that a store may get between two steps of a query with patterns. After more, the query starts again.
+pub const RECENT_TERMS: usize = 16_384;

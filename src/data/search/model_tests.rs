@@ -411,3 +411,66 @@ fn a_term_that_appears_during_a_search_is_still_negated() {
     let retag = |world: &mut World| world.put("d:1", Some(Doc { tag: 1, ..doc.clone() }));
     assert_eq!(world.search("-@tag:{t1}", "NOCONTENT WITHSCORES", retag).unwrap().0, 0);
 }
+
+#[test]
+fn patterns_select_the_words_that_appear_during_a_search() {
+    for (stores, pattern) in [1, 3].into_iter().flat_map(|stores| ["new*", "*ew*", "w'n?w*'"].map(|it| (stores, it))) {
+        let mut world = World::new(stores, 1);
+        let doc = Doc { deadline: None, ..world.random_doc() };
+        let mut version = 0;
+        let mut rewrite = |world: &mut World| {
+            for number in 0..5 {
+                version += 1;
+                world.put(
+                    &format!("d:{number}"),
+                    Some(Doc { words: vec![format!("new{version}").leak()], ..doc.clone() }),
+                );
+            }
+        };
+        world.install();
+        rewrite(&mut world);
+        world.settle();
+        assert_eq!(world.search(pattern, "NOCONTENT", &mut rewrite).unwrap().0, 5, "{pattern}");
+        assert_eq!(world.search(&format!("-{pattern}"), "NOCONTENT", &mut rewrite).unwrap().0, 0, "{pattern}");
+    }
+}
+
+#[test]
+fn a_search_starts_again_if_it_has_missed_new_words() {
+    let mut world = World::new(1, 1);
+    let doc = Doc { words: vec!["new0"], deadline: None, ..world.random_doc() };
+    world.install();
+    world.put("d:1", Some(doc.clone()));
+    let mut floods = 1;
+    let flood = |world: &mut World| {
+        if std::mem::take(&mut floods) > 0 {
+            world.put("d:1", Some(Doc { words: vec!["new1"], ..doc.clone() }));
+            for number in 0..crate::limits::RECENT_TERMS {
+                world.put("d:2", Some(Doc { words: vec![format!("other{number}").leak()], ..doc.clone() }));
+            }
+        }
+    };
+    assert_eq!(world.search("new*", "NOCONTENT WITHSCORES", flood).unwrap().0, 1);
+}
+
+#[test]
+fn one_match_takes_one_round() {
+    let mut world = World::new(3, 1);
+    world.install();
+    for number in 0..30 {
+        let doc = Doc { tag: number, number: Some(number), words: vec![], vector: [0.0; 2], ..world.random_doc() };
+        world.put(&format!("d:{number}"), Some(Doc { deadline: None, number_deadline: None, ..doc }));
+    }
+    world.settle();
+    for (query, keys, rounds) in [
+        ("@tag:{t7}", &["d:7"][..], 1),
+        ("@n:[7 7]", &["d:7"], 1),
+        ("@tag:{t99}", &[], 1),
+        ("@tag:{t7|t8}", &["d:7", "d:8"], 2),
+    ] {
+        let mut steps = 0;
+        let (total, found) = world.search(query, "NOCONTENT", |_| steps += 1).unwrap();
+        assert_eq!((total, Vec::from_iter(found.iter().map(String::as_str))), (keys.len(), keys.to_vec()), "{query}");
+        assert_eq!(steps, 3 * rounds, "{query}");
+    }
+}

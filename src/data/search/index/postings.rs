@@ -64,15 +64,25 @@ impl Postings {
 
     /// Adds the documents of the window at `start` to `bits`. Returns their number.
     pub fn fill(&self, start: DocId, bits: &mut Bits) -> usize {
-        let insert = |count: usize, doc: DocId| {
-            bits.insert(doc);
-            count + 1
-        };
         match self {
-            Postings::Many(docs, _) => docs.range(start..start + WINDOW).fold(0, insert),
+            Postings::Many(docs, _) => {
+                let (mut docs, mut buffer, mut count) = (docs.range(start..start + WINDOW), [0; 512], 0);
+                loop {
+                    let batch = docs.next_many(&mut buffer);
+                    if batch.is_empty() {
+                        return count;
+                    }
+                    bits.insert_ascending(batch);
+                    count += batch.len();
+                }
+            }
             Postings::Few(docs) => {
                 let rest = &docs[docs.partition_point(|doc| *doc < start)..];
-                rest.iter().copied().take_while(|doc| *doc < start + WINDOW).fold(0, insert)
+                let count = rest.partition_point(|doc| *doc < start + WINDOW);
+                for doc in &rest[..count] {
+                    bits.insert(*doc);
+                }
+                count
             }
         }
     }

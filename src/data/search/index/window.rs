@@ -23,6 +23,18 @@ impl Bits {
         self.0[word] |= bit;
     }
 
+    /// Inserts many documents. It builds each word in a register, because updates in memory would wait for each other.
+    pub fn insert_ascending(&mut self, docs: &[DocId]) {
+        let (mut new, mut last, mut value) = (Bits::EMPTY, 0, 0);
+        for doc in docs {
+            let (word, bit) = Bits::place(*doc);
+            value = std::hint::select_unpredictable(word == last, value, 0) | bit;
+            new.0[word] = value;
+            last = word;
+        }
+        self.combine(&new, |old, new| old | new);
+    }
+
     pub fn has(&self, doc: DocId) -> bool {
         let (word, bit) = Bits::place(doc);
         self.0[word] & bit != 0

@@ -5,6 +5,9 @@
 //! 3. `page`: the stores of the hits on the page load their fields. If one has changed meanwhile, the search starts again, and loads the
 //!    fields of each hit as it is found. That costs more, but cannot fail.
 //!
+//! Each round costs a message to every store. So a search for a rare term also scans in its first round, and skips the second phase
+//! if it has found at most one match. All stores must have answered in that one round, which is ordered with writes to several.
+//!
 //! A search for a `Command` produces a *part* instead of a reply: all its best hits, or the table of a pipeline's first stage.
 //!
 //! No slot may move between stores during a search.
@@ -135,7 +138,9 @@ impl Search {
         (self.total, self.highest_score, self.row_bytes) = (0, 0.0, 0);
         self.tracked = Default::default();
         if self.plan.needs_survey() || matches!(self.goal, Goal::Statistics) {
-            self.begin_phase(Phase::Survey(Survey::default()), &Task::Survey(Default::default()));
+            let may_look_up = matches!(self.goal, Goal::Reply) && self.plan.hides_scores() && !self.loads_eagerly;
+            let task = if may_look_up { Task::Lookup } else { Task::Survey(Default::default()) };
+            self.begin_phase(Phase::Survey(Survey::default()), &task);
         } else {
             self.begin_scan(Vocabulary::literal(&self.plan));
         }
@@ -218,7 +223,10 @@ impl Search {
                 }
             }
         }
-        let mut stores = self.stores.clone();
+        // `absorb` brings back the progress of each store that takes part.
+        let take =
+            |store: &mut Progress| if store.task.is_some() { std::mem::take(store) } else { Progress::default() };
+        let mut stores = Vec::from_iter(self.stores.iter_mut().map(take));
         if let Phase::Scan(best, _) = &self.phase {
             let last = best.last().cloned().map(Arc::new);
             for store in &mut stores {
@@ -232,10 +240,16 @@ impl Search {
 
     /// Takes the outputs of all stores of the last round.
     pub fn absorb(&mut self, outputs: Vec<Output>) -> Result<(), Error> {
+        let (mut looked_up, mut matches) = (0, Vec::new());
         for Output { store, progress, outcome } in outputs {
             self.stores[store] = progress;
             match (outcome, &mut self.phase) {
-                (Outcome::Waited, _) => {}
+                (Outcome::Waited | Outcome::Nothing, _) => {}
+                (Outcome::LookedUp(part, hits), Phase::Survey(survey)) => {
+                    survey.merge(&self.plan, part)?;
+                    looked_up += 1;
+                    matches.extend(hits);
+                }
                 (Outcome::Surveyed(part), Phase::Survey(survey)) => survey.merge(&self.plan, part)?,
                 (Outcome::Found(found), Phase::Scan(best, table)) => {
                     if let Some(pipeline) = &self.plan.pipeline {
@@ -281,6 +295,11 @@ impl Search {
                 }
                 _ => unreachable!("all stores are in the same phase"),
             }
+        }
+        if looked_up == self.stores.len() && matches.len() <= 1 {
+            SearchPath::LookedUp.reached();
+            let total = matches.len() as u64;
+            self.phase = Phase::Page(Page::new(&self.plan, matches, total, 0.0));
         }
         check_reply_size(self.row_bytes)
     }

@@ -37,6 +37,31 @@ pub(crate) enum Test {
     Within(usize, f64),
 }
 
+impl Condition {
+    /// Returns whether a term, or `*`, adds to its score.
+    fn scores_terms(&self) -> bool {
+        match &self.test {
+            Test::All | Test::Terms(_) => true,
+            Test::And(children, _) | Test::Or(children) => children.iter().any(Condition::scores_terms),
+            Test::Optional(child) => child.scores_terms(),
+            Test::Nothing | Test::Not(_) | Test::Range(..) | Test::Radius(..) | Test::Within(..) => false,
+        }
+    }
+
+    /// Returns an upper bound on its matches, from the number of documents with the terms of some lookups.
+    pub fn most_matches(&self, docs: &impl Fn(&Range<usize>) -> u64) -> u64 {
+        match &self.test {
+            Test::Nothing => 0,
+            Test::Terms(lookups) => docs(lookups),
+            Test::And(children, _) => children.iter().map(|child| child.most_matches(docs)).fold(u64::MAX, u64::min),
+            Test::Or(children) => children.iter().map(|child| child.most_matches(docs)).fold(0, u64::saturating_add),
+            Test::All | Test::Optional(_) | Test::Not(_) | Test::Range(..) | Test::Radius(..) | Test::Within(..) => {
+                u64::MAX
+            }
+        }
+    }
+}
+
 /// Selects terms of the dictionary.
 pub(crate) struct Lookup {
     pub class: Class,
@@ -44,6 +69,13 @@ pub(crate) struct Lookup {
     /// For a word or a stem, the fields in which it must occur.
     pub fields: TextFields,
     pub weight: f64,
+}
+
+impl Lookup {
+    /// Returns whether it can select more than one term.
+    pub fn is_pattern(&self) -> bool {
+        !matches!(self.pattern, Pattern::Exact(_))
+    }
 }
 
 /// The distance to a vector of the query.
@@ -151,14 +183,29 @@ impl Plan {
         self.request.limit > 0 && (self.request.with_scores || is_by_score)
     }
 
-    /// Returns whether scores depend on how many documents have each term.
+    /// Returns whether scores depend on how many documents have each term, or on their average length.
     pub fn needs_statistics(&self) -> bool {
-        self.needs_scores() && !matches!(self.request.scorer, Scorer::DisMax | Scorer::DocScore | Scorer::Hamming)
+        self.needs_scores()
+            && match self.request.scorer {
+                Scorer::DisMax | Scorer::DocScore | Scorer::Hamming => false,
+                Scorer::Bm25 => true,
+                Scorer::Bm25Std(_) | Scorer::TfIdf | Scorer::TfIdfDocNorm => self.root.scores_terms(),
+            }
+    }
+
+    /// Returns whether the scores only choose and order the hits of FT.SEARCH, which a single match does not need.
+    pub fn hides_scores(&self) -> bool {
+        !self.request.with_scores && self.pipeline.is_none() && self.nearest.is_none()
+    }
+
+    /// Returns whether it has a prefix, a wildcard or a fuzzy word.
+    pub fn has_patterns(&self) -> bool {
+        self.lookups.iter().any(Lookup::is_pattern)
     }
 
     /// Returns whether all stores must report their terms before any can match documents.
     pub fn needs_survey(&self) -> bool {
-        self.needs_statistics() || self.lookups.iter().any(|lookup| !matches!(lookup.pattern, Pattern::Exact(_)))
+        self.needs_statistics() || self.has_patterns()
     }
 
     /// Returns whether rows have anything that must be read from the documents.

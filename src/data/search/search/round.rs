@@ -1,14 +1,17 @@
 //! The stores' side of a search. A round has one task for each store that has work left. A store keeps nothing between rounds, so
 //! a search can be abandoned at any time.
 
+use super::hits::Hit;
 use super::plan::Plan;
 use super::rows::Row;
 use super::scan::{self, Found};
-use super::survey::{Cursor, Survey};
+use super::survey::{Cursor, Survey, new_terms};
 use crate::budget::{Budget, LOOKUP};
+use crate::index::tables::Tables;
 use crate::index::{Index, Ticket};
 use crate::indexes::with_index;
 use crate::values::Source;
+use coreslot_base::simulation::SearchPath;
 use coreslot_storage::store::{Documents, Store};
 use std::sync::Arc;
 
@@ -23,6 +26,8 @@ pub(crate) struct Winner {
 #[derive(Clone)]
 pub(crate) enum Task {
     Survey(Cursor),
+    /// The first step of a survey. It also scans the store if hardly any document can match.
+    Lookup,
     Scan(scan::Task),
     /// Loads the rows from this winner on.
     Load(Arc<[Winner]>, usize),
@@ -34,6 +39,8 @@ pub(crate) struct Progress {
     pub task: Option<Task>,
     ticket: Option<Ticket>,
     generation: Option<u64>,
+    /// How many of the store's terms have been compared with the patterns, or will be by the survey.
+    seen_terms: Option<u64>,
 }
 
 pub(crate) enum Outcome {
@@ -42,11 +49,15 @@ pub(crate) enum Outcome {
     /// The index will not be ready until memory is freed.
     NoRoom,
     Surveyed(Survey),
-    Found(Found),
+    /// The store has been surveyed, and has no other match than these, whose scores are void.
+    LookedUp(Survey, Vec<Hit>),
+    /// A step of a scan has found no match.
+    Nothing,
+    Found(Box<Found>),
     Loaded(Vec<(usize, Row)>),
     /// A winner has changed since it matched.
     WinnerChanged,
-    /// Keys have come or gone in bulk.
+    /// Keys or terms have come or gone in bulk.
     StoreChanged,
     /// The index has been dropped or altered.
     NoIndex,
@@ -106,16 +117,42 @@ impl Round {
             return if index.is_paused() { Outcome::NoRoom } else { Outcome::Waited };
         }
         progress.generation = Some(index.generation());
+        let (plan, tables) = (&*self.plan, index.tables());
+        let mut new = Vec::new();
+        if plan.has_patterns() && !matches!(progress.task, Some(Task::Load(..))) {
+            let seen = progress.seen_terms.get_or_insert(tables.terms.created());
+            let Some(terms) = new_terms(plan, &tables.terms, seen, budget) else { return Outcome::StoreChanged };
+            new = terms;
+        }
         match progress.task.take().expect("the store takes part") {
+            Task::Lookup => {
+                let (survey, cursor) = Survey::step(plan, tables, Cursor::default(), budget);
+                progress.task = cursor.map(Task::Survey);
+                let is_complete = progress.task.is_none();
+                match is_complete.then(|| self.look_up(&survey, store, (tables, documents), now, budget)).flatten() {
+                    Some(hits) => Outcome::LookedUp(survey, hits),
+                    None => Outcome::Surveyed(survey),
+                }
+            }
             Task::Survey(cursor) => {
-                let (survey, cursor) = Survey::step(&self.plan, index.tables(), cursor, budget);
+                let (mut survey, cursor) = Survey::step(plan, tables, cursor, budget);
+                survey.add(new);
                 progress.task = cursor.map(Task::Survey);
                 Outcome::Surveyed(survey)
             }
-            Task::Scan(task) => {
-                let found = scan::step(&self.plan, &task, store, (index.tables(), documents), now, budget);
+            Task::Scan(mut task) => {
+                if !new.is_empty() {
+                    SearchPath::NewTerm.reached();
+                    let Some(vocabulary) = task.vocabulary.with(plan, new) else { return Outcome::StoreChanged };
+                    task.vocabulary = Arc::new(vocabulary);
+                }
+                if progress.seen_terms.is_some_and(|seen| seen < tables.terms.created()) {
+                    progress.task = Some(Task::Scan(task));
+                    return Outcome::Waited;
+                }
+                let found = scan::step(plan, &task, store, (tables, documents), now, budget);
                 progress.task = found.next.map(|start| Task::Scan(scan::Task { start, ..task }));
-                Outcome::Found(found)
+                if found.is_empty() { Outcome::Nothing } else { Outcome::Found(Box::new(found)) }
             }
             Task::Load(winners, start) => {
                 let Some(rows) = self.load(&winners[start..], index, documents, now, budget) else {
@@ -125,6 +162,28 @@ impl Round {
                 progress.task = (next < winners.len()).then_some(Task::Load(winners, next));
                 Outcome::Loaded(rows)
             }
+        }
+    }
+
+    /// Returns all matches of a store, if its `survey` allows hardly any and the budget suffices.
+    fn look_up(
+        &self,
+        survey: &Survey,
+        store: usize,
+        data: (&Tables, Documents<'_>),
+        now: u64,
+        budget: &mut Budget,
+    ) -> Option<Vec<Hit>> {
+        // A document has both a word and its stem.
+        match survey.most_matches(&self.plan) {
+            0 => Some(Vec::new()),
+            1 | 2 => {
+                let vocabulary = Arc::new(survey.clone().finish(&self.plan));
+                let task = scan::Task { vocabulary, start: 0, last: None, loads_rows: false, scope: None };
+                let found = scan::step(&self.plan, &task, store, data, now, budget);
+                (found.next.is_none() && found.count == found.hits.len() as u64).then_some(found.hits)
+            }
+            _ => None,
         }
     }
 

@@ -50,6 +50,13 @@ pub(crate) struct Found {
     pub next: Option<DocId>,
 }
 
+impl Found {
+    pub fn is_empty(&self) -> bool {
+        let has_no_rows = self.table.as_ref().is_ok_and(|table| table.total == 0 && table.bytes() == 0);
+        self.count == 0 && self.hits.is_empty() && self.tracked.is_empty() && has_no_rows
+    }
+}
+
 struct Scan<'s> {
     plan: &'s Plan,
     task: &'s Task,

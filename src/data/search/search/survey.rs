@@ -1,11 +1,14 @@
 //! The first phase of a search: each store reports the terms that the query selects, and how many documents have each. With the
 //! sums, scores and limits do not depend on how the documents are divided among stores.
+//!
+//! **Invariant:** a scan's vocabulary has every term of its store that the query selects. A term can be created at any time, so each
+//! step first looks at the [new ones](new_terms). The model tests give documents new words between all steps.
 
 use super::pattern;
 use super::plan::Plan;
-use crate::budget::{Budget, LOOKUP};
+use crate::budget::{Budget, LOOKUP, VISIT};
 use crate::index::tables::Tables;
-use crate::index::terms::{Class, Name};
+use crate::index::terms::{Class, Name, Terms};
 use crate::limits::MAX_EXPANSIONS;
 use crate::query::Pattern;
 use crate::request::Scorer;
@@ -13,6 +16,9 @@ use crate::wire::{Reader, Write, corrupt};
 use coreslot_resp::Error;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
+
+/// A step compares at least this many new terms, so that it keeps up with writes even if indexing has used its budget.
+const MIN_NEW_TERMS: usize = 64;
 
 /// Where a store's survey continues.
 #[derive(Clone, Default)]
@@ -29,6 +35,27 @@ pub(crate) struct Survey {
     expansions: usize,
     docs: u64,
     total_length: u64,
+}
+
+/// Returns the terms that the query's patterns select among those that were created after the first `seen`, and advances that
+/// count. Stops early if the budget ends. Returns `None` if there were too many.
+pub(crate) fn new_terms(plan: &Plan, terms: &Terms, seen: &mut u64, budget: &mut Budget) -> Option<Vec<(usize, Name)>> {
+    let (mut found, mut names) = (Vec::new(), terms.created_after(*seen)?);
+    for (count, name) in names.by_ref().enumerate() {
+        let mut work = VISIT;
+        for (number, lookup) in plan.lookups.iter().enumerate().filter(|(_, lookup)| lookup.is_pattern()) {
+            let text = name.strip_prefix(&lookup.class.name(b"")[..]);
+            if text.is_some_and(|text| pattern::matches(&lookup.pattern, text, &mut work)) {
+                found.push((number, Name::from_slice(name)));
+            }
+        }
+        budget.spend(work + plan.lookups.len());
+        if budget.is_spent() && count >= MIN_NEW_TERMS {
+            break;
+        }
+    }
+    *seen = terms.created() - names.len() as u64;
+    Some(found)
 }
 
 impl Survey {
@@ -62,11 +89,26 @@ impl Survey {
         (survey, None)
     }
 
+    /// Adds terms without counting their documents, which a step may count too.
+    pub fn add(&mut self, terms: Vec<(usize, Name)>) {
+        for term in terms {
+            self.terms.entry(term).or_insert(0);
+        }
+    }
+
+    /// Returns an upper bound on the matches of the documents that it covers.
+    pub fn most_matches(&self, plan: &Plan) -> u64 {
+        plan.root.most_matches(&|lookups| {
+            let terms = self.terms.range((lookups.start, Name::new())..(lookups.end, Name::new()));
+            terms.map(|(_, docs)| docs).sum()
+        })
+    }
+
     pub fn merge(&mut self, plan: &Plan, other: Survey) -> Result<(), Error> {
         self.docs = self.docs.saturating_add(other.docs);
         self.total_length = self.total_length.saturating_add(other.total_length);
         for ((lookup, name), docs) in other.terms {
-            let is_expansion = !matches!(plan.lookups[lookup].pattern, Pattern::Exact(_));
+            let is_expansion = plan.lookups[lookup].is_pattern();
             let new = || {
                 self.expansions += usize::from(is_expansion);
                 0
@@ -114,7 +156,7 @@ impl Survey {
     }
 
     pub fn finish(mut self, plan: &Plan) -> Vocabulary {
-        // A document may get such a term before the scan, and must then not match its negation.
+        // A document may get such a term before the scan.
         for (number, lookup) in plan.lookups.iter().enumerate() {
             if let Pattern::Exact(word) = &lookup.pattern {
                 self.terms.entry((number, lookup.class.name(word))).or_insert(0);
@@ -127,11 +169,12 @@ impl Survey {
         };
         let terms =
             self.terms.into_iter().map(|((lookup, name), docs)| Term { lookup, name, rarity: rarity(docs as f64) });
-        Vocabulary::new(plan, terms.collect(), self.total_length as f64 / all.max(1.0))
+        Vocabulary::new(plan, terms.collect(), self.total_length as f64 / all.max(1.0), rarity(1.0))
     }
 }
 
 /// A term of a query.
+#[derive(Clone)]
 pub(crate) struct Term {
     pub lookup: usize,
     pub name: Name,
@@ -146,19 +189,33 @@ pub(crate) struct Vocabulary {
     /// The first term of each lookup, and then the number of terms.
     starts: Vec<usize>,
     pub average_length: f64,
+    /// The rarity of a term that was created after the survey.
+    new_rarity: f64,
 }
 
 impl Vocabulary {
-    fn new(plan: &Plan, terms: Vec<Term>, average_length: f64) -> Vocabulary {
+    fn new(plan: &Plan, terms: Vec<Term>, average_length: f64, new_rarity: f64) -> Vocabulary {
         let starts =
             (0..=plan.lookups.len()).map(|lookup| terms.partition_point(|term| term.lookup < lookup)).collect();
-        Vocabulary { terms, starts, average_length }
+        Vocabulary { terms, starts, average_length, new_rarity }
     }
 
     /// Returns the vocabulary of a plan that needs no survey.
     pub fn literal(plan: &Plan) -> Vocabulary {
         let names = plan.lookups.iter().map(|lookup| lookup.class.name(pattern::prefix(&lookup.pattern)));
-        Vocabulary::new(plan, names.enumerate().map(|(lookup, name)| Term { lookup, name, rarity: 1.0 }).collect(), 0.0)
+        let terms = names.enumerate().map(|(lookup, name)| Term { lookup, name, rarity: 1.0 });
+        Vocabulary::new(plan, terms.collect(), 0.0, 1.0)
+    }
+
+    /// Returns it with more terms, or `None` if that would be far more than a survey allows.
+    pub fn with(&self, plan: &Plan, new: Vec<(usize, Name)>) -> Option<Vocabulary> {
+        let mut terms = self.terms.clone();
+        terms.extend(new.into_iter().map(|(lookup, name)| Term { lookup, name, rarity: self.new_rarity }));
+        // The sort is stable, so a known term keeps its rarity.
+        terms.sort_by(|a, b| (a.lookup, &a.name).cmp(&(b.lookup, &b.name)));
+        terms.dedup_by(|a, b| (a.lookup, &a.name) == (b.lookup, &b.name));
+        let fits = terms.len() <= plan.lookups.len() + 2 * MAX_EXPANSIONS;
+        fits.then(|| Vocabulary::new(plan, terms, self.average_length, self.new_rarity))
     }
 
     /// Returns the positions of the terms of some lookups.
