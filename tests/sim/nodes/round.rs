@@ -70,6 +70,8 @@ pub struct Round {
     pub has_crowd: bool,
     /// Whether any key may be flushed or evicted. The clients that rely on their keys then do not run.
     pub erases_all: bool,
+    /// Set once a client changes the definitions of search indexes.
+    pub redefines: OnceLock<()>,
     /// A multiplier for the clients' pauses between requests. Rounds with little traffic run faster, so more faults get tried.
     think_time_factor: u64,
     /// When the last fault was removed.
@@ -107,6 +109,7 @@ impl Round {
             erases_all,
             has_crowd: chance.once_in(if plan.nodes() <= 2 { 3 } else { 10 }),
             think_time_factor: chance.pick(&[1, 4, 8, 8]),
+            redefines: OnceLock::new(),
             healed: OnceLock::new(),
             is_stopping: OnceLock::new(),
             routes: Mutex::new(layout.owners.clone()),

@@ -81,6 +81,7 @@ fn generate(session: &mut Session<'_>) -> Vec<Args> {
 }
 
 pub fn run(session: &mut Session<'_>) -> Result<(), Lost> {
+    _ = session.round.redefines.set(());
     while session.next_request() {
         let (commands, chance) = (generate(session), &mut session.chance);
         let pipeline = match chance.below(5) {

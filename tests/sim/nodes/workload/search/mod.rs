@@ -27,14 +27,8 @@ use std::collections::BTreeSet;
 const UNSETTLED: [&str; 2] = ["needs all shards", "do not agree on the owner"];
 
 /// The other errors that a query may get, besides a rejection.
-const EXCUSES: [&str; 6] = [
-    "The index does not fit",
-    "no such index",
-    "another definition",
-    "during the search",
-    "UNCONFIRMED",
-    "cluster-confine-scripts is on",
-];
+const EXCUSES: [&str; 5] =
+    ["The index does not fit", "no such index", "during the search", "UNCONFIRMED", "cluster-confine-scripts is on"];
 
 /// The number of random queries for each index of an idle node.
 const IDLE_QUERIES: usize = 4;
@@ -103,10 +97,13 @@ fn changes(session: &mut Session<'_>) -> Vec<Args> {
 
 /// Returns whether a query has an answer. Panics if its error has no excuse.
 fn is_answered(session: &Session<'_>, reply: &Value) -> bool {
-    let (plan, text) = (&session.round.fleet.plan, reply.text());
+    let (round, text) = (&session.round, reply.text());
+    let plan = &round.fleet.plan;
+    let may_differ = round.redefines.get().is_some() || round.erases_all || !round.faults.is_empty();
     let is_excused = is_rejection(reply)
         || EXCUSES.iter().any(|excuse| text.contains(excuse))
-        || plan.is_cluster && UNSETTLED.iter().any(|it| text.contains(it)) && !session.round.faults.is_empty();
+        || plan.is_cluster && UNSETTLED.iter().any(|it| text.contains(it)) && !round.faults.is_empty()
+        || plan.is_cluster && text.contains("another definition") && may_differ;
     assert!(!reply.is_error() || is_excused, "FT.SEARCH is answered with {reply:?}");
     !reply.is_error()
 }
@@ -237,6 +234,8 @@ fn check_node(fleet: &Fleet, layout: &Layout, node: Node, kind: Kind, chance: &m
     let before = read_all(&mut client)?;
     let answers = ask(&mut client, &Vec::from_iter(queries.iter().map(|query| query.command(index))))?;
     let listed = list_by_cursor(&mut client, index)?;
+    let word = chance.pick(&documents::WORDS);
+    let combined = list_by_hybrid(&mut client, index, word)?;
     let after = read_all(&mut client)?;
     if before.len() < keys.len() || before != after || answers.iter().any(Value::is_error) {
         return Err(format!("node{node} answers {answers:?}"));
@@ -248,7 +247,32 @@ fn check_node(fleet: &Fleet, layout: &Layout, node: Node, kind: Kind, chance: &m
     }
     let matches = before.iter().filter(|(_, fields)| fields.as_ref().is_some_and(|it| queries[0].rank(it).is_some()));
     assert_eq!(listed, Vec::from_iter(matches.map(|(key, _)| key.clone())), "the cursor of the idle node{node}");
-    if fleet.plan.shards == 1 { check_wide_index(&mut client, node, kind) } else { Ok(()) }
+    let is_hit = |key: &&String| {
+        let fields = before[*key].as_ref().expect("it is listed");
+        fields.contains_key("v") || fields.get("text").is_some_and(|text| text.split(' ').any(|it| it == word))
+    };
+    assert_eq!(combined, listed.iter().filter(is_hit).cloned().collect(), "FT.HYBRID on the idle node{node}");
+    let scan_all = |client: &mut Client| {
+        if fleet.plan.shards == 1 {
+            return scan(client, kind);
+        }
+        let mut all = <[BTreeSet<String>; 2]>::default();
+        for primary in &layout.primaries {
+            for (keys, part) in all.iter_mut().zip(scan(&mut fleet.connect(*primary)?, kind)?) {
+                keys.extend(part);
+            }
+        }
+        Ok(all)
+    };
+    check_wide_index(&mut client, node, kind, scan_all)
+}
+
+/// Returns the keys that have a word or a vector.
+fn list_by_hybrid(client: &mut Client, index: &str, word: &str) -> Result<BTreeSet<String>, String> {
+    let options = format!("KNN 2 K 100 COMBINE RRF 2 WINDOW 100 LIMIT 0 100 PARAMS 2 q {}", documents::vector(0));
+    let reply = client.run(&format!("FT.HYBRID {index} SEARCH {word} VSIM @v $q {options}"))?;
+    let rows = reply.field("results").ok_or_else(|| format!("{reply:?}"))?.items();
+    Ok(rows.iter().map(|row| row.field("__key").expect("a key").text().to_owned()).collect())
 }
 
 /// Returns the keys of an index in order, as groups that a cursor hands out.
@@ -267,12 +291,17 @@ fn list_by_cursor(client: &mut Client, index: &str) -> Result<Vec<String>, Strin
 }
 
 /// Checks the index that has followed the commands of all other workloads.
-fn check_wide_index(client: &mut Client, node: Node, kind: Kind) -> Result<(), String> {
+fn check_wide_index(
+    client: &mut Client,
+    node: Node,
+    kind: Kind,
+    scan: impl Fn(&mut Client) -> Result<[BTreeSet<String>; 2], String>,
+) -> Result<(), String> {
     let (index, lacking) = (definitions::wide_name(kind), if kind == Kind::Hash { "ismissing(@a)" } else { "-@a:{x}" });
     let search = |text| args(&format!("FT.SEARCH {index} {text} NOCONTENT LIMIT 0 10000 DIALECT 2"));
-    let expected = scan(client, kind)?;
+    let expected = scan(client)?;
     let answers = ask(client, &["*", lacking].map(search))?;
-    if answers.iter().any(Value::is_error) || expected != scan(client, kind)? {
+    if answers.iter().any(Value::is_error) || expected != scan(client)? {
         return Err(format!("node{node} answers {answers:?}"));
     }
     for (answer, keys) in answers.iter().zip(expected) {
