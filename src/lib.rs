@@ -28,7 +28,7 @@
 //! | eviction and defragmentation | [`data::plane::memory_limit`] |
 //! | replicated objects without keys; how definitions reach all primaries | `data/plane/catalogue`; its `stamps.rs` and `gossip.rs` |
 //! | search indexes and queries; aggregation; vectors | `data/search`; its `aggregate` and `command`; its `vector` |
-//! | a query's path across cores and shards | `data/plane/commands/search`, `data/plane/proxy/errands.rs` |
+//! | a query's path across cores and shards | `data/plane/commands/search`, `data/plane/proxy/subrequests.rs` |
 //! | Lua | [`data::script`], [`data::plane::scripts`] |
 //! | pub/sub, tracking, MONITOR | [`data::plane::push`] |
 //! | ACLs; the proxy | [`data::acl`]; [`data::plane::proxy`] |

@@ -42,7 +42,7 @@ impl Plane {
         let mut clients = std::mem::take(&mut self.proxy.resumable);
         clients.drain(..).for_each(|client| self.resume_if_drained(client, bump));
         self.proxy.resumable = clients;
-        while let Some((query, replies)) = self.proxy.errands.take_complete() {
+        while let Some((query, replies)) = self.proxy.subrequests.take_complete() {
             self.answered(ThreadId::BUS, query, Answer::Value(Box::new(replies)), bump);
         }
     }

@@ -40,8 +40,8 @@ pub(super) enum Purpose {
     NearReads(u64),
     /// Receiving pub/sub messages and tracking invalidations.
     Pushes,
-    /// One errand at a time (`errands.rs`). The number tells the links of concurrent errands apart.
-    Errands(u32),
+    /// One subrequest at a time (`subrequests.rs`). The number tells the links of concurrent subrequests apart.
+    Subrequests(u32),
 }
 
 /// An expected reply.
@@ -68,8 +68,8 @@ pub(super) struct Link {
     pub remote_id: Option<i64>,
     pub output: Vec<u8>,
     pub expected: VecDeque<Expected>,
-    /// The batch of the errand in flight, and its position there.
-    pub errand: Option<(QueryId, usize)>,
+    /// The batch of the subrequest in flight, and its position there.
+    pub subrequest: Option<(QueryId, usize)>,
     /// The first retryable error among the current call's discarded replies.
     pub skipped_error: Option<Box<[u8]>>,
     pub input: Vec<u8>,
@@ -100,7 +100,7 @@ pub(super) fn encode(out: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
 impl Link {
     /// Returns whether it expects no reply.
     pub fn is_idle(&self) -> bool {
-        self.expected.is_empty() && self.errand.is_none()
+        self.expected.is_empty() && self.subrequest.is_none()
     }
 
     /// Adds a command to the handshake.
@@ -157,7 +157,7 @@ impl Links {
             remote_id: None,
             output: Vec::new(),
             expected: VecDeque::new(),
-            errand: None,
+            subrequest: None,
             skipped_error: None,
             input: Vec::new(),
             framer: Framer::default(),

@@ -18,12 +18,12 @@
 mod calls;
 mod dispatch;
 mod entry;
-pub(crate) mod errands;
 mod forwarder;
 pub mod links;
 mod listen;
 mod merge;
 mod replies;
+pub(crate) mod subrequests;
 mod transaction;
 
 use crate::client::table::Clients;
@@ -49,7 +49,7 @@ pub struct Proxy {
     pub links: Links,
     /// The state of each proxied client, indexed by `ClientSlot`. An entry is taken out while it is in use.
     forwarders: Vec<Option<Box<Forwarder>>>,
-    errands: errands::Errands,
+    subrequests: subrequests::Subrequests,
     /// Incremented on each topology change.
     generation: u64,
     effects: Vec<Effect>,

@@ -100,8 +100,8 @@ impl Relay<'_> {
         if link.pending_handshake_replies > 0 {
             return self.handle_handshake_reply(id, frame);
         }
-        if let Some(errand) = link.errand.take() {
-            return self.proxy.errands.complete(errand, frame);
+        if let Some(subrequest) = link.subrequest.take() {
+            return self.proxy.subrequests.complete(subrequest, frame);
         }
         let Some(next) = link.expected.front_mut().filter(|_| !is_error || link.purpose != Purpose::Pushes) else {
             return self.link_lost(id);
@@ -133,7 +133,7 @@ impl Relay<'_> {
     fn handle_handshake_reply(&mut self, id: LinkId, frame: &[u8]) {
         let Some(link) = self.proxy.links.all.get_mut(&id) else { return };
         if frame.starts_with(b"-") {
-            let is_final = matches!(link.purpose, Purpose::Commands | Purpose::Errands(_)) && !is_refusal(frame);
+            let is_final = matches!(link.purpose, Purpose::Commands | Purpose::Subrequests(_)) && !is_refusal(frame);
             return self.abort_link(id, is_final.then_some(frame));
         }
         link.pending_handshake_replies -= 1;
@@ -219,8 +219,8 @@ impl Relay<'_> {
     /// are retried where that is safe.
     fn abort_link(&mut self, id: LinkId, refusal: Option<&[u8]>) {
         let Some(link) = self.proxy.links.close(id) else { return };
-        if let Some(errand) = link.errand {
-            self.proxy.errands.complete(errand, refusal.unwrap_or(UNREACHABLE));
+        if let Some(subrequest) = link.subrequest {
+            self.proxy.subrequests.complete(subrequest, refusal.unwrap_or(UNREACHABLE));
         }
         if let Some(client) =
             link.identity.owner.filter(|_| link.identity.tracking.is_some() && link.pending_handshake_replies == 0)
@@ -264,7 +264,7 @@ impl Relay<'_> {
 
     /// Times out unresponsive links and retries rejected calls.
     pub(crate) fn tick(&mut self) {
-        self.proxy.errands.end_waits();
+        self.proxy.subrequests.end_waits();
         if self.proxy.forwarders.is_empty() && self.proxy.links.all.is_empty() {
             return;
         }
@@ -297,7 +297,7 @@ impl Relay<'_> {
     fn is_overdue(&self, link: &Link, now: u64) -> bool {
         let timeout = match (link.pending_handshake_replies > 0, link.identity.owner) {
             _ if self.is_abandoned(link) => return true,
-            (false, None) if link.errand.is_some() => return link.input.len() > limits::PROXY_REPLY,
+            (false, None) if link.subrequest.is_some() => return link.input.len() > limits::PROXY_REPLY,
             (false, None) if link.expected.is_empty() => IDLE_MS,
             (false, Some(client)) if link.expected.is_empty() || self.proxy.is_blocked(client.index) => return false,
             _ if matches!(link.purpose, Purpose::NearReads(_)) => NEAR_READ_MS,

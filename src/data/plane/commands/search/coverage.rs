@@ -1,4 +1,4 @@
-//! Decides which slots of an errand a node answers for, and where the others are to be asked for.
+//! Decides which slots of a subrequest a node answers for, and where the others are to be asked for.
 //!
 //! Invariant: a node reports a slot as done only if no key can have left that slot during the whole search. For any other slot, it
 //! reports the matching keys that it has seen, and the next node skips those. A key is restored on its target before its source
@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// A node, and whether it is asked for slots that it is importing.
 pub(super) type Destination = (NodeId, bool);
 
-/// The slots of one errand.
+/// The slots of one subrequest.
 #[derive(Clone)]
 pub(super) struct Coverage {
     is_asking: bool,
@@ -40,7 +40,7 @@ impl Coverage {
         searched
     }
 
-    /// Returns the slots that another errand has to finish.
+    /// Returns the slots that another subrequest has to finish.
     pub fn unfinished(&self) -> SlotSet {
         self.wanted.without(&self.stable)
     }

@@ -1,9 +1,9 @@
 //! The commands that create, change, list and drop indexes and aliases. The definitions belong to the catalogue.
 
-use super::errand::{Errand, Task};
+use super::fan_out::{FanOut, Order, PATIENCE_MS, run_fan_out};
 use super::job::Job;
 use super::serve;
-use super::tour::{Order, PATIENCE_MS, Tour, travel};
+use super::subrequest::{Subrequest, Task};
 use crate::Plane;
 use crate::catalogue::gossip;
 use crate::catalogue::indexes::{Indexes, Instance, is_drop};
@@ -23,8 +23,8 @@ pub(super) fn create(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -
 }
 
 pub(super) fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    if let Some(errand) = Errand::decode(request.args[1]) {
-        return serve::errand(plane, at, request, errand?);
+    if let Some(subrequest) = Subrequest::decode(request.args[1]) {
+        return serve::subrequest(plane, at, request, subrequest?);
     }
     let command = request.admitted();
     // A transaction or script has been admitted as a whole.
@@ -44,11 +44,11 @@ pub(super) fn change(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -
                 return drop_here(plane, at, removal.instance, order);
             }
             // The index must exist until the last node has deleted its documents.
-            let tour = Tour::new(order.clone(), Task::Delete, Job::new(plane.now, None), &plane.topology)?;
-            let next = move |plane: &mut Plane, tour: Result<Tour, Error>| {
-                tour.and_then(|_| drop_here(plane, at, removal.instance, order))
+            let fan_out = FanOut::new(order.clone(), Task::Delete, Job::new(plane.now, None), &plane.topology)?;
+            let next = move |plane: &mut Plane, fan_out: Result<FanOut, Error>| {
+                fan_out.and_then(|_| drop_here(plane, at, removal.instance, order))
             };
-            return travel(plane, at, tour, Box::new(next));
+            return run_fan_out(plane, at, fan_out, Box::new(next));
         }
     }
     plane.on_locked_node(at, request, move |plane, args| {
@@ -77,8 +77,8 @@ fn await_adoption(plane: &mut Plane, at: ClientSlot, before: &Indexes, order: Rc
         return plane.ok(at);
     }
     let task = Task::Adopt(plane.catalogue.indexes.entries().newer_than(&before.entries()).encode());
-    let tour = Tour::new(order, task, Job::new(plane.now, Some(PATIENCE_MS)), &plane.topology)?;
-    travel(plane, at, tour, Box::new(move |plane, _| plane.ok(at)))
+    let fan_out = FanOut::new(order, task, Job::new(plane.now, Some(PATIENCE_MS)), &plane.topology)?;
+    run_fan_out(plane, at, fan_out, Box::new(move |plane, _| plane.ok(at)))
 }
 
 /// A stamp belongs to its own cluster, so it is ignored when a client replays an AOF or a stream.

@@ -3,13 +3,13 @@
 mod coverage;
 mod cursor;
 mod definitions;
-mod errand;
+mod fan_out;
 mod job;
 mod query;
 mod rounds;
 mod serve;
 mod settings;
-mod tour;
+mod subrequest;
 
 use crate::request::SessionHandler;
 

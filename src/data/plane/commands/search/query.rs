@@ -2,11 +2,11 @@
 //! of the slots' owners, of which it may be one.
 
 use super::cursor;
-use super::errand::{Errand, Subject, Task};
+use super::fan_out::{FanOut, Order, run_fan_out};
 use super::job::Job;
 use super::rounds::{Extent, Running, advance};
 use super::serve::{self, verb_of};
-use super::tour::{Order, Tour, travel};
+use super::subrequest::{Subject, Subrequest, Task};
 use crate::Plane;
 use crate::catalogue::indexes::{Instance, definition};
 use crate::request::{Done, Request, borrowed, owned};
@@ -35,8 +35,8 @@ impl Query {
 }
 
 pub(super) fn search(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    if let Some(errand) = Errand::decode(request.args[1]) {
-        return serve::errand(plane, at, request, errand?);
+    if let Some(subrequest) = Subrequest::decode(request.args[1]) {
+        return serve::subrequest(plane, at, request, subrequest?);
     }
     let (verb, schema) = (verb_of(request).expect("it handles only queries"), plane.open_index(at, request)?);
     let instance = plane.catalogue.indexes.instance(&schema.name).expect("it has just been opened").clone();
@@ -102,9 +102,9 @@ fn pass_everywhere(
     }
     let is_survey = !is_surveyed && command.needs_statistics(pass);
     let task = if is_survey { Task::Statistics(pass) } else { Task::Part(pass, command.statistics(pass)) };
-    let tour = Tour::new(order.clone(), task, job, &plane.topology)?;
-    let next = move |plane: &mut Plane, tour: Result<Tour, Error>| {
-        let Tour { mut job, parts, .. } = tour?;
+    let fan_out = FanOut::new(order.clone(), task, job, &plane.topology)?;
+    let next = move |plane: &mut Plane, fan_out: Result<FanOut, Error>| {
+        let FanOut { mut job, parts, .. } = fan_out?;
         for (bytes, start) in parts {
             match is_survey {
                 true => command.add_statistics(pass, &bytes[start..])?,
@@ -114,7 +114,7 @@ fn pass_everywhere(
         job.held = command.bytes();
         pass_everywhere(plane, at, (query, command, pass + usize::from(!is_survey)), (order, is_survey), job)
     };
-    travel(plane, at, tour, Box::new(next))
+    run_fan_out(plane, at, fan_out, Box::new(next))
 }
 
 /// Merges the parts in steps, and replies.
@@ -152,8 +152,8 @@ pub(super) fn explain(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) 
 }
 
 pub(super) fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> Done {
-    if let Some(errand) = Errand::decode(request.args[1]) {
-        return serve::errand(plane, at, request, errand?);
+    if let Some(subrequest) = Subrequest::decode(request.args[1]) {
+        return serve::subrequest(plane, at, request, subrequest?);
     }
     let schema = plane.open_index(at, request)?;
     plane.routes.check_readable(&plane.topology)?;
@@ -163,13 +163,13 @@ pub(super) fn info(plane: &mut Plane, at: ClientSlot, request: &Request<'_>) -> 
         return serve::measure(plane, at, measured, Box::new(respond));
     }
     let order = Order::about(Some(&schema), &plane.clients[at].session, request.args);
-    let tour = Tour::new(order, Task::Status, Job::new(plane.now, None), &plane.topology)?;
-    let respond = move |plane: &mut Plane, tour: Result<Tour, Error>| {
+    let fan_out = FanOut::new(order, Task::Status, Job::new(plane.now, None), &plane.topology)?;
+    let respond = move |plane: &mut Plane, fan_out: Result<FanOut, Error>| {
         let mut status = Status::default();
-        for (bytes, start) in tour?.parts {
+        for (bytes, start) in fan_out?.parts {
             status.merge(Status::decode(&schema, &bytes[start..])?);
         }
         plane.respond(at, |reply| status.reply(&schema, reply))
     };
-    travel(plane, at, tour, Box::new(respond))
+    run_fan_out(plane, at, fan_out, Box::new(respond))
 }

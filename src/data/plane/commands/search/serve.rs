@@ -1,9 +1,9 @@
-//! Runs the errands of another node's client, and reports the results.
+//! Runs the subrequests of another node's client, and reports the results.
 
 use super::coverage::{Coverage, destinations};
-use super::errand::{Errand, Report, Task, needs_password};
 use super::job::Job;
 use super::rounds::{Extent, Running, advance};
+use super::subrequest::{Report, Subrequest, Task, needs_password};
 use crate::Plane;
 use crate::catalogue::indexes::definition;
 use crate::cross_core::query::Next;
@@ -29,8 +29,8 @@ pub(super) fn verb_of(request: &Request<'_>) -> Option<Verb> {
     }
 }
 
-pub(super) fn errand(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, errand: Errand) -> Done {
-    let (command, subject, client) = (request.admitted(), &errand.subject, &plane.clients[at]);
+pub(super) fn subrequest(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, subrequest: Subrequest) -> Done {
+    let (command, subject, client) = (request.admitted(), &subrequest.subject, &plane.clients[at]);
     if !plane.settings.cluster_enabled || plane.transacting(at) {
         return Err(corrupt());
     }
@@ -38,7 +38,7 @@ pub(super) fn errand(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, e
         return Err(needs_password());
     }
     let behind = |what: &str| Error::new(format!("TRYAGAIN Node {} {what}", plane.topology.myself().id));
-    if let Task::Adopt(entries) = &errand.task {
+    if let Task::Adopt(entries) = &subrequest.task {
         return match plane.catalogue.indexes.has_adopted(entries)? {
             true => plane.respond(at, |reply| reply.bulk(&Report::default().encode(&[]))),
             false => Err(behind("has not received the definition yet")),
@@ -46,20 +46,20 @@ pub(super) fn errand(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, e
     }
     let found = plane.catalogue.indexes.find(&subject.index).filter(|it| definition(it) == subject.definition);
     let schema = found.ok_or_else(|| behind("has another definition of the index"))?.clone();
-    let access = if matches!(errand.task, Task::Delete) { ACCESS | DELETE } else { ACCESS };
+    let access = if matches!(subrequest.task, Task::Delete) { ACCESS | DELETE } else { ACCESS };
     plane.access.admit_prefixes(client, (command, request.args), &schema.prefixes, access, plane.now)?;
     plane.routes.check_readable(&plane.topology)?;
     plane.catalogue.indexes.touch(&schema.name, plane.now.mono_ns / 1_000_000);
-    match (&errand.task, verb_of(request), command.spec.full_name()) {
+    match (&subrequest.task, verb_of(request), command.spec.full_name()) {
         (Task::Statistics(pass) | Task::Part(pass, _), Some(verb), _) => {
             let (pass, mut command) = (*pass, Command::parse(verb, &schema, &request.args[2..], subject.context)?);
             let job = Job::new(plane.now, command.timeout_ms());
-            match &errand.task {
+            match &subrequest.task {
                 _ if pass >= command.passes() => return Err(corrupt()),
                 Task::Part(_, statistics) => command.add_statistics(pass, statistics)?,
                 _ => return survey(plane, at, (&command, pass), job),
             }
-            search(plane, at, (command, pass), (errand, false), job)
+            search(plane, at, (command, pass), (subrequest, false), job)
         }
         (Task::Status, _, "ft.info") => {
             let respond = move |plane: &mut Plane, status: Status| {
@@ -67,7 +67,9 @@ pub(super) fn errand(plane: &mut Plane, at: ClientSlot, request: &Request<'_>, e
             };
             measure(plane, at, schema, Box::new(respond))
         }
-        (Task::Delete, _, "ft.drop" | "ft.dropindex" | "ft._dropifx" | "ft._dropindexifx") => delete(plane, at, errand),
+        (Task::Delete, _, "ft.drop" | "ft.dropindex" | "ft._dropifx" | "ft._dropindexifx") => {
+            delete(plane, at, subrequest)
+        }
         _ => Err(corrupt()),
     }
 }
@@ -93,28 +95,28 @@ fn survey(plane: &mut Plane, at: ClientSlot, (command, pass): (&Command, usize),
     advance(plane, at, running, Box::new(respond))
 }
 
-/// Searches the errand's slots. Remembering every match is costly, so the first attempt does that only for slots that are already
+/// Searches the subrequest's slots. Remembering every match is costly, so the first attempt does that only for slots that are already
 /// moving. If another starts to, a second attempt `tracks_all`.
 fn search(
     plane: &mut Plane,
     at: ClientSlot,
     (command, pass): (Command, usize),
-    (errand, tracks_all): (Errand, bool),
+    (subrequest, tracks_all): (Subrequest, bool),
     job: Job,
 ) -> Done {
-    let coverage = Coverage::new(errand.slots.clone(), errand.is_asking, &plane.topology);
+    let coverage = Coverage::new(subrequest.slots.clone(), subrequest.is_asking, &plane.topology);
     let searched = coverage.searched();
     if searched.is_empty() {
         return report(plane, at, (&coverage.unfinished(), &searched), Vec::new(), &[]);
     }
-    let tracked = if tracks_all { errand.slots.clone() } else { coverage.unfinished() };
-    let scope = Scope::new(searched.clone(), tracked.clone(), errand.excluded.iter().map(|key| &**key));
+    let tracked = if tracks_all { subrequest.slots.clone() } else { coverage.unfinished() };
+    let scope = Scope::new(searched.clone(), tracked.clone(), subrequest.excluded.iter().map(|key| &**key));
     let running = command.search(pass, Some(scope), plane.options.cores);
     let finish = move |plane: &mut Plane, running: Running| {
         let Extent::Some(coverage) = &running.extent else { unreachable!("only all slots can be lost") };
         let unfinished = coverage.unfinished();
         if !unfinished.without(&tracked).is_empty() {
-            return search(plane, at, (command, pass), (errand, true), running.job);
+            return search(plane, at, (command, pass), (subrequest, true), running.job);
         }
         let (part, mut seen) = running.search.into_part();
         seen.retain(|key| unfinished.has(Slot::of_key(key)));
@@ -136,8 +138,8 @@ fn report(
 }
 
 /// Deletes all documents that this node has, and keeps the index.
-fn delete(plane: &mut Plane, at: ClientSlot, errand: Errand) -> Done {
-    let mut coverage = Coverage::new(errand.slots, errand.is_asking, &plane.topology);
+fn delete(plane: &mut Plane, at: ClientSlot, subrequest: Subrequest) -> Done {
+    let mut coverage = Coverage::new(subrequest.slots, subrequest.is_asking, &plane.topology);
     let searched = coverage.searched();
     if searched.is_empty() {
         return report(plane, at, (&coverage.unfinished(), &searched), Vec::new(), &[]);
@@ -147,7 +149,7 @@ fn delete(plane: &mut Plane, at: ClientSlot, errand: Errand) -> Done {
         coverage.disturb(&coverage.disturbed_in(&plane.topology));
         report(plane, at, (&coverage.unfinished(), &searched), Vec::new(), &[])
     });
-    let instance = plane.catalogue.indexes.instance(&errand.subject.index).expect("it has just been found").clone();
+    let instance = plane.catalogue.indexes.instance(&subrequest.subject.index).expect("it has just been found").clone();
     let query = plane.cross_core.queries.expect(plane.clients[at].reference, finish);
     plane.drops.start_emptying(instance, query);
     Ok(Flow::Wait)

@@ -1,7 +1,7 @@
-//! *Errands*: commands that this node sends to other nodes for a client, and whose replies it uses itself. They only read, or can be
+//! *Subrequests*: commands that this node sends to other nodes for a client, and whose replies it uses itself. They only read, or can be
 //! repeated. A *batch* of them is sent at once, and completes with one reply for each.
 //!
-//! An errand may take long, so it has a link to itself until it is answered. The link logs in as the client.
+//! A subrequest may take long, so it has a link to itself until it is answered. The link logs in as the client.
 
 use super::Relay;
 use super::calls::{UNREACHABLE, is_unavailable};
@@ -12,7 +12,7 @@ use coreslot_contract::topology::{NodeFlags, NodeId};
 use coreslot_resp::{Error, Proto, Reply};
 use std::sync::Arc;
 
-/// How long an errand may take once its client's input has ended.
+/// How long a subrequest may take once its client's input has ended.
 const HALF_CLOSED_MS: u64 = 1000;
 
 /// The replies to a batch, in its order.
@@ -20,7 +20,7 @@ pub(crate) type Replies = Vec<Vec<u8>>;
 
 struct Batch {
     client: ClientRef,
-    /// The monotonic time in milliseconds after which its errands are given up.
+    /// The monotonic time in milliseconds after which its subrequests are given up.
     deadline_ms: Option<u64>,
     replies: Replies,
     missing: usize,
@@ -28,12 +28,12 @@ struct Batch {
 
 /// One core's batches, by the query that waits for each.
 #[derive(Default)]
-pub(super) struct Errands {
+pub(super) struct Subrequests {
     open: HashMap<QueryId, Batch>,
     complete: Vec<(QueryId, Replies)>,
 }
 
-impl Errands {
+impl Subrequests {
     pub fn complete(&mut self, (query, position): (QueryId, usize), reply: &[u8]) {
         let batch = self.open.get_mut(&query).expect("a batch stays open until its last reply");
         batch.replies[position] = reply.to_vec();
@@ -56,10 +56,10 @@ impl Errands {
 
 impl Relay<'_> {
     /// Sends encoded commands. If none can be sent, the batch completes at the next tick, so an empty one is a pause.
-    pub(crate) fn send_errands(
+    pub(crate) fn send_subrequests(
         &mut self,
         (at, query): (ClientSlot, QueryId),
-        errands: Vec<(NodeId, Vec<u8>)>,
+        subrequests: Vec<(NodeId, Vec<u8>)>,
         deadline_ms: Option<u64>,
     ) {
         let (client, login) = (self.clients[at].reference, &self.clients[at].session.login);
@@ -74,27 +74,27 @@ impl Relay<'_> {
             tracking: None,
             owner: None,
         });
-        let mut batch = Batch { client, deadline_ms, replies: vec![Vec::new(); errands.len()], missing: 0 };
-        for (position, (node, command)) in errands.into_iter().enumerate() {
-            match self.link_for_errand(node, &identity) {
+        let mut batch = Batch { client, deadline_ms, replies: vec![Vec::new(); subrequests.len()], missing: 0 };
+        for (position, (node, command)) in subrequests.into_iter().enumerate() {
+            match self.link_for_subrequest(node, &identity) {
                 Ok(Some(link)) => {
-                    (link.output, link.errand) = (command, Some((query, position)));
+                    (link.output, link.subrequest) = (command, Some((query, position)));
                     batch.missing += 1;
                 }
                 Ok(None) => batch.replies[position] = UNREACHABLE.to_vec(),
                 Err(error) => Reply::new(&mut batch.replies[position], Proto::Resp2).error(&error),
             }
         }
-        self.proxy.errands.open.insert(query, batch);
+        self.proxy.subrequests.open.insert(query, batch);
     }
 
     /// Returns an idle link, or `None` if the node is unavailable.
-    fn link_for_errand(&mut self, node: NodeId, identity: &Arc<Identity>) -> Result<Option<&mut Link>, Error> {
+    fn link_for_subrequest(&mut self, node: NodeId, identity: &Arc<Identity>) -> Result<Option<&mut Link>, Error> {
         let Some(index) = self.topology.nodes.iter().position(|view| view.id == node && !is_unavailable(view)) else {
             return Ok(None);
         };
         let links = &self.proxy.links;
-        let candidates = (0..).map(Purpose::Errands).map(|purpose| (purpose, links.find(node, purpose, identity)));
+        let candidates = (0..).map(Purpose::Subrequests).map(|purpose| (purpose, links.find(node, purpose, identity)));
         let mut usable = candidates.filter(|(_, id)| id.is_none_or(|id| links.all[&id].is_idle()));
         let id = match usable.next().expect("the number of links is finite") {
             (_, Some(id)) => id,
@@ -103,10 +103,10 @@ impl Relay<'_> {
         Ok(self.proxy.links.for_sending(id, self.now))
     }
 
-    /// Returns whether a link's errand is no longer worth waiting for. Closing the link stops it on the other node.
+    /// Returns whether a link's subrequest is no longer worth waiting for. Closing the link stops it on the other node.
     pub(super) fn is_abandoned(&self, link: &Link) -> bool {
-        let Some((query, _)) = link.errand else { return false };
-        let batch = &self.proxy.errands.open[&query];
+        let Some((query, _)) = link.subrequest else { return false };
+        let batch = &self.proxy.subrequests.open[&query];
         let node = self.topology.nodes.iter().find(|node| node.id == link.node);
         // A client that has only closed its sending side still gets a prompt answer.
         let is_late = self.now > link.active_at + HALF_CLOSED_MS;

@@ -1,6 +1,6 @@
 //! The messages of a search in a cluster.
 //!
-//! An *errand* is the client's own command, with this file's encoding in place of the index's name. So the other node parses the same
+//! A *subrequest* is the client's own command, with this file's encoding in place of the index's name. So the other node parses the same
 //! arguments, and checks the same permissions. It replies with a *report*, as one string.
 
 use super::coverage::Destination;
@@ -12,10 +12,10 @@ use coreslot_search::wire::{Reader, Write, corrupt};
 use coreslot_slot::Slot;
 use coreslot_slot::set::SlotSet;
 
-/// The start of an errand. The number is the version of all encodings.
+/// The start of a subrequest. The number is the version of all encodings.
 const MAGIC: &[u8] = b"\0coreslot errand 1\0";
 
-/// What an errand asks for.
+/// What a subrequest asks for.
 #[derive(Clone)]
 pub(super) enum Task {
     /// The node's term statistics for a pass.
@@ -30,7 +30,7 @@ pub(super) enum Task {
     Adopt(Vec<u8>),
 }
 
-/// What all errands of one command have in common.
+/// What all subrequests of one command have in common.
 #[derive(Clone)]
 pub(super) struct Subject {
     pub user: Box<[u8]>,
@@ -40,7 +40,7 @@ pub(super) struct Subject {
     pub context: Context,
 }
 
-pub(super) struct Errand {
+pub(super) struct Subrequest {
     pub subject: Subject,
     pub task: Task,
     pub slots: SlotSet,
@@ -83,7 +83,7 @@ fn read_keys(reader: &mut Reader<'_>) -> Result<Vec<Box<[u8]>>, Error> {
     reader.list(usize::MAX, |reader| reader.bytes().map(Box::from))
 }
 
-impl Errand {
+impl Subrequest {
     pub fn encode(&self) -> Vec<u8> {
         let (mut out, Subject { user, index, definition, context }) = (MAGIC.to_vec(), &self.subject);
         for bytes in [user, index, &definition[..]] {
@@ -109,11 +109,11 @@ impl Errand {
     }
 
     /// Returns `None` if the argument is an ordinary name.
-    pub fn decode(argument: &[u8]) -> Option<Result<Errand, Error>> {
-        argument.strip_prefix(MAGIC).map(|bytes| Errand::read(&mut Reader(bytes)))
+    pub fn decode(argument: &[u8]) -> Option<Result<Subrequest, Error>> {
+        argument.strip_prefix(MAGIC).map(|bytes| Subrequest::read(&mut Reader(bytes)))
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Errand, Error> {
+    fn read(reader: &mut Reader<'_>) -> Result<Subrequest, Error> {
         let (user, index, definition) = (reader.bytes()?.into(), reader.bytes()?.into(), reader.bytes()?.to_vec());
         let dialect = reader.count(4)?.max(1) as u8;
         let proto = if reader.flag()? { Proto::Resp3 } else { Proto::Resp2 };
@@ -125,7 +125,7 @@ impl Errand {
             (3, ..) => Task::Delete,
             (.., entries) => Task::Adopt(entries),
         };
-        Ok(Errand {
+        Ok(Subrequest {
             subject,
             task,
             slots: read_slots(reader)?,

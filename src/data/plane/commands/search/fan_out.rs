@@ -1,17 +1,17 @@
-//! Sends the errands of one task, and follows their redirects until every slot is finished.
+//! Sends the subrequests of one task, and follows their redirects until every slot is finished.
 //!
-//! Invariant: each unfinished slot belongs to exactly one errand. A failed errand contributes nothing, and its slots are asked for
-//! again. The tour ends with all slots finished, or with an error.
+//! Invariant: each unfinished slot belongs to exactly one subrequest. A failed subrequest contributes nothing, and its slots are asked for
+//! again. The fan-out ends with all slots finished, or with an error.
 
 use super::coverage::{Destination, destinations};
-use super::errand::{Errand, Report, Subject, Task, needs_password};
 use super::job::Job;
+use super::subrequest::{Report, Subject, Subrequest, Task, needs_password};
 use crate::Plane;
 use crate::catalogue::indexes::definition;
 use crate::catalogue::{gossip, needs_all_shards};
 use crate::client::session::Session;
 use crate::cross_core::query::Next;
-use crate::proxy::errands::Replies;
+use crate::proxy::subrequests::Replies;
 use crate::request::{Done, Flow, owned};
 use coreslot_base::ids::ClientSlot;
 use coreslot_base::simulation::SearchPath;
@@ -26,7 +26,7 @@ use std::rc::Rc;
 
 /// The batches in a row that may finish nothing, before each has to wait for a tick.
 const IMMEDIATE_RETRIES: u32 = 4;
-/// The time without progress after which a tour fails.
+/// The time without progress after which a fan-out fails.
 pub(super) const PATIENCE_MS: u64 = 2000;
 /// The errors that may end soon.
 const TEMPORARY: [&[u8]; 5] = [b"-TRYAGAIN ", b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ", b"-READONLY "];
@@ -49,7 +49,7 @@ impl Order {
 /// Bytes, and the offset in them at which a node's result starts.
 pub(super) type Part = (Vec<u8>, usize);
 
-pub(super) struct Tour {
+pub(super) struct FanOut {
     order: Rc<Order>,
     task: Task,
     pub job: Job,
@@ -66,9 +66,9 @@ fn owners(slots: &SlotSet, topology: &Topology) -> Result<Vec<(Destination, Slot
     Ok(groups.ok_or(Error::new("CLUSTERDOWN Hash slot not served"))?.into_iter().collect())
 }
 
-impl Tour {
+impl FanOut {
     /// Plans a task for the owners of all slots.
-    pub fn new(order: Rc<Order>, task: Task, job: Job, topology: &Topology) -> Result<Tour, Error> {
+    pub fn new(order: Rc<Order>, task: Task, job: Job, topology: &Topology) -> Result<FanOut, Error> {
         let open = if matches!(task, Task::Adopt(_)) {
             gossip::peers(topology).map(|node| ((node, false), SlotSet::default())).collect()
         } else {
@@ -81,16 +81,17 @@ impl Tour {
                 node.endpoint
             )));
         }
-        Ok(Tour { order, task, job, open, seen: Vec::new(), parts: Vec::new(), stalled: None })
+        Ok(FanOut { order, task, job, open, seen: Vec::new(), parts: Vec::new(), stalled: None })
     }
 
     fn commands(&self) -> Vec<(NodeId, Vec<u8>)> {
         let command = |((node, is_asking), slots): &(Destination, SlotSet)| {
             let excluded = self.seen.iter().filter(|key| slots.has(Slot::of_key(key))).cloned().collect();
             let (subject, task) = (self.order.subject.clone(), self.task.clone());
-            let errand = Errand { subject, task, slots: slots.clone(), is_asking: *is_asking, excluded }.encode();
+            let subrequest =
+                Subrequest { subject, task, slots: slots.clone(), is_asking: *is_asking, excluded }.encode();
             let mut args = Vec::from_iter(self.order.args.iter().map(Vec::as_slice));
-            args[1] = &errand;
+            args[1] = &subrequest;
             let mut bytes = Vec::new();
             Reply::new(&mut bytes, Proto::Resp2).bulks(args);
             (*node, bytes)
@@ -159,36 +160,41 @@ impl Tour {
     }
 }
 
-/// Runs a tour, and then `next`, even if it has failed.
-pub(super) fn travel(plane: &mut Plane, at: ClientSlot, mut tour: Tour, next: Next<Result<Tour, Error>>) -> Done {
-    if tour.open.is_empty() {
-        return next(plane, Ok(tour));
+/// Runs a fan-out, and then `next`, even if it has failed.
+pub(super) fn run_fan_out(
+    plane: &mut Plane,
+    at: ClientSlot,
+    mut fan_out: FanOut,
+    next: Next<Result<FanOut, Error>>,
+) -> Done {
+    if fan_out.open.is_empty() {
+        return next(plane, Ok(fan_out));
     }
     if plane.transacting(at) {
         return next(plane, Err(needs_all_shards()));
     }
-    let Subject { index, definition: wanted, .. } = &tour.order.subject;
+    let Subject { index, definition: wanted, .. } = &fan_out.order.subject;
     let is_current = || plane.catalogue.indexes.find(index).is_some_and(|schema| definition(schema) == *wanted);
-    if tour.stalled.is_some() && !matches!(tour.task, Task::Adopt(_)) && !is_current() {
+    if fan_out.stalled.is_some() && !matches!(fan_out.task, Task::Adopt(_)) && !is_current() {
         return next(plane, Err(Error::new("TRYAGAIN The index was dropped or altered during the search")));
     }
-    let bytes = tour.bytes();
-    if let Err(error) = tour.job.check_time(plane.options.clock) {
+    let bytes = fan_out.bytes();
+    if let Err(error) = fan_out.job.check_time(plane.options.clock) {
         return next(plane, Err(error));
     }
-    tour.job.hold(bytes, &mut plane.clients[at], &mut plane.memory.clients);
-    // Every other batch of a stalled tour is empty, and thus a pause.
-    let is_pause = tour.stalled.is_some_and(|(batches, _)| batches > IMMEDIATE_RETRIES && batches % 2 == 1);
-    let (commands, deadline_ms) = (if is_pause { Vec::new() } else { tour.commands() }, tour.job.deadline_ms());
+    fan_out.job.hold(bytes, &mut plane.clients[at], &mut plane.memory.clients);
+    // Every other batch of a stalled fan-out is empty, and thus a pause.
+    let is_pause = fan_out.stalled.is_some_and(|(batches, _)| batches > IMMEDIATE_RETRIES && batches % 2 == 1);
+    let (commands, deadline_ms) = (if is_pause { Vec::new() } else { fan_out.commands() }, fan_out.job.deadline_ms());
     let resume: Next<Replies> = Box::new(move |plane, replies| {
         if is_pause {
-            tour.stalled = tour.stalled.map(|(batches, since)| (batches + 1, since));
-        } else if let Err(error) = tour.absorb(replies, &plane.topology, plane.now.mono_ns / 1_000_000) {
+            fan_out.stalled = fan_out.stalled.map(|(batches, since)| (batches + 1, since));
+        } else if let Err(error) = fan_out.absorb(replies, &plane.topology, plane.now.mono_ns / 1_000_000) {
             return next(plane, Err(error));
         }
-        travel(plane, at, tour, next)
+        run_fan_out(plane, at, fan_out, next)
     });
     let query = plane.cross_core.queries.expect(plane.clients[at].reference, resume);
-    plane.with_relay(|relay| relay.send_errands((at, query), commands, deadline_ms));
+    plane.with_relay(|relay| relay.send_subrequests((at, query), commands, deadline_ms));
     Ok(Flow::Wait)
 }
