@@ -80,6 +80,21 @@ fn kill(node: &mut Node) {
 }
 
 #[test]
+fn a_primary_is_not_announced_until_its_mandate_is_saved() {
+    let node = start_copy(&[]);
+    // Opening a FIFO blocks, like a hung disk.
+    let fifo = node.folder().join("nodes.conf.tmp");
+    eventually("the FIFO exists", || std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    let mut founder = node.connect();
+    founder.send(b"CLUSTER VOTERS CREATE\r\n");
+    eventually("it has a mandate", || node.info("group_role") == "primary");
+    // A new primary waits this long after its start in any case.
+    std::thread::sleep(std::time::Duration::from_millis(2500));
+    assert!(node.connect().run("GET a").starts_with(b"-MASTERDOWN"));
+    assert_eq!((node.info("group_state"), node.info("group_primary")), ("fail".into(), String::new()));
+}
+
+#[test]
 fn clients_see_a_standalone_server() {
     let [primary, replica, witness] = start_group(&[]);
     let mut client = primary.connect();

@@ -1,6 +1,6 @@
 //! Builds the bus core's part of INFO, and serves requests from the [HTTP endpoint](crate::http).
 
-use super::{ClusterDriver, Controller, Holder, Then, now, watchdog};
+use super::{Controller, Holder, Then, now, watchdog};
 use crate::config::{Config, key};
 use crate::http::{Health, Metrics, Scrape, Topology, WorkerRequest};
 use coreslot_base::ids::DbContext;
@@ -86,9 +86,7 @@ impl Controller {
         self.readiness()?;
         if self.cluster().is_some_and(|cluster| !cluster.is_voting_primary()) {
             Err("The node has no slots.")
-        } else if self.pause.is_held_by(Holder::Failover)
-            || self.cluster.as_ref().is_some_and(ClusterDriver::has_unsaved_gain)
-        {
+        } else if self.pause.is_held_by(Holder::Failover) || self.has_unsaved_gain() {
             Err("The node is changing its role.")
         } else if self.disk_error().is_some() {
             Err("The node refuses writes after a disk error: see INFO persistence.")

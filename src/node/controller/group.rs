@@ -38,6 +38,11 @@ impl Controller {
         Ok(())
     }
 
+    /// Returns whether this node has a role that its data cores cannot use until nodes.conf is saved.
+    pub(super) fn has_unsaved_gain(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|driver| driver.has_unsaved_gain())
+    }
+
     /// Returns the group's fields of INFO replication.
     pub(super) fn group_info(&self) -> Option<String> {
         let (name, cluster) = (self.config.group_name()?, self.cluster()?);
@@ -49,6 +54,7 @@ impl Controller {
             GroupRole::None => "none",
         };
         let primary = group.primary.map(|index| &group.nodes[index]);
+        let primary = primary.filter(|primary| !primary.is_myself || !self.has_unsaved_gain());
         let state = if primary.is_some_and(|primary| !primary.is_down) { "ok" } else { "fail" };
         let voters = group.nodes.iter().filter(|node| node.is_voter).count();
         let is_voter = u8::from(group.nodes.iter().any(|node| node.is_myself && node.is_voter));

@@ -45,9 +45,10 @@ impl Controller {
         self.start_sentinel(SentinelServer::open(&self.config, Duration::ZERO)?)
     }
 
-    /// Must follow each event.
+    /// Must follow each event. A new primary keeps the old view until it can serve, or until that view expires.
     pub(super) fn publish_group(&mut self) {
-        if std::mem::take(&mut self.sentinel.is_outdated)
+        if !self.has_unsaved_gain()
+            && std::mem::take(&mut self.sentinel.is_outdated)
             && let Some(server) = &self.sentinel.server
             && let Some(view) = self.group_view()
         {
