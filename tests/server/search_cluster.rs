@@ -264,11 +264,11 @@ fn a_mixed_cluster_says_why_it_cannot_search() {
 
 #[test]
 fn tools_warn_before_they_mix_a_cluster_that_has_indexes() {
-    let (nodes, redis) = (cluster::<1>(1), [Node::redis(&ARGS[..2])]);
+    let (nodes, valkey) = (cluster::<2>(2), [(); 2].map(|()| Node::newer("valkey-server", &ARGS[..2])));
     let plans = || {
         let entry = format!("127.0.0.1:{}", nodes[0].main_port());
         [format!("add {entry} --dry-run --shard"), format!("move-in {entry} --dry-run --to")]
-            .map(|command| crate::cluster_tool::tool(&command, &redis).unwrap_or_else(|output| output))
+            .map(|command| crate::cluster_tool::tool(&command, &valkey).unwrap())
             .map(|output| output.contains("queries of the search indexes will fail"))
     };
     assert_eq!(plans(), [false; 2]);

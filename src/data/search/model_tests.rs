@@ -409,7 +409,7 @@ fn a_term_that_appears_during_a_search_is_still_negated() {
     world.install();
     world.settle();
     let retag = |world: &mut World| world.put("d:1", Some(Doc { tag: 1, ..doc.clone() }));
-    assert_eq!(world.search("-@tag:{t1}", "NOCONTENT WITHSCORES", retag).unwrap().0, 0);
+    assert_eq!(world.search("~river -@tag:{t1}", "NOCONTENT WITHSCORES", retag).unwrap().0, 0);
 }
 
 #[test]
