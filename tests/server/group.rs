@@ -95,6 +95,19 @@ fn a_primary_is_not_announced_until_its_mandate_is_saved() {
 }
 
 #[test]
+fn a_primary_stays_announced_while_it_saves_a_change_of_voters() {
+    let [primary, _replica, witness] = start_group(&[]);
+    let (fifo, id) = (primary.folder().join("nodes.conf.tmp"), witness.id());
+    // This succeeds only once a majority has saved the previous list.
+    eventually("the list is settled", || change_voters(&primary, &format!("ADD {id}")) == OK);
+    eventually("the FIFO exists", || std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+    let mut operator = primary.connect();
+    operator.send(format!("CLUSTER VOTERS REMOVE {id}\r\n").as_bytes());
+    eventually("it has changed its list", || primary.info("group_voters") == "2");
+    assert_eq!(primary.info("group_state"), "ok");
+}
+
+#[test]
 fn clients_see_a_standalone_server() {
     let [primary, replica, witness] = start_group(&[]);
     let mut client = primary.connect();

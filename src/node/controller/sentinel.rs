@@ -47,7 +47,8 @@ impl Controller {
 
     /// Must follow each event. A new primary keeps the old view until it can serve, or until that view expires.
     pub(super) fn publish_group(&mut self) {
-        if !self.has_unsaved_gain()
+        if self.sentinel.server.is_some()
+            && !self.has_unsaved_gain()
             && std::mem::take(&mut self.sentinel.is_outdated)
             && let Some(server) = &self.sentinel.server
             && let Some(view) = self.group_view()

@@ -26,9 +26,14 @@ impl Claim {
         self.slots.iter().zip(&other.slots).any(|(own, other)| own & !other != 0)
     }
 
+    /// Returns whether it has slots that `saved` lacks, or has them in a later epoch.
+    pub fn has_gain_over(&self, saved: &Claim) -> bool {
+        self.has_slots_beyond(saved) || self.epoch > saved.epoch && !self.is_empty()
+    }
+
     /// Returns whether a node that restarts with `saved` would retract part of this claim.
     pub fn exceeds(&self, saved: &Claim) -> bool {
-        self.has_slots_beyond(saved) || self.epoch > saved.epoch && !self.is_empty() || self.roster > saved.roster
+        self.has_gain_over(saved) || self.roster > saved.roster
     }
 
     /// Returns whether the node has lost a slot since `earlier`, or has stopped serving its slots.

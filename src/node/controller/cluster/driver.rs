@@ -227,7 +227,7 @@ impl ClusterDriver {
 
     /// Returns whether this node has gained a role or slots that the data cores cannot use until nodes.conf is saved.
     pub(crate) fn has_unsaved_gain(&self) -> bool {
-        self.lists.iter().any(|list| list.has_gain)
+        Claim::of(&self.cluster).has_gain_over(&self.written_claim)
     }
 
     /// Returns whether the deletion of lost slots waits for nodes.conf.
