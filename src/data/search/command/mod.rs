@@ -159,7 +159,9 @@ impl Command {
     pub fn add_part(&mut self, pass: usize, bytes: Vec<u8>, start: usize) -> Result<(), Error> {
         let (own, reader) = (&mut self.passes[pass], &mut Reader(&bytes[start..]));
         let total = reader.integer()?;
-        (own.total, own.table.total) = (own.total.saturating_add(total), own.table.total.saturating_add(total));
+        // The hits of KNN have yet to pass the first stage, which counts them.
+        let sum = if own.plan.pipeline.is_some() { &mut own.table.total } else { &mut own.total };
+        *sum = sum.saturating_add(total);
         own.highest_score = own.highest_score.max(reader.number()?);
         let read = bytes.len() - reader.0.len();
         self.parts.push_back(Part { pass, bytes, read });

@@ -14,7 +14,8 @@ use coreslot_storage::types::value::Object;
 
 const SCHEMA: &str = "i SCHEMA tag TAG n NUMERIC text TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
 const CONTEXT: Context = Context { dialect: 2, proto: Proto::Resp2, seed: 1 };
-const COMMANDS: [(Verb, &str); 5] = [
+const COMMANDS: [(Verb, &str); 6] = [
+    (Verb::Aggregate, "*=>[KNN\t3\t@v\t$q] LOAD 1 @n PARAMS 2 q C3AA"),
     (Verb::Search, "rare|word WITHSCORES LIMIT 2 5"),
     (Verb::Search, "@tag:{t1} SORTBY n DESC RETURN 1 n"),
     (Verb::Aggregate, "* LOAD 1 @n APPLY @n%7 AS m FILTER @m>2 SORTBY 4 @m DESC @n ASC LIMIT 1 4"),
@@ -27,7 +28,7 @@ const COMMANDS: [(Verb, &str); 5] = [
 ];
 
 fn words(text: &str) -> Vec<&[u8]> {
-    text.split_whitespace().map(str::as_bytes).collect()
+    text.split(' ').filter(|word| !word.is_empty()).map(str::as_bytes).collect()
 }
 
 fn schema() -> Arc<Schema> {
@@ -134,4 +135,15 @@ fn damaged_parts_and_statistics_cause_no_panic() {
         }
     }
     assert!(errors > 100, "{errors}");
+}
+
+#[test]
+fn an_aggregation_counts_each_neighbor_once() {
+    let ((verb, line), schema) = (COMMANDS[0], schema());
+    let mut command = Command::parse(verb, &schema, &words(line), CONTEXT).unwrap();
+    for numbers in [0..30, 30..60] {
+        let (part, _) = run(command.search(0, None, 2), &mut node(&schema, 2, numbers));
+        command.add_part(0, part, 0).unwrap();
+    }
+    assert!(finish(command).unwrap().starts_with("*4\r\n:3\r\n"));
 }
