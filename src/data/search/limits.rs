@@ -74,5 +74,5 @@ pub const MAX_CURSOR_IDLE_MS: u64 = 300_000;
 pub const MAX_CURSORS: usize = 1024;
 pub const MAX_CURSOR_BYTES: usize = 1 << 30;
 
-/// The new terms that a store may get between two steps of a query with patterns. After more, the query starts again.
+/// How many more terms than it has a store may create between two steps of a query with patterns. After more, the query starts again.
 pub const RECENT_TERMS: usize = 16_384;

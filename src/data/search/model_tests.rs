@@ -445,7 +445,7 @@ fn a_search_starts_again_if_it_has_missed_new_words() {
     let flood = |world: &mut World| {
         if std::mem::take(&mut floods) > 0 {
             world.put("d:1", Some(Doc { words: vec!["new1"], ..doc.clone() }));
-            for number in 0..crate::limits::RECENT_TERMS {
+            for number in 0..2 * crate::limits::RECENT_TERMS {
                 world.put("d:2", Some(Doc { words: vec![format!("other{number}").leak()], ..doc.clone() }));
             }
         }
@@ -473,4 +473,37 @@ fn one_match_takes_one_round() {
         assert_eq!((total, Vec::from_iter(found.iter().map(String::as_str))), (keys.len(), keys.to_vec()), "{query}");
         assert_eq!(steps, 3 * rounds, "{query}");
     }
+}
+
+#[test]
+fn a_pattern_keeps_up_with_bulk_loads_and_with_words_that_are_replaced() {
+    let mut world = World::new(1, 1);
+    let doc = Doc { words: vec!["session0"], deadline: None, ..world.random_doc() };
+    world.install();
+    let mut count = 0;
+    let mut put = |world: &mut World, name: Option<usize>, word: &str| {
+        count += 1;
+        // New words sort before the survey's cursor, which a step of these tests hardly advances.
+        let doc = Doc { words: vec![format!("{word}{}", 9_999_999 - count).leak()], ..doc.clone() };
+        world.put(&format!("d:{}", name.unwrap_or(count + 1000)), Some(doc));
+    };
+    for number in 0..100 {
+        put(&mut world, Some(number), "session");
+    }
+    for _ in 0..5000 {
+        put(&mut world, None, "other");
+    }
+    world.settle();
+    let mut steps = 0;
+    let between = |world: &mut World| {
+        steps += 1;
+        for number in (0..100).filter(|_| steps < 60) {
+            put(world, Some(number), "session");
+        }
+        for _ in 0..if steps == 20 { crate::limits::RECENT_TERMS + 2000 } else { 0 } {
+            put(world, None, "bulk");
+        }
+    };
+    assert_eq!(world.search("*ess*", "LIMIT 0 0", between).unwrap().0, 100);
+    assert!(steps > 60, "the survey outlasts the writes: {steps} steps");
 }

@@ -9,6 +9,7 @@
 mod backlog;
 pub(crate) mod docs;
 pub(crate) mod postings;
+mod recent;
 pub(crate) mod record;
 mod slab;
 pub(crate) mod tables;

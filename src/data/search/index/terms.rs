@@ -6,13 +6,14 @@
 //! **Invariant:** a term exists only while a document has it, or a word links to it. `Index::check` tests that.
 
 use super::postings::Postings;
+use super::recent::Recent;
 use super::slab::{Slab, allocation_bytes, tree_bytes};
 use super::window::DocId;
 use crate::limits::RECENT_TERMS;
 use crate::schema::FieldId;
 use crate::words::{Language, MIN_STEMMED_LENGTH};
 use smallvec::SmallVec;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 pub(crate) type TermId = u32;
@@ -65,10 +66,7 @@ pub(crate) struct Terms {
     terms: Slab<Term>,
     /// Each stem with each of its words.
     links: BTreeSet<(TermId, TermId)>,
-    /// The last terms that were created, oldest first. Their IDs may be free or reused.
-    recent: VecDeque<TermId>,
-    /// How many terms have ever been created.
-    created: u64,
+    recent: Recent,
     /// The heap usage of names and postings.
     heap: usize,
 }
@@ -105,27 +103,21 @@ impl Terms {
 
     /// Returns how many terms have ever been created.
     pub fn created(&self) -> u64 {
-        self.created
+        self.recent.end()
     }
 
     /// Returns a name for each term that was created after the first `count`, or `None` if those are too many to remember. For a
     /// term that has been deleted since, the name is empty or that of a later one.
-    pub fn created_after(&self, count: u64) -> Option<impl ExactSizeIterator<Item = &[u8]>> {
-        let first = self.recent.len().checked_sub(usize::try_from(self.created - count).ok()?);
-        // An empty dictionary forgets its terms, none of which is left.
-        let first = first.or((self.recent.len() < RECENT_TERMS).then_some(0))?;
-        Some(self.recent.range(first..).map(|id| self.terms.get(*id).map_or(&[][..], |term| &term.name)))
+    pub fn created_after(&self, count: u64) -> Option<impl Iterator<Item = &[u8]>> {
+        Some(self.recent.after(count)?.map(|id| self.terms.get(id).map_or(&[][..], |term| &term.name)))
     }
 
     fn create(&mut self, name: Name, stem: Option<TermId>) -> TermId {
         self.heap += name_bytes(&name);
         let id = self.terms.insert(Term { name: Name::from_slice(&name), docs: Postings::default(), stem });
         self.ids.insert(name, id);
-        if self.recent.len() == RECENT_TERMS {
-            self.recent.pop_front();
-        }
-        self.recent.push_back(id);
-        self.created += 1;
+        self.recent.push(id);
+        self.recent.trim(self.ids.len() + RECENT_TERMS);
         id
     }
 
@@ -191,22 +183,20 @@ impl Terms {
 
     pub fn bytes(&self) -> usize {
         let trees = tree_bytes::<(Name, TermId)>(self.ids.len()) + tree_bytes::<[TermId; 2]>(self.links.len());
-        trees + self.terms.bytes() + self.recent.capacity() * size_of::<TermId>() + self.heap
+        trees + self.terms.bytes() + self.recent.bytes() + self.heap
     }
 
     /// Frees a little unused memory. Returns false if there is none.
     pub fn trim(&mut self) -> bool {
-        if self.ids.is_empty() {
-            self.recent = VecDeque::new();
-        }
-        self.terms.trim()
+        let kept = if self.ids.is_empty() { 0 } else { self.ids.len() + RECENT_TERMS };
+        self.terms.trim() || self.recent.trim(kept)
     }
 
     /// Frees a bounded part of a discarded dictionary. Returns false once it is empty.
     pub fn free_some(&mut self) -> bool {
         for _ in 0..1024 {
             self.links.pop_last();
-            let Some((_, id)) = self.ids.pop_last() else { return self.terms.drop_block() };
+            let Some((_, id)) = self.ids.pop_last() else { return self.terms.drop_block() || self.recent.trim(0) };
             let term = std::mem::take(&mut self.terms[id]);
             self.heap -= name_bytes(&term.name) + term.docs.bytes();
         }

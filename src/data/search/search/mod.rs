@@ -283,7 +283,7 @@ impl Search {
                     break;
                 }
                 (Outcome::StoreChanged, _) => {
-                    return Err(Error::new("TRYAGAIN The data was replaced during the search"));
+                    return Err(Error::new("TRYAGAIN Too much data was replaced during the search"));
                 }
                 (Outcome::NoRoom, _) => {
                     return Err(Error::new(

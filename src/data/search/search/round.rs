@@ -5,11 +5,12 @@ use super::hits::Hit;
 use super::plan::Plan;
 use super::rows::Row;
 use super::scan::{self, Found};
-use super::survey::{Cursor, Survey, new_terms};
+use super::survey::{Cursor, NewTerms, Survey};
 use crate::budget::{Budget, LOOKUP};
 use crate::index::tables::Tables;
 use crate::index::{Index, Ticket};
 use crate::indexes::with_index;
+use crate::limits::MAX_EXPANSIONS;
 use crate::values::Source;
 use coreslot_base::simulation::SearchPath;
 use coreslot_storage::store::{Documents, Store};
@@ -39,8 +40,8 @@ pub(crate) struct Progress {
     pub task: Option<Task>,
     ticket: Option<Ticket>,
     generation: Option<u64>,
-    /// How many of the store's terms have been compared with the patterns, or will be by the survey.
-    seen_terms: Option<u64>,
+    /// Only for a query with patterns.
+    new_terms: Option<Box<NewTerms>>,
 }
 
 pub(crate) enum Outcome {
@@ -118,11 +119,13 @@ impl Round {
         }
         progress.generation = Some(index.generation());
         let (plan, tables) = (&*self.plan, index.tables());
-        let mut new = Vec::new();
         if plan.has_patterns() && !matches!(progress.task, Some(Task::Load(..))) {
-            let seen = progress.seen_terms.get_or_insert(tables.terms.created());
-            let Some(terms) = new_terms(plan, &tables.terms, seen, budget) else { return Outcome::StoreChanged };
-            new = terms;
+            let new = progress.new_terms.get_or_insert_with(|| Box::new(NewTerms::starting_now(&tables.terms)));
+            match new.update(plan, &tables.terms, budget) {
+                Some(true) => {}
+                Some(false) => return Outcome::Waited,
+                None => return Outcome::StoreChanged,
+            }
         }
         match progress.task.take().expect("the store takes part") {
             Task::Lookup => {
@@ -135,20 +138,19 @@ impl Round {
                 }
             }
             Task::Survey(cursor) => {
-                let (mut survey, cursor) = Survey::step(plan, tables, cursor, budget);
-                survey.add(new);
+                let (survey, cursor) = Survey::step(plan, tables, cursor, budget);
                 progress.task = cursor.map(Task::Survey);
                 Outcome::Surveyed(survey)
             }
             Task::Scan(mut task) => {
-                if !new.is_empty() {
+                if let Some(new) = &mut progress.new_terms
+                    && let Some(vocabulary) = new.extend(&task.vocabulary, plan, &tables.terms)
+                {
                     SearchPath::NewTerm.reached();
-                    let Some(vocabulary) = task.vocabulary.with(plan, new) else { return Outcome::StoreChanged };
+                    if vocabulary.terms.len() > plan.lookups.len() + MAX_EXPANSIONS {
+                        return Outcome::StoreChanged;
+                    }
                     task.vocabulary = Arc::new(vocabulary);
-                }
-                if progress.seen_terms.is_some_and(|seen| seen < tables.terms.created()) {
-                    progress.task = Some(Task::Scan(task));
-                    return Outcome::Waited;
                 }
                 let found = scan::step(plan, &task, store, (tables, documents), now, budget);
                 progress.task = found.next.map(|start| Task::Scan(scan::Task { start, ..task }));

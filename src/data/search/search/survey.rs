@@ -2,7 +2,7 @@
 //! sums, scores and limits do not depend on how the documents are divided among stores.
 //!
 //! **Invariant:** a scan's vocabulary has every term of its store that the query selects. A term can be created at any time, so each
-//! step first looks at the [new ones](new_terms). The model tests give documents new words between all steps.
+//! step first looks at the [new ones](NewTerms). The model tests give documents new words between all steps.
 
 use super::pattern;
 use super::plan::Plan;
@@ -14,11 +14,11 @@ use crate::query::Pattern;
 use crate::request::Scorer;
 use crate::wire::{Reader, Write, corrupt};
 use coreslot_resp::Error;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 
-/// A step compares at least this many new terms, so that it keeps up with writes even if indexing has used its budget.
-const MIN_NEW_TERMS: usize = 64;
+/// The work of creating a term.
+const TERM_CREATION: usize = 3 * LOOKUP;
 
 /// Where a store's survey continues.
 #[derive(Clone, Default)]
@@ -37,25 +37,58 @@ pub(crate) struct Survey {
     total_length: u64,
 }
 
-/// Returns the terms that the query's patterns select among those that were created after the first `seen`, and advances that
-/// count. Stops early if the budget ends. Returns `None` if there were too many.
-pub(crate) fn new_terms(plan: &Plan, terms: &Terms, seen: &mut u64, budget: &mut Budget) -> Option<Vec<(usize, Name)>> {
-    let (mut found, mut names) = (Vec::new(), terms.created_after(*seen)?);
-    for (count, name) in names.by_ref().enumerate() {
-        let mut work = VISIT;
-        for (number, lookup) in plan.lookups.iter().enumerate().filter(|(_, lookup)| lookup.is_pattern()) {
-            let text = name.strip_prefix(&lookup.class.name(b"")[..]);
-            if text.is_some_and(|text| pattern::matches(&lookup.pattern, text, &mut work)) {
-                found.push((number, Name::from_slice(name)));
+/// The terms that a query's patterns select among those that a store has created since its survey began.
+#[derive(Clone)]
+pub(crate) struct NewTerms {
+    /// How many of all the terms that it has ever created need no further look.
+    seen: u64,
+    /// Those that exist, and are not in the vocabulary yet.
+    found: BTreeSet<(usize, Name)>,
+}
+
+impl NewTerms {
+    pub fn starting_now(terms: &Terms) -> NewTerms {
+        NewTerms { seen: terms.created(), found: BTreeSet::new() }
+    }
+
+    /// Looks at the terms that are new since the last call. Returns whether it got through them, or `None` if they are too many.
+    ///
+    /// A search must keep up with any writer, so each term adds as much to the budget as creating it has cost.
+    pub fn update(&mut self, plan: &Plan, terms: &Terms, budget: &mut Budget) -> Option<bool> {
+        budget.spend(self.found.len() * VISIT);
+        self.found.retain(|(_, name)| terms.find(name).is_some());
+        for name in terms.created_after(self.seen)? {
+            let mut work = plan.lookups.len();
+            for (number, lookup) in plan.lookups.iter().enumerate().filter(|(_, lookup)| lookup.is_pattern()) {
+                let text = name.strip_prefix(&lookup.class.name(b"")[..]);
+                if text.is_some_and(|text| pattern::matches(&lookup.pattern, text, &mut work)) {
+                    self.found.insert((number, Name::from_slice(name)));
+                }
+            }
+            self.seen += 1;
+            if self.found.len() > MAX_EXPANSIONS {
+                return None;
+            }
+            budget.spend(work.saturating_sub(TERM_CREATION));
+            if work > TERM_CREATION && budget.is_spent() {
+                break;
             }
         }
-        budget.spend(work + plan.lookups.len());
-        if budget.is_spent() && count >= MIN_NEW_TERMS {
-            break;
-        }
+        Some(self.seen == terms.created())
     }
-    *seen = terms.created() - names.len() as u64;
-    Some(found)
+
+    /// Moves them into a vocabulary, which loses the terms that the store no longer has. Returns `None` if there are none.
+    pub fn extend(&mut self, vocabulary: &Vocabulary, plan: &Plan, terms: &Terms) -> Option<Vocabulary> {
+        self.found.first()?;
+        let is_kept = |term: &&Term| !plan.lookups[term.lookup].is_pattern() || terms.find(&term.name).is_some();
+        let mut all = Vec::from_iter(vocabulary.terms.iter().filter(is_kept).cloned());
+        let rarity = vocabulary.new_rarity;
+        all.extend(std::mem::take(&mut self.found).into_iter().map(|(lookup, name)| Term { lookup, name, rarity }));
+        // The sort is stable, so a known term keeps its rarity.
+        all.sort_by(|a, b| (a.lookup, &a.name).cmp(&(b.lookup, &b.name)));
+        all.dedup_by(|a, b| (a.lookup, &a.name) == (b.lookup, &b.name));
+        Some(Vocabulary::new(plan, all, vocabulary.average_length, rarity))
+    }
 }
 
 impl Survey {
@@ -87,13 +120,6 @@ impl Survey {
         }
         (survey.docs, survey.total_length) = (tables.docs.count(), tables.docs.total_length());
         (survey, None)
-    }
-
-    /// Adds terms without counting their documents, which a step may count too.
-    pub fn add(&mut self, terms: Vec<(usize, Name)>) {
-        for term in terms {
-            self.terms.entry(term).or_insert(0);
-        }
     }
 
     /// Returns an upper bound on the matches of the documents that it covers.
@@ -205,17 +231,6 @@ impl Vocabulary {
         let names = plan.lookups.iter().map(|lookup| lookup.class.name(pattern::prefix(&lookup.pattern)));
         let terms = names.enumerate().map(|(lookup, name)| Term { lookup, name, rarity: 1.0 });
         Vocabulary::new(plan, terms.collect(), 0.0, 1.0)
-    }
-
-    /// Returns it with more terms, or `None` if that would be far more than a survey allows.
-    pub fn with(&self, plan: &Plan, new: Vec<(usize, Name)>) -> Option<Vocabulary> {
-        let mut terms = self.terms.clone();
-        terms.extend(new.into_iter().map(|(lookup, name)| Term { lookup, name, rarity: self.new_rarity }));
-        // The sort is stable, so a known term keeps its rarity.
-        terms.sort_by(|a, b| (a.lookup, &a.name).cmp(&(b.lookup, &b.name)));
-        terms.dedup_by(|a, b| (a.lookup, &a.name) == (b.lookup, &b.name));
-        let fits = terms.len() <= plan.lookups.len() + 2 * MAX_EXPANSIONS;
-        fits.then(|| Vocabulary::new(plan, terms, self.average_length, self.new_rarity))
     }
 
     /// Returns the positions of the terms of some lookups.
