@@ -1,7 +1,7 @@
 //! Long output, from a command's handler to the socket: a list of buffers that moves between cores without a copy.
 //!
 //! **Invariant:** a chain has all of its bytes or none. Once it is *cut*, it only counts them, and so does every chain that gets a part
-//! of it. The client of a cut chain is closed, so it never sees a reply with a hole. `tests/server/memory/replies.rs` checks this.
+//! of it. The client of a cut chain is closed, so it never sees a reply with a hole. `tests/server/operation/memory/replies.rs` checks this.
 
 use crate::limits;
 use crate::parcel::Parcel;

@@ -4,7 +4,7 @@
 //! an ordinary holder of the lock, so it changes neither the log's order nor the point at which a write is committed.
 //!
 //! **Invariant:** every submission is absorbed. Whoever leaves one to the keeper wakes it afterwards, by the protocol of
-//! [`parker`]. Loom checks that protocol, and `tests/server/group_commit/crowd.rs` that no write is lost.
+//! [`parker`]. Loom checks that protocol, and `tests/server/durability/group_commit/crowd.rs` that no write is lost.
 
 use super::GroupCommit;
 use crate::unpinned;

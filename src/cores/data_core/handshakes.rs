@@ -1,6 +1,6 @@
 //! Queues the input of TLS handshakes, so that connected clients come first.
 //!
-//! **Invariant:** a session gets all of its input, in order, and each turn advances both queues. `tests/server/neighbours.rs` checks this.
+//! **Invariant:** a session gets all of its input, in order, and each turn advances both queues. `tests/server/cores/slow_commands.rs` checks this.
 
 use super::DataCore;
 use super::admission::ADMISSION_NS;

@@ -7,7 +7,7 @@
 //! numbers, so output is released in FIFO order.
 //!
 //! A busy script can block the log forever. **Invariant:** an administrator still gets replies, but no reply shows an uncommitted write or
-//! overtakes one of its own client. `tests/server/several_cores/one_server.rs` checks that.
+//! overtakes one of its own client. `tests/server/cores/ordering/one_server.rs` checks that.
 
 use coreslot_base::ids::ClientRef;
 use coreslot_base::limits;

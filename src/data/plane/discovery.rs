@@ -1,7 +1,7 @@
 //! Caches the replies that clients ask for when they connect: CLUSTER SLOTS, CLUSTER SHARDS and INFO replication.
 //!
 //! **Invariant:** a cached reply is never older than a change that anyone has seen. Its stamp is taken before the bus core is asked, and
-//! the bus core advances a version before it reveals a change. `tests/server/neighbours.rs` checks this.
+//! the bus core advances a version before it reveals a change. `tests/server/cores/slow_commands.rs` checks this.
 
 use coreslot_mesh::shared_stats::Sequence;
 use coreslot_resp::Proto;

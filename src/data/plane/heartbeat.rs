@@ -4,7 +4,7 @@
 //! can block on its log or on nodes.conf. The fault sweep checks this with a hung disk.
 //!
 //! **Invariant:** after a long turn, a core skips the check for a failover only if the bus core ran throughout that turn, and the node
-//! kept serving its slots. The fault sweep and `tests/server/neighbours.rs` check this.
+//! kept serving its slots. The fault sweep and `tests/server/cores/slow_commands.rs` check this.
 
 use coreslot_base::limits::STOP_NS;
 use coreslot_mesh::shared_stats::SharedStats;

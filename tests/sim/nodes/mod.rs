@@ -33,13 +33,13 @@ mod workload;
 
 // The command generator is shared with the differential tests. The simulator uses only part of it, hence `allow(dead_code)`.
 #[allow(dead_code)]
-#[path = "../../server/generated/grammar.rs"]
+#[path = "../../server/compatibility/generated/grammar.rs"]
 mod grammar;
 #[allow(dead_code)]
-#[path = "../../server/generated/samples.rs"]
+#[path = "../../server/compatibility/generated/samples.rs"]
 mod samples;
 #[allow(dead_code)]
-#[path = "../../server/generated/value.rs"]
+#[path = "../../server/compatibility/generated/value.rs"]
 mod value;
 
 use crate::chance::Chance;

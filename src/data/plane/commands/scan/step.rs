@@ -1,7 +1,7 @@
 //! The first step of a SCAN: a range of slots that should hold about COUNT keys, which their owners scan at once.
 //!
 //! **Invariant:** every key before the returned cursor was examined, and a database with fewer than COUNT keys takes one call.
-//! `tests/server/several_cores/complete_scans.rs` checks both.
+//! `tests/server/cores/ordering/complete_scans.rs` checks both.
 
 use super::{Page, ScanPart, merge};
 use crate::Plane;

@@ -1,0 +1,6 @@
+//! Search on one node and across a cluster.
+
+mod aggregation;
+mod cluster;
+mod definitions;
+mod queries;
