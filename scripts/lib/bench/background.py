@@ -9,8 +9,8 @@ from contextlib import closing
 from pathlib import Path
 
 from lib.bench.contest import OWN, Contest
+from lib.bench.latency import Client, can_isolate, find_p999_us, isolate, keep_cpus_busy
 from lib.cluster import fields, wait_until
-from lib.latency import Client, can_isolate, find_p999_us, isolate, keep_cpus_busy
 from lib.node import Connection, Node
 
 LOADED_KEYS, SAVED_KEYS, MEMORY_KEYS = 10_000_000, 2_000_000, 2_000_000

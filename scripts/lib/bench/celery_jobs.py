@@ -4,12 +4,13 @@ import subprocess
 import sys
 import time
 
-from lib.jobs import job
+from lib.clients.jobs import job
 
 
 def main() -> None:
     count = int(sys.argv[1])
-    with subprocess.Popen([sys.executable, "-m", "lib.jobs"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as worker:
+    command = [sys.executable, "-m", "lib.clients.jobs"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as worker:
         try:
             job.delay(0).get(timeout=60)
             began = time.monotonic()

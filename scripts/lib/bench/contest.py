@@ -13,10 +13,10 @@ from statistics import median
 from typing import Any, TypeVar
 
 from lib.bench import profile
+from lib.bench.generators import Generator, Scenario, split_cpus
+from lib.bench.record import RESULTS, origin, save
 from lib.cluster import fields
-from lib.load import Generator, Scenario, split_cpus
 from lib.node import Connection, Node, end_on_sigterm, free_port, node_command, peer_command
-from lib.record import RESULTS, origin, save
 
 OWN = "coreslot"
 Row = dict[str, Any]

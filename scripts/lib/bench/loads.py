@@ -15,8 +15,8 @@ from unittest.mock import patch
 
 from lib.bench import scenarios
 from lib.bench.contest import OWN, Contest
+from lib.bench.generators import SCENARIOS
 from lib.cluster import fields
-from lib.load import SCENARIOS
 from lib.node import Connection, Node, make_certificate
 
 

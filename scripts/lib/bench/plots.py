@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from math import ceil, floor, log2
 from typing import Any
 
-from lib.report import Result, load_pyplot, plural
+from lib.bench.tables import Result, load_pyplot, plural
 
 SERIES_COLORS = ("#2f62c4", "#e09f3e", "#18794e", "#8e4ec6")
 # The manual's names for the workloads of scripts/measure/production.

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import replace
 
-from lib.load import Scenario
+from lib.bench.generators import Scenario
 
 CLIENTS = {1: 50, 16: 20}
 GOALS = {1: 0.75, 16: 0.55}

@@ -22,12 +22,13 @@ from typing import Any
 # This folder's profile.py must not hide Python's.
 sys.path.pop(0)
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-from lib import glosses, peers
+from lib import peers
+from lib.bench import glosses
 from lib.bench.contest import OWN, SERVER_CPUS
+from lib.bench.record import RESULTS, origin, save
+from lib.bench.tables import Result
 from lib.cluster import fields
 from lib.node import Connection, Node, binary, bulks, end_on_sigterm, require
-from lib.record import RESULTS, origin, save
-from lib.report import Result
 
 NEIGHBORS = 10
 QUERIES = 400

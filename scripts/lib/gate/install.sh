@@ -100,7 +100,7 @@ install_for() {
     suite* | cluster*)
       install_redis
       apt_install tcl dpkg-dev
-      PYTHONPATH=scripts python3 -c 'from lib.suite_source import suite_folder; suite_folder()'
+      PYTHONPATH=scripts python3 -c 'from lib.suites.source import suite_folder; suite_folder()'
       ;;
   esac
 }

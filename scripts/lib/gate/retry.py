@@ -16,7 +16,7 @@ from lib.gate.results import Result, record
 RULES = Path(__file__).resolve().parents[2] / "check" / "upstream.retries"
 MAX_ATTEMPTS = 3
 CRASH = re.compile(r"^.*(?:panicked at|crashed by signal|overflowed its stack|memory allocation of \d+ bytes).*\n?.*", re.M)
-# The suites print this (see `suite_source`) when a server they are about to stop is already dead.
+# The suites print this (see `suites.source`) when a server they are about to stop is already dead.
 SERVER_GONE = "Server exited without a clean shutdown"
 
 

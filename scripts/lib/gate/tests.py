@@ -13,7 +13,7 @@ from lib.gate import results, retry
 from lib.gate.exemptions import Exemption, contains, stale
 from lib.gate.results import Result
 from lib.gate.retry import Attempt, Rule
-from lib.suite_source import claim_folder
+from lib.suites.source import claim_folder
 
 SCRIPTS = Path(__file__).resolve().parents[2]
 RULES = [Rule("unit/expire", "TTL", "Too late", "timing")]
@@ -31,7 +31,7 @@ class GateTest(unittest.TestCase):
 class Isolation(GateTest):
     def test_a_suite_folder_is_reused_only_after_its_run_exits(self) -> None:
         self.enterContext(mock.patch.dict(os.environ, CARGO_TARGET_DIR=str(self.folder)))
-        other = ["python3", "-c", "from lib.suite_source import claim_folder; print(claim_folder('suite').name)"]
+        other = ["python3", "-c", "from lib.suites.source import claim_folder; print(claim_folder('suite').name)"]
         self.assertEqual(subprocess.check_output(other, cwd=SCRIPTS), b"suite\n")
         self.assertEqual(claim_folder("suite"), self.folder / "suite")
         self.assertEqual(subprocess.check_output(other, cwd=SCRIPTS), b"suite.1\n")

@@ -8,9 +8,9 @@ from collections import Counter
 from random import Random
 from typing import Any
 
-from lib.mix import Mix
 from lib.node import Node
 from lib.soaks.client import DISCONNECT_MODES, CheckFailed, Client, Command, ReplyError, ReplyTimeout
+from lib.soaks.mix import Mix
 from lib.soaks.scene import Scene
 
 CONSTANTS = 2000

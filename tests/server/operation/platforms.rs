@@ -9,7 +9,7 @@ use crate::common::{Node, eventually};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-const WITHOUT_IO_URING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lib/without_io_uring.py");
+const WITHOUT_IO_URING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/lib/seccomp/without_io_uring.py");
 const ARGS: [&str; 4] = ["--data-cores", "3", "--repl-diskless-sync-delay", "0"];
 
 /// Exercises the sockets of the data cores and of the bus core.

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from html import escape
 from typing import Any
 
-from lib.report import load_pyplot
+from lib.bench.tables import load_pyplot
 
 CLIENT_MARK = "†"
 CLIENT_NOTE = f"{CLIENT_MARK} The client was the bottleneck, so the server may be faster. Compare CPU per request instead."

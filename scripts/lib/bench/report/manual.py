@@ -5,12 +5,12 @@ import shutil
 import textwrap
 from pathlib import Path
 
+from lib.bench.record import RESULTS
 from lib.bench.report.blocks import Block, Plot, Text
 from lib.bench.report.overview import describe_run, show_overview
 from lib.bench.report.sections import SECTIONS, list_steps
+from lib.bench.tables import Result
 from lib.node import ROOT
-from lib.record import RESULTS
-from lib.report import Result
 
 # Each page, and the path from it to docs/.
 PAGES = {"README.md": "docs/", "docs/performance.md": ""}

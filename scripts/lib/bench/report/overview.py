@@ -18,7 +18,7 @@ from lib.bench.report.sections import (
 )
 from lib.bench.sweep.output import median_of
 from lib.bench.sweep.throughput import CORE_PORTS, ONE_PORT, PROCESSES
-from lib.report import Result, plural
+from lib.bench.tables import Result, plural
 
 Costs = Iterator[tuple[str, float]]
 AXIS = "ratio to Valkey; left of 1 is better"

@@ -9,7 +9,7 @@ from lib.bench.report.blocks import CLIENT_MARK, Console, Detail, Text
 from lib.bench.report.overview import describe_run, show_overview
 from lib.bench.report.sections import SECTIONS, Section, list_steps, read_sweep
 from lib.bench.report.steps import ALL_CORES
-from lib.report import Result
+from lib.bench.tables import Result
 
 HEAD = """<!doctype html>
 <html lang="en">

@@ -19,16 +19,16 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from lib import peers
+from lib.bench.generators import HOW_TO_GET_MEMTIER, find_memtier
+from lib.bench.record import git, origin, save
 from lib.bench.report import steps
 from lib.bench.report.sections import SECTIONS
 from lib.bench.report.steps import Step
 from lib.bench.sweep.command import check_address, parse_peers
 from lib.bench.sweep.hosts import Host
 from lib.bench.sweep.testbed import LOOPBACK, log
-from lib.load import HOW_TO_GET_MEMTIER, find_memtier
+from lib.bench.tables import Result, load_pyplot, plural
 from lib.node import ROOT, target_dir
-from lib.record import git, origin, save
-from lib.report import Result, load_pyplot, plural
 
 PROGRESS_SECONDS = 10
 # A step that takes this many times its estimate, plus ten minutes, is considered hung.

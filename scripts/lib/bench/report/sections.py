@@ -14,7 +14,7 @@ from lib.bench.sweep.latency import BASELINE
 from lib.bench.sweep.output import median_of
 from lib.bench.sweep.testbed import GENERATOR_LIMIT
 from lib.bench.sweep.throughput import IO_THREADS
-from lib.report import Result, plural
+from lib.bench.tables import Result, plural
 
 Blocks = Iterator[Block]
 FIGURE_NAMES = {

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from lib.bench.sweep.command import place_on
 from lib.bench.sweep.hosts import Host, format_cpus, physical_first
 from lib.bench.sweep.throughput import default_core_counts
-from lib.report import plural
+from lib.bench.tables import plural
 
 # Stands for Valkey's command line, so that results contain no local path.
 VALKEY = "$VALKEY"

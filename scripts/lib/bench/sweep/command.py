@@ -10,12 +10,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from lib.bench.generators import Scenario
+from lib.bench.record import origin, save
 from lib.bench.sweep import latency, throughput
 from lib.bench.sweep.hosts import Host, Placement, format_cpus, place
 from lib.bench.sweep.testbed import LOOPBACK, Testbed, log
-from lib.load import Scenario
 from lib.peers import find_valkey
-from lib.record import origin, save
 
 PARTS = {"latency": latency.WORKLOADS, "throughput": throughput.WORKLOADS}
 

@@ -9,10 +9,10 @@ from statistics import median
 from typing import Any
 
 from lib.bench.contest import alternate, take_medians
+from lib.bench.generators import Scenario
 from lib.bench.sweep.hosts import Placement
 from lib.bench.sweep.testbed import CONNECTIONS, GENERATOR_LIMIT, LOOPBACK, Ranges, Testbed, log
 from lib.cluster import fields, wait_until
-from lib.load import Scenario
 from lib.node import SLOTS, Node
 
 BASELINE = "Valkey"

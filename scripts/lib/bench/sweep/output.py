@@ -8,7 +8,7 @@ from statistics import median
 from typing import Any
 
 from lib.bench.sweep.throughput import CORE_PORTS, IO_THREADS, ONE_PORT, PROCESSES
-from lib.report import Result, in_order, load_pyplot, plural, print_markdown, short, tabulate
+from lib.bench.tables import Result, in_order, load_pyplot, plural, print_markdown, short, tabulate
 
 # Color, marker and line style.
 STYLES = {

@@ -10,9 +10,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from lib.bench.generators import Scenario
 from lib.bench.sweep.hosts import Host, Placement, format_cpus
 from lib.cluster import fields, slot_of
-from lib.load import Scenario
 from lib.node import START_SECONDS, Connection, Node, bulks, free_port, node_command, peer_command
 
 LOOPBACK = "127.0.0.1"

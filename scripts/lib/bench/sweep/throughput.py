@@ -13,11 +13,11 @@ from math import ceil
 from typing import Any
 
 from lib.bench.contest import alternate, suspended, take_medians
+from lib.bench.generators import SCENARIOS, Scenario, memtier_command
 from lib.bench.sweep.hosts import Placement
 from lib.bench.sweep.latency import Shard
 from lib.bench.sweep.testbed import CONNECTIONS, GENERATOR_LIMIT, Ranges, Testbed, log
 from lib.cluster import Cluster, fields, wait_until
-from lib.load import SCENARIOS, Scenario, memtier_command
 from lib.node import SLOTS, Node
 
 WORKLOADS = tuple(scenario for scenario in SCENARIOS if scenario.pipeline <= 16)

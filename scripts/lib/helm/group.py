@@ -8,8 +8,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from lib.helm_release import Authority, Release, Writer, get, put_secret, redis, run
-from lib.helm_scenarios import FILLERS, Scenarios, evict, fails, main, wait_until
+from lib.helm.release import Authority, Release, Writer, get, put_secret, redis, run
+from lib.helm.scenarios import FILLERS, Scenarios, evict, fails, main, wait_until
 from lib.node import SLOTS
 
 SENTINEL_PORT = 26379

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from lib.gate.results import record
-from lib.helm_release import CHART, TIMEOUT, Authority, Release, Writer, get, put_secret, redis, run
+from lib.helm.release import CHART, TIMEOUT, Authority, Release, Writer, get, put_secret, redis, run
 from lib.node import ROOT, SLOTS
 
 WRITERS = 6

@@ -10,9 +10,9 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from statistics import median
 
-from lib import partition
 from lib.cluster import Cluster, fields, form_group, slot_of, wait_until
 from lib.node import SLOTS, Connection, Node
+from lib.soaks import partition
 
 VALUES_PER_PIPELINE = 4
 IDLE_SECONDS = 0.05

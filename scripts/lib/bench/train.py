@@ -3,8 +3,8 @@
 import sys
 from random import Random
 
-from lib.mix import Mix
 from lib.soaks.client import Client
+from lib.soaks.mix import Mix
 
 ROUNDS, PIPELINES, DEPTH = 10, 600, 16
 

@@ -23,10 +23,10 @@ from pathlib import Path
 from typing import Any
 
 from lib.cluster import slot_of
-from lib.mix import Mix
 from lib.node import require
 from lib.soaks import client as soak_client
 from lib.soaks.client import DISCONNECT_MODES, Command, ReplyError
+from lib.soaks.mix import Mix
 from lib.soaks.workers import LOOPS_PER_MS, SLOW, TWO_KEYS
 
 COUNTERS = 400

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 
-from lib import partition
 from lib.cluster import fields, slot_of, wait_until
-from lib.history import Trial
 from lib.node import Node
+from lib.soaks import partition
+from lib.soaks.history import Trial
 
 SHARDS = 3
 PORT = 7000

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from lib.gate import retry
-from lib.suite_source import run_suite
+from lib.suites.source import run_suite
 
 UNIT_SECONDS = 900
 RESULT = re.compile(r"^\[(ok|err|skip|ignore|exception|TIMEOUT)\]: (.*)$")

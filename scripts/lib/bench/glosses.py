@@ -59,7 +59,7 @@ def cached(kind: str, count: int, path: Path) -> list[bytes]:
         shell("pip_install", FOLDER / "python", *PACKAGES)
         print(f"embedding {count} {kind}, once", file=sys.stderr)
         environment = os.environ | {"PYTHONPATH": f"{FOLDER / 'python'}:{ROOT / 'scripts'}", "TOKENIZERS_PARALLELISM": "false"}
-        command = [sys.executable, "-m", "lib.glosses", kind, str(count), str(path)]
+        command = [sys.executable, "-m", "lib.bench.glosses", kind, str(count), str(path)]
         subprocess.run(["nice", "-n", "19", *command], env=environment, check=True)
     data = path.read_bytes()
     return [data[start : start + size] for start in range(0, count * size, size)]

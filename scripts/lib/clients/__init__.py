@@ -1,0 +1,1 @@
+"""Third-party clients and applications that the checks run."""

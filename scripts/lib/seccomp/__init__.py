@@ -1,0 +1,1 @@
+"""Runs commands under the seccomp filters of container runtimes."""
