@@ -4,13 +4,14 @@
 tools=${target:?}/tools
 PATH=$tools/debian-rclone/usr/bin:$PATH:$tools/bin:$tools/helm/bin:/usr/sbin
 
-install_nextest() {
-  cargo nextest --version >/dev/null 2>&1 && return
+# install_subcommand NAME: installs cargo-NAME.
+install_subcommand() {
+  cargo "$1" --version >/dev/null 2>&1 && return
   # The prebuilt program saves several minutes.
-  if conda_install "$tools/nextest" cargo-nextest; then
-    ln -sf ../nextest/bin/cargo-nextest "$tools/bin/"
+  if conda_install "$tools/$1" "cargo-$1"; then
+    ln -sf "../$1/bin/cargo-$1" "$tools/bin/"
   else
-    cargo install --locked --root "$tools" cargo-nextest
+    cargo install --locked --root "$tools" "cargo-$1"
   fi
 }
 
@@ -45,11 +46,11 @@ install_for() {
       command -v helm >/dev/null || conda_install "$tools/helm" kubernetes-helm
       ;;
     epoll) install_for tests && install_for suite ;;
-    deny) cargo deny --version >/dev/null 2>&1 || cargo install --locked --root "$tools" cargo-deny ;;
+    deny) install_subcommand deny ;;
     quick)
       install_pip
       install_redis
-      install_nextest
+      install_subcommand nextest
       scripts/check/newer-servers >/dev/null
       ;;
     tests | slow | epoll-smoke)
@@ -65,7 +66,7 @@ install_for() {
     unstable) install_for sim && { command -v go >/dev/null || apt_install golang-go; } ;;
     sim | loom | asan)
       install_pip
-      install_nextest
+      install_subcommand nextest
       ;;
     valkey) install_pip ;;
     search-suites)

@@ -54,7 +54,11 @@ run_step() {
   set -e
   ((status == 0)) || record failed "$2" "the step aborted with exit status $status"
   echo $((SECONDS - began)) >"$log.seconds"
+  if [[ -s $TEST_RESULTS && $(count_failures) == 0 ]]; then echo "${RESUME_STAMP:-}" >"$log.passed"; fi
 }
+
+# has_passed DIRECTORY STEP: succeeds if the step's last run has passed with the current $RESUME_STAMP.
+has_passed() { [[ -n ${RESUME_STAMP:-} && $2 != setup && -f $1/$2.passed && $(<"$1/$2.passed") == "$RESUME_STAMP" ]]; }
 
 # run_group DIRECTORY GROUP: in a group such as `a,b+c`, the steps a and b run in order, while c runs concurrently.
 run_group() {
@@ -67,11 +71,14 @@ run_group() {
   fi
 }
 
-# run_steps DIRECTORY GROUP...: runs the steps or groups in order, and prints the summary.
+# run_steps DIRECTORY GROUP...: runs the steps or groups in order, and prints the summary. With $RESUME_STAMP, a step that has
+# passed with the same stamp keeps its results instead.
 run_steps() {
   local logs=$1 all=${*:2} step group verdict report=() failed=() files=()
   mkdir -p "$logs"
-  for step in ${all//[,+]/ }; do rm -f "$logs/$step.results"; done
+  for step in ${all//[,+]/ }; do
+    if has_passed "$logs" "$step"; then echo "$step has already passed"; else rm -f "$logs/$step".{results,passed}; fi
+  done
   for group in "${@:2}"; do run_group "$logs" "$group"; done
   for step in ${all//[,+]/ }; do
     TEST_RESULTS=$logs/$step.results verdict=ok

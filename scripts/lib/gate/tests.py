@@ -124,6 +124,16 @@ class Counting(GateTest):
             with self.subTest(body):
                 self.assertEqual(self.run_steps(body, "check true"), (1, "1 passed, 1 failed, 0 skipped"))
 
+    def test_a_resumed_run_repeats_only_what_has_not_passed_with_its_stamp(self) -> None:
+        def runs(stamp: str) -> str:
+            (self.folder / "runs").write_text("")
+            with mock.patch.dict(os.environ, RESUME_STAMP=stamp):
+                found = self.run_steps('printf a >>"$0/runs"; check true', 'printf b >>"$0/runs"; check false')
+            self.assertEqual(found, (1, "1 passed, 1 failed, 0 skipped"))
+            return (self.folder / "runs").read_text()
+
+        self.assertEqual([runs(stamp) for stamp in ("1", "1", "2", "", "", "2")], ["ab", "b", "ab", "ab", "ab", "ab"])
+
     def test_steps_of_a_group_run_concurrently_and_count_once(self) -> None:
         # Each of these two steps passes only if the other one runs at the same time.
         meet = """touch "$0/{}"; TEST_TIMEOUT=60 check sh -c 'until [ -e "$0/{}" ]; do sleep 0.05; done' "$0" """
