@@ -1,6 +1,5 @@
 //! The IDs of the terms that were created last, so that a search can find those that its survey has missed.
 
-use super::terms::TermId;
 use std::collections::VecDeque;
 
 /// The log grows and shrinks in blocks of this many IDs.
@@ -9,7 +8,7 @@ const BLOCK: usize = 1024;
 #[derive(Default)]
 pub(crate) struct Recent {
     /// Oldest first. All but the last are full.
-    blocks: VecDeque<Vec<TermId>>,
+    blocks: VecDeque<Vec<u32>>,
     /// How many IDs have been forgotten, and how many are left.
     forgotten: u64,
     len: usize,
@@ -21,7 +20,7 @@ impl Recent {
         self.forgotten + self.len as u64
     }
 
-    pub fn push(&mut self, id: TermId) {
+    pub fn push(&mut self, id: u32) {
         match self.blocks.back_mut() {
             Some(block) if block.len() < BLOCK => block.push(id),
             _ => self.blocks.push_back(vec![id]),
@@ -30,7 +29,7 @@ impl Recent {
     }
 
     /// Returns the IDs after the first `count`, unless some of them have been forgotten.
-    pub fn after(&self, count: u64) -> Option<impl Iterator<Item = TermId>> {
+    pub fn after(&self, count: u64) -> Option<impl Iterator<Item = u32>> {
         let first = count.checked_sub(self.forgotten)? as usize;
         Some(self.blocks.range(first / BLOCK..).flatten().skip(first % BLOCK).copied())
     }
@@ -45,6 +44,6 @@ impl Recent {
 
     pub fn bytes(&self) -> usize {
         let spare = self.blocks.back().map_or(0, |block| block.capacity() - block.len());
-        (self.len + spare) * size_of::<TermId>()
+        (self.len + spare) * size_of::<u32>()
     }
 }
