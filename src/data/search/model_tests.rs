@@ -507,3 +507,28 @@ fn a_pattern_keeps_up_with_bulk_loads_and_with_words_that_are_replaced() {
     assert_eq!(world.search("*ess*", "LIMIT 0 0", between).unwrap().0, 100);
     assert!(steps > 60, "the survey outlasts the writes: {steps} steps");
 }
+
+#[test]
+fn a_row_has_the_field_that_matched_although_it_expires_during_the_search() {
+    let mut world = World::new(1, 1);
+    world.install();
+    let doc = Doc { number: Some(5), words: vec![], deadline: None, number_deadline: Some(10), ..world.random_doc() };
+    for number in 0..100 {
+        world.put(&format!("d:{number}"), Some(doc.clone()));
+    }
+    world.settle();
+    let schema = world.schema.clone();
+    let context = crate::command::Context { dialect: 2, proto: Proto::Resp2, seed: 1 };
+    let args = [&b"@n:[5 5]"[..], b"LOAD", b"1", b"@n"];
+    let mut command = crate::command::Command::parse(crate::command::Verb::Aggregate, &schema, &args, context).unwrap();
+    let (mut search, mut now) = (command.search(0, None, 1), 1);
+    while let Some(round) = search.next_round() {
+        search.absorb(vec![round.run(0, &mut world.stores[0], now)]).unwrap();
+        now = 20;
+    }
+    command.add_part(0, search.into_part().0, 0).unwrap();
+    while !command.step().unwrap() {}
+    let mut bytes = Vec::new();
+    command.reply(0.0, &mut Reply::new(&mut bytes, Proto::Resp2));
+    assert_eq!(String::from_utf8(bytes).unwrap().matches("$1\r\nn\r\n$1\r\n5\r\n").count(), 100);
+}

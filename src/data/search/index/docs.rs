@@ -169,6 +169,11 @@ impl Docs {
         self.docs[doc].due.is_some_and(|time| time.get() <= now)
     }
 
+    /// Returns the last time up to `now` at which expiry had not changed what is indexed of a document.
+    pub fn valid_until(&self, doc: DocId, now: u64) -> u64 {
+        self.docs[doc].due.map_or(now, |due| now.min(due.get() - 1))
+    }
+
     /// Returns a document that must be read again.
     pub fn due(&self, now: u64) -> Option<DocId> {
         self.due.first().filter(|(time, _)| *time <= now).map(|(_, doc)| *doc)

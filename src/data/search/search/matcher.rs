@@ -6,6 +6,7 @@ use super::proximity::{self, Positions};
 use crate::budget::{Budget, LOOKUP, VISIT};
 use crate::index::record::{Record, SCORE_FIELD, Token};
 use crate::index::terms::{Class, TermId};
+use crate::index::window::DocId;
 use crate::request::Scorer;
 use crate::schema::FieldId;
 use crate::values::{Item, Source};
@@ -65,6 +66,7 @@ pub(crate) struct Matcher<'s> {
     filter: [u64; 16],
     wants_words: bool,
     /// The rest describes the current document.
+    doc: DocId,
     occurrences: Vec<Occurrence>,
     distances: SmallVec<[Option<f64>; 1]>,
     work: usize,
@@ -86,11 +88,23 @@ impl<'s> Matcher<'s> {
             filter[*id as usize / 64 % 16] |= 1 << (id % 64);
         }
         let distances = SmallVec::from_elem(None, bound.plan.distances.len());
-        Matcher { bound, documents, now, wanted, filter, wants_words, occurrences: Vec::new(), distances, work: 0 }
+        Matcher {
+            bound,
+            documents,
+            now,
+            wanted,
+            filter,
+            wants_words,
+            doc: 0,
+            occurrences: Vec::new(),
+            distances,
+            work: 0,
+        }
     }
 
     /// Forgets the previous document.
-    pub fn begin(&mut self) {
+    pub fn begin(&mut self, doc: DocId) {
+        self.doc = doc;
         self.distances.fill(None);
     }
 
@@ -108,7 +122,8 @@ impl<'s> Matcher<'s> {
     pub fn read<R>(&mut self, record: &Record, read: impl FnOnce(Source<'_>) -> R) -> Option<R> {
         let (schema, key) = (&self.bound.plan.schema, self.documents.key(record.key()));
         self.documents.read(&key, |document| {
-            let source = Source::new(schema, document, self.now)?;
+            // If something has expired during the search, the row must still be of the version that matches.
+            let source = Source::new(schema, document, self.bound.tables.docs.valid_until(self.doc, self.now))?;
             self.work += 2 * LOOKUP + source.lookup_work();
             Some(read(source))
         })

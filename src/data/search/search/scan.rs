@@ -223,6 +223,7 @@ impl Scan<'_> {
         docs.combine(matches, |contenders, all| all & !contenders);
         if cfg!(debug_assertions) {
             for doc in (start..start + WINDOW).filter(|doc| docs.has(*doc)) {
+                self.matcher.begin(doc);
                 let score = self.matcher.score(self.bound.tables.docs.record(doc));
                 assert!(score.is_some_and(|score| score < threshold), "{score:?} is not below {threshold}");
             }
@@ -236,7 +237,7 @@ impl Scan<'_> {
     }
 
     fn visit(&mut self, doc: DocId, is_match: bool, budget: &mut Budget) {
-        self.matcher.begin();
+        self.matcher.begin(doc);
         let hit = self.hit(doc, is_match, budget);
         self.matcher.charge(budget);
         budget.spend(VISIT);
