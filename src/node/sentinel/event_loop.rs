@@ -32,6 +32,8 @@ const READ_SIZE: usize = 4096;
 const MAX_OUTPUT: usize = 64 << 10;
 /// An older view names no primary: the bus core is stuck, and may have missed a failover.
 const MAX_AGE: Duration = Duration::from_secs(3);
+/// How long subscribers stay while no primary is known. In a switch, a node can learn of a new term just before it learns the winner.
+const SWITCH_GRACE: Duration = Duration::from_millis(250);
 /// Backoff after a failed system call, such as `accept` without free descriptors.
 const BACKOFF: Duration = Duration::from_millis(100);
 
@@ -70,8 +72,11 @@ struct EventLoop {
     max_connections: usize,
     connections: BTreeMap<u64, Connection>,
     next_id: u64,
-    /// The view that the subscribers have been told of.
     view: Arc<View>,
+    /// The view that the subscribers have been told of.
+    announced: Arc<View>,
+    /// When the last view with a primary was published.
+    led_at: Instant,
 }
 
 /// Starts the thread. The port uses TLS if there is an `identity`.
@@ -89,9 +94,20 @@ pub(super) fn start(
         epoll::add(&poller, listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
     }
     let connections = BTreeMap::new();
-    let view = Arc::clone(&lock(&links.published).view);
-    let event_loop =
-        EventLoop { poller, listeners, links, identity, max_connections, connections, next_id: LISTENER + 1, view };
+    let Published { view, at: led_at } = lock(&links.published).clone();
+    let (announced, next_id) = (Arc::clone(&view), LISTENER + 1);
+    let event_loop = EventLoop {
+        poller,
+        listeners,
+        links,
+        identity,
+        max_connections,
+        connections,
+        next_id,
+        view,
+        announced,
+        led_at,
+    };
     unpinned::spawn_light("sentinel", move || event_loop.run())
 }
 
@@ -113,7 +129,10 @@ impl EventLoop {
     /// Waits for events and handles them. Returns false if the thread must exit.
     fn turn(&mut self, events: &mut Vec<Event>) -> io::Result<bool> {
         // Subscribers must be closed when the view gets old, and nothing else would wake the thread then.
-        let timeout = Timespec::try_from(MAX_AGE).ok().filter(|_| !self.connections.is_empty());
+        let is_in_grace = self.view.primary().is_none() && self.announced.primary().is_some();
+        let timeout = Timespec::try_from(if is_in_grace { SWITCH_GRACE } else { MAX_AGE })
+            .ok()
+            .filter(|_| !self.connections.is_empty());
         events.clear();
         epoll::wait(&self.poller, spare_capacity(events), timeout.as_ref())?;
         if events.iter().any(|event| { event.data }.u64() == WAKE) {
@@ -153,7 +172,13 @@ impl EventLoop {
         if at.elapsed() > MAX_AGE {
             Arc::make_mut(&mut view).status.primary = None;
         }
-        let old = std::mem::replace(&mut self.view, Arc::clone(&view));
+        self.view = Arc::clone(&view);
+        if view.primary().is_some() {
+            self.led_at = at;
+        } else if self.led_at.elapsed() < SWITCH_GRACE {
+            return;
+        }
+        let old = std::mem::replace(&mut self.announced, Arc::clone(&view));
         if !view.differs_from(&old) {
             return;
         }
