@@ -58,6 +58,8 @@ fn elections_at_the_first_site_do_not_undo_a_takeover_at_the_second() {
         for voter in [leader, second, third] {
             await_row(voter, &follower.id(), &format!("slave {}", leader.id()));
         }
+        // The follower may be the last to clear the leader's failure.
+        await_row(follower, &leader.id(), "master - ");
         ok(follower, "CLUSTER FAILOVER");
         eventually("the roles are swapped", || role(leader) == "slave");
     }
