@@ -46,7 +46,16 @@ const RECONNECT: u64 = 1300 * MS;
 
 /// Returns the rows that allow the loss of a write, or the kind of failure. `shard` has the nodes that should now hold it.
 pub fn judge(ledger: &Ledger, write: &Write, shard: &[Node]) -> Result<Vec<Row>, String> {
-    let loss = Loss { ledger, write, shard };
+    judge_loss(&Loss { ledger, write, shard, reader: None })
+}
+
+/// Returns whether the node `reader` may have answered a read without a write, because it could as well have been lost.
+pub fn may_miss(ledger: &Ledger, write: &Write, shard: &[Node], reader: Node) -> bool {
+    judge_loss(&Loss { ledger, write, shard, reader: Some(reader) }).is_ok()
+}
+
+fn judge_loss(loss: &Loss<'_>) -> Result<Vec<Row>, String> {
+    let Loss { ledger, write, shard, .. } = *loss;
     let mut copies: Vec<_> = deployment().nodes().filter_map(|node| Some((node, write.copies[node]?))).collect();
     // An election ignores a replica that is no voter, so its copy does not count.
     let was_ignored = |node: Node| {
@@ -92,6 +101,8 @@ struct Loss<'a> {
     ledger: &'a Ledger,
     write: &'a Write,
     shard: &'a [Node],
+    /// The node whose read lacks the write, if it has survived elsewhere.
+    reader: Option<Node>,
 }
 
 impl Loss<'_> {
@@ -246,9 +257,10 @@ impl Loss<'_> {
         // A node that is paused in the middle of a command finishes it afterwards.
         let since = if node == self.write.node { self.write.sent } else { copy.since };
         let was_held = |time: u64| since < time && !matches!(copy.fate, Fate::Discarded(at) if at < time);
-        // The operator's takeover outranks whatever the abandoned site decides.
+        // The operator's takeover outranks whatever the abandoned site decides, but that site's reads follow its decisions.
         let is_void = |takeover: &Takeover| {
-            self.incidents_of(takeover.node).any(|it| it.trouble == Trouble::Abandoned && takeover.time < it.end)
+            self.reader != Some(takeover.node)
+                && self.incidents_of(takeover.node).any(|it| it.trouble == Trouble::Abandoned && takeover.time < it.end)
         };
         self.ledger.takeovers.iter().find(|it| it.node != node && was_held(it.time) && self.lacks(it) && !is_void(it))
     }

@@ -106,7 +106,7 @@ pub fn judge(tag: Tag, survivors: &BTreeSet<usize>) {
         for copy in &mut write.copies {
             copy.take_if(|it| it.since > *sent);
         }
-        if allowance::judge(&ledger, &write, &recovery::shard(tag)).is_err() {
+        if !allowance::may_miss(&ledger, &write, &recovery::shard(tag), *node) {
             verdict::fail("a read is stale", &format!("node{node} lacks w{number} at {}", seconds(*sent)));
         }
     }
