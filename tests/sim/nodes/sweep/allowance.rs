@@ -64,7 +64,9 @@ fn judge_loss(loss: &Loss<'_>) -> Result<Vec<Row>, String> {
     };
     let ignored = Vec::from_iter(copies.extract_if(.., |(node, _)| was_ignored(*node)));
     // Only a takeover may leave a confirmed write with one voter.
-    let was_overruled = ignored.iter().any(|(node, _)| loss.was_abandoned(*node));
+    // An abandoned reader's copy is unknown, because the ledger has only the one that it got after the read.
+    let mut overruled = ignored.iter().map(|(node, _)| *node).chain(loss.reader);
+    let was_overruled = overruled.any(|node| loss.was_abandoned(node));
     if loss.is_confirmed() && copies.len() < 2 && !was_overruled {
         return Err("no replica kept it".into());
     }
