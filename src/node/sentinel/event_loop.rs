@@ -75,8 +75,8 @@ struct EventLoop {
     view: Arc<View>,
     /// The view that the subscribers have been told of.
     announced: Arc<View>,
-    /// When the last view with a primary was published.
-    led_at: Instant,
+    /// Since when this thread has known no primary.
+    unknown_since: Option<Instant>,
 }
 
 /// Starts the thread. The port uses TLS if there is an `identity`.
@@ -94,7 +94,7 @@ pub(super) fn start(
         epoll::add(&poller, listener, EventData::new_u64(LISTENER), EventFlags::IN)?;
     }
     let connections = BTreeMap::new();
-    let Published { view, at: led_at } = lock(&links.published).clone();
+    let view = Arc::clone(&lock(&links.published).view);
     let (announced, next_id) = (Arc::clone(&view), LISTENER + 1);
     let event_loop = EventLoop {
         poller,
@@ -106,7 +106,7 @@ pub(super) fn start(
         next_id,
         view,
         announced,
-        led_at,
+        unknown_since: None,
     };
     unpinned::spawn_light("sentinel", move || event_loop.run())
 }
@@ -174,8 +174,8 @@ impl EventLoop {
         }
         self.view = Arc::clone(&view);
         if view.primary().is_some() {
-            self.led_at = at;
-        } else if self.led_at.elapsed() < SWITCH_GRACE {
+            self.unknown_since = None;
+        } else if self.unknown_since.get_or_insert_with(Instant::now).elapsed() < SWITCH_GRACE {
             return;
         }
         let old = std::mem::replace(&mut self.announced, Arc::clone(&view));

@@ -178,6 +178,8 @@ fn subscribers_learn_of_a_switch_and_of_a_crash() {
     resp2.run("SUBSCRIBE +switch-master");
     resp3.run("HELLO 3");
     resp3.run("PSUBSCRIBE +s*");
+    // Real subscribers are idle, and so is the port's thread.
+    std::thread::sleep(Duration::from_millis(500));
     // A command after FAILOVER waits for it.
     let mut client = witness.sentinel();
     client.send(b"SENTINEL FAILOVER orders\r\nPING\r\n");
