@@ -391,6 +391,8 @@ pub enum SearchPath {
     Redirected,
     /// A primary adopted a definition from another.
     Adopted,
+    /// A scan waited for a large document that was written during the search.
+    Stale,
 }
 
 static SEARCH_HOOK: OnceLock<fn(SearchPath)> = OnceLock::new();

@@ -1,5 +1,6 @@
 //! Compares searches with a naive scan of a model, while documents change between their steps.
 
+use crate::command::{Command, Context, Verb};
 use crate::indexes::with_index;
 use crate::request::Request;
 use crate::schema::Schema;
@@ -214,14 +215,38 @@ impl World {
         &mut self,
         query: &str,
         options: &str,
-        mut between: impl FnMut(&mut World),
+        between: impl FnMut(&mut World),
     ) -> Result<(usize, Vec<String>), Error> {
         let vector = [8_f32; 2].map(f32::to_le_bytes);
         let args = [vec![query.as_bytes()], words(options), words("DIALECT 2 PARAMS 2 v"), vec![vector.as_flattened()]]
             .concat();
         let request = Request::parse(&self.schema, &args)?;
         let mut search = Search::new(self.schema.clone(), request, Proto::Resp2, self.stores.len())?;
-        while let Some(round) = search.next_round() {
+        self.run(&mut search, between)?;
+        let mut bytes = Vec::new();
+        search.reply(&mut Reply::new(&mut bytes, Proto::Resp2));
+        let text = String::from_utf8(bytes).unwrap();
+        let mut lines = text.lines().filter(|line| !line.starts_with(['*', '$']));
+        Ok((lines.next().unwrap()[1..].parse().unwrap(), lines.map(String::from).collect()))
+    }
+
+    /// Like `search`, but returns the whole reply.
+    fn aggregate(&mut self, args: &str, between: impl FnMut(&mut World)) -> String {
+        let context = Context { dialect: 2, proto: Proto::Resp2, seed: 1 };
+        let args = Vec::from_iter(args.split('/').map(str::as_bytes));
+        let mut command = Command::parse(Verb::Aggregate, &self.schema, &args, context).unwrap();
+        let mut search = command.search(0, None, self.stores.len());
+        self.run(&mut search, between).unwrap();
+        command.add_part(0, search.into_part().0, 0).unwrap();
+        while !command.step().unwrap() {}
+        let mut bytes = Vec::new();
+        command.reply(0.0, &mut Reply::new(&mut bytes, Proto::Resp2));
+        String::from_utf8(bytes).unwrap()
+    }
+
+    fn run(&mut self, search: &mut Search, mut between: impl FnMut(&mut World)) -> Result<(), Error> {
+        for _ in 0..1_000_000 {
+            let Some(round) = search.next_round() else { return Ok(()) };
             let mut outputs = Vec::new();
             for store in round.stores() {
                 outputs.push(round.run(store, &mut self.stores[store], self.now));
@@ -229,11 +254,7 @@ impl World {
             }
             search.absorb(outputs)?;
         }
-        let mut bytes = Vec::new();
-        search.reply(&mut Reply::new(&mut bytes, Proto::Resp2));
-        let text = String::from_utf8(bytes).unwrap();
-        let mut lines = text.lines().filter(|line| !line.starts_with(['*', '$']));
-        Ok((lines.next().unwrap()[1..].parse().unwrap(), lines.map(String::from).collect()))
+        panic!("the search starves");
     }
 
     fn settle(&mut self) {
@@ -314,7 +335,7 @@ fn document_that_matches_throughout_appears_once() {
 fn row_is_of_a_version_that_matched() {
     let mut world = populated(2, 5);
     let flip = |world: &mut World| {
-        for (name, doc) in world.model.clone().into_iter().filter(|(_, doc)| doc.words.len() < 5) {
+        for (name, doc) in world.model.clone() {
             world.put(&name, Some(Doc { tag: (doc.tag + 1) % 4, ..doc }));
         }
     };
@@ -517,18 +538,38 @@ fn a_row_has_the_field_that_matched_although_it_expires_during_the_search() {
         world.put(&format!("d:{number}"), Some(doc.clone()));
     }
     world.settle();
-    let schema = world.schema.clone();
-    let context = crate::command::Context { dialect: 2, proto: Proto::Resp2, seed: 1 };
-    let args = [&b"@n:[5 5]"[..], b"LOAD", b"1", b"@n"];
-    let mut command = crate::command::Command::parse(crate::command::Verb::Aggregate, &schema, &args, context).unwrap();
-    let (mut search, mut now) = (command.search(0, None, 1), 1);
-    while let Some(round) = search.next_round() {
-        search.absorb(vec![round.run(0, &mut world.stores[0], now)]).unwrap();
-        now = 20;
+    let reply = world.aggregate("@n:[5 5]/LOAD/1/@n", |world| world.now = 20);
+    assert_eq!(reply.matches("$1\r\nn\r\n$1\r\n5\r\n").count(), 100);
+}
+
+#[test]
+fn large_documents_that_are_rewritten_are_seen_in_one_version() {
+    let mut world = World::new(1, 1);
+    world.install();
+    let doc = Doc { words: WORDS.repeat(9), deadline: None, number_deadline: None, ..world.random_doc() };
+    let mut version = 0;
+    // All match `@n:[1 1]` throughout. Those with `T1` are at (8, 8), and the others at (9, 8).
+    let mut rewrite = |world: &mut World| {
+        version += 1;
+        for number in 0..12 {
+            let tag = if number < 2 { 1 } else { 1 + world.below(2) };
+            let words = [&doc.words[..], &[format!("new{}", version % 50).leak()]].concat();
+            let doc = Doc { tag, number: Some(1), vector: [7.0 + tag as f32, 8.0], words, ..doc.clone() };
+            world.put(&format!("d:{number}"), Some(doc));
+        }
+    };
+    rewrite(&mut world);
+    for _ in 0..3 {
+        let reply = world.aggregate("@tag:{t1}/LOAD/1/@tag", &mut rewrite);
+        assert!(reply.matches("T1").count() >= 2 && !reply.contains("T2"), "{reply}");
+        let reply = world.aggregate("@n:[1 1] new*/LOAD/1/@tag", &mut rewrite);
+        assert_eq!(reply.matches("\r\nT").count(), 12, "{reply}");
+        let (_, lines) = world.search("@tag:{t1}", "RETURN 1 tag", &mut rewrite).unwrap();
+        assert!(lines.len() >= 6 && !lines.contains(&"T2".into()), "{lines:?}");
+        let (total, lines) = world.search("@tag:{t1}=>[KNN 12 @v $v AS d]", "RETURN 1 d", &mut rewrite).unwrap();
+        assert!(total >= 2 && !lines.contains(&"1".into()), "{lines:?}");
+        assert_eq!(world.search("@tag:{t2} @v:[VECTOR_RANGE 0.5 $v]", "LIMIT 0 0", &mut rewrite).unwrap().0, 0);
+        assert_eq!(world.search("@n:[1 1]", "SORTBY tag NOCONTENT", &mut rewrite).unwrap().0, 12);
     }
-    command.add_part(0, search.into_part().0, 0).unwrap();
-    while !command.step().unwrap() {}
-    let mut bytes = Vec::new();
-    command.reply(0.0, &mut Reply::new(&mut bytes, Proto::Resp2));
-    assert_eq!(String::from_utf8(bytes).unwrap().matches("$1\r\nn\r\n$1\r\n5\r\n").count(), 100);
+    world.settle();
 }

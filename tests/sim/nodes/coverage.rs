@@ -42,9 +42,9 @@ const CONVERSIONS: [Conversion; 6] = {
 };
 
 /// In the order of their discriminants.
-const SEARCH_PATHS: [SearchPath; 7] = {
+const SEARCH_PATHS: [SearchPath; 8] = {
     use SearchPath::*;
-    [Deferred, Suspended, Repeated, LookedUp, NewTerm, Redirected, Adopted]
+    [Deferred, Suspended, Repeated, LookedUp, NewTerm, Redirected, Adopted, Stale]
 };
 
 static COUNTS: Mutex<BTreeMap<Goal, u64>> = Mutex::new(BTreeMap::new());

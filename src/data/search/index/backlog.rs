@@ -1,4 +1,6 @@
 //! The keys that an index has yet to read: those of a new index or of slots that have moved, and large documents.
+//!
+//! Scans come before the queue, because writers can keep that from ever being empty.
 
 use super::docs::Docs;
 use super::slab::{allocation_bytes, tree_bytes};
@@ -17,7 +19,9 @@ const BATCH: usize = 32;
 
 #[derive(Default)]
 pub(crate) struct Backlog {
-    /// The keys to read, oldest first. Each is listed once.
+    /// The keys of the last batch of a scan that are still to be read.
+    batch: Vec<Arc<[u8]>>,
+    /// The keys of deferred writes, oldest first. Each is listed once.
     queue: VecDeque<Arc<[u8]>>,
     queued: BTreeSet<Arc<[u8]>>,
     key_bytes: usize,
@@ -50,7 +54,15 @@ impl Backlog {
         }
     }
 
-    pub fn pop(&mut self) -> Option<Arc<[u8]>> {
+    /// Returns the next key to read. Returns `None` if there is none, or if a scan is due. The store is scanned only if `has_room`.
+    pub fn pop(&mut self, has_room: bool) -> Option<Arc<[u8]>> {
+        if !self.batch.is_empty() || self.departed.is_some() || (has_room && !self.unscanned.is_empty()) {
+            return self.batch.pop();
+        }
+        self.pop_queued()
+    }
+
+    pub fn pop_queued(&mut self) -> Option<Arc<[u8]>> {
         let Some(key) = self.queue.pop_front() else {
             self.queue = VecDeque::new();
             return None;
@@ -71,14 +83,14 @@ impl Backlog {
         self.unscanned.push((cursor_at(slot.index()), slot.index() + 1));
     }
 
-    /// Returns whether there are keys that the queue has yet to get.
+    /// Returns whether there are keys to read that are not in the queue.
     pub fn is_scanning(&self) -> bool {
-        !self.unscanned.is_empty() || self.departed.is_some()
+        !self.unscanned.is_empty() || self.departed.is_some() || !self.batch.is_empty()
     }
 
     /// Returns whether the next work is to scan the store.
     pub fn has_only_unscanned(&self) -> bool {
-        !self.unscanned.is_empty() && self.departed.is_none() && self.queue.is_empty()
+        !self.unscanned.is_empty() && self.departed.is_none() && self.batch.is_empty() && self.queue.is_empty()
     }
 
     /// Returns the value that `taken` has once the keys now in the queue have left it.
@@ -93,10 +105,10 @@ impl Backlog {
     /// Estimates how many keys remain to be read.
     pub fn len(&self, documents: Documents<'_>) -> usize {
         let unscanned = if self.unscanned.is_empty() { 0 } else { documents.keys().saturating_sub(self.scanned) };
-        unscanned + self.queue.len()
+        unscanned + self.batch.len() + self.queue.len()
     }
 
-    /// Scans a little further, and queues the keys that it finds.
+    /// Scans a little further, for the next batch of keys.
     pub fn scan(&mut self, schema: &Schema, docs: &Docs, documents: Documents<'_>, budget: &mut Budget) {
         budget.spend(BATCH * 2 * VISIT);
         if let Some((slots, start)) = self.departed.take() {
@@ -104,15 +116,15 @@ impl Backlog {
             for doc in (start..end).filter(|doc| docs.is_live(*doc)) {
                 let key = docs.record(doc).key();
                 if slots.has(Slot::of_key(key)) {
-                    self.push(key);
+                    self.batch.push(key.into());
                 }
             }
             self.departed = (end < docs.end()).then_some((slots, end));
         } else if let Some((cursor, end)) = self.unscanned.pop() {
             let cursor = documents.scan(Stretch { cursor, end, count: BATCH }, |key, is_document| {
                 self.scanned += 1;
-                if is_document && schema.covers(key) {
-                    self.push(key);
+                if is_document && schema.covers(key) && !self.has(key) {
+                    self.batch.push(key.into());
                 }
             });
             if cursor != 0 {

@@ -33,6 +33,8 @@ pub(crate) struct Docs {
     live: Vec<Bits>,
     /// The IDs that may have become vacant since the last background step.
     removed: RoaringBitmap,
+    /// The IDs whose keys have been written since they were last read.
+    stale: RoaringBitmap,
     due: BTreeSet<(u64, DocId)>,
     count: u64,
     total_length: u64,
@@ -154,6 +156,20 @@ impl Docs {
         Some(self.replace(doc, Draft::default().finish(key.bytes)))
     }
 
+    pub fn set_stale(&mut self, doc: DocId, is_stale: bool) {
+        if is_stale {
+            self.stale.insert(doc);
+        } else {
+            self.stale.remove(doc);
+        }
+    }
+
+    /// Returns whether the stored document may differ from its record.
+    #[inline]
+    pub fn is_stale(&self, doc: DocId) -> bool {
+        !self.stale.is_empty() && self.stale.contains(doc)
+    }
+
     pub fn schedule(&mut self, doc: DocId, time: Option<u64>) {
         let time = time.map(|time| NonZeroU64::new(time).unwrap_or(NonZeroU64::MIN));
         let old = std::mem::replace(&mut self.docs[doc].due, time);
@@ -188,6 +204,7 @@ impl Docs {
                 continue;
             }
             self.replace(doc, Record::default());
+            self.stale.remove(doc);
             let hash = self.docs.remove(doc).fingerprint;
             self.ids.remove(&[hash as u32, doc]);
         }

@@ -5,6 +5,9 @@
 //!
 //! **Invariant:** each key is indexed as it is stored, or is in the backlog, or is due, or is the update in progress. A query runs
 //! only while [`Index::catch_up`] returns true. The tests compare its answers with a naive scan's.
+//!
+//! **Invariant:** a query never reads a stored document whose record is *stale*, so it sees one version of it. `Matcher::read`
+//! asserts that.
 
 mod backlog;
 pub(crate) mod docs;
@@ -29,6 +32,7 @@ use coreslot_storage::types::value::Value;
 use std::sync::Arc;
 use tables::Tables;
 use update::{Update, Version};
+use window::DocId;
 
 /// A write indexes at most this many bytes of text itself. That takes about 1 ms.
 const INLINE_BYTES: usize = 8 << 10;
@@ -127,7 +131,9 @@ impl Index {
                 self.backlog.push(key.bytes);
                 let docs = &mut self.tables.docs;
                 let is_busy = |doc| self.update.as_ref().is_some_and(|update| update.doc == doc);
-                if let Some(doc) = docs.find(key).filter(|doc| !docs.is_live(*doc) && !is_busy(*doc)) {
+                let Some(doc) = docs.find(key) else { return };
+                docs.set_stale(doc, true);
+                if !docs.is_live(doc) && !is_busy(doc) {
                     docs.keep(doc);
                     self.required = self.backlog.end();
                 }
@@ -180,6 +186,7 @@ impl Index {
             return Ok(None);
         };
         docs.schedule(doc, due);
+        docs.set_stale(doc, false);
         if new.as_ref().is_some_and(|new| docs.is_live(doc) && docs.fingerprint(doc) == new.fingerprint) {
             return Ok(None);
         }
@@ -217,11 +224,18 @@ impl Index {
             if budget.is_spent() || self.is_paused() {
                 return false;
             }
-            match due.map(|doc| self.tables.docs.record(doc).key().into()).or_else(|| self.backlog.pop()) {
+            match due.map(|doc| self.tables.docs.record(doc).key().into()).or_else(|| self.backlog.pop(self.has_room)) {
                 Some(key) => self.read(&documents.key(&key), documents, now, budget),
                 None => self.backlog.scan(&self.schema, &self.tables.docs, documents, budget),
             }
         }
+    }
+
+    /// Begins the update of a stale document, ahead of the backlog. `catch_up` must have returned true, and completes it.
+    pub fn refresh(&mut self, doc: DocId, documents: Documents<'_>, now: u64) {
+        assert!(self.update.is_none(), "one update runs at a time");
+        let key = Box::<[u8]>::from(self.tables.docs.record(doc).key());
+        self.read(&documents.key(&key), documents, now, &mut Budget::unlimited());
     }
 
     fn read(&mut self, key: &Key<'_>, documents: Documents<'_>, now: u64, budget: &mut Budget) {
@@ -237,7 +251,7 @@ impl Index {
 
     /// Frees a bounded part of a discarded index. Returns false once it is empty.
     pub fn free_some(&mut self) -> bool {
-        std::iter::from_fn(|| self.backlog.pop()).take(512).count() > 0 || self.tables.free_some()
+        std::iter::from_fn(|| self.backlog.pop_queued()).take(512).count() > 0 || self.tables.free_some()
     }
 
     /// Panics unless the postings and numbers are exactly those of the records.
@@ -262,6 +276,7 @@ impl Index {
         assert_eq!(terms.len(), used.len() + stems.len());
         assert_eq!(used.iter().map(|term| terms.docs(*term).len()).sum::<usize>(), posted.len());
         assert_eq!(numbers.len(), sorted.len());
+        assert!(!(0..docs.end()).any(|doc| docs.is_stale(doc)));
     }
 }
 

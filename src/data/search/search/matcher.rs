@@ -120,6 +120,7 @@ impl<'s> Matcher<'s> {
 
     /// Passes the stored document to `read`. Returns `None` if it has gone.
     pub fn read<R>(&mut self, record: &Record, read: impl FnOnce(Source<'_>) -> R) -> Option<R> {
+        debug_assert!(!self.bound.tables.docs.is_stale(self.doc), "the record is of another version");
         let (schema, key) = (&self.bound.plan.schema, self.documents.key(record.key()));
         self.documents.read(&key, |document| {
             // If something has expired during the search, the row must still be of the version that matches.

@@ -155,7 +155,7 @@ impl Search {
 
     fn begin_scan(&mut self, vocabulary: Vocabulary) {
         let (vocabulary, scope) = (Arc::new(vocabulary), self.scope.clone());
-        let task = scan::Task { vocabulary, start: 0, last: None, loads_rows: self.loads_eagerly, scope };
+        let task = scan::Task { loads_rows: self.loads_eagerly, scope, ..scan::Task::first(vocabulary) };
         self.begin_phase(Phase::Scan(Best::new(self.plan.kept), Table::default()), &Task::Scan(task));
     }
 

@@ -218,6 +218,12 @@ impl Plan {
         }
     }
 
+    /// Returns whether a scan reads stored documents even if it loads no rows.
+    pub fn scans_documents(&self) -> bool {
+        let sorts_by_text = matches!(self.order, Order::Field(id) if self.schema.fields[id].kind != FieldKind::Numeric);
+        sorts_by_text || !self.distances.is_empty() || (self.pipeline.is_some() && self.needs_content())
+    }
+
     pub fn distance_named(&self, name: &[u8]) -> Option<usize> {
         self.distances.iter().position(|distance| distance.name.as_deref() == Some(name))
     }

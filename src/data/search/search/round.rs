@@ -112,21 +112,21 @@ impl Round {
             return Outcome::StoreChanged;
         }
         if !matches!(progress.task, Some(Task::Load(..)))
-            && !index.catch_up(documents, now, &mut progress.ticket, budget)
+            && let Err(outcome) = self.prepare(progress, index, documents, now, budget)
         {
-            progress.generation = progress.ticket.map(|_| index.generation());
-            return if index.is_paused() { Outcome::NoRoom } else { Outcome::Waited };
+            return outcome;
         }
-        progress.generation = Some(index.generation());
-        let (plan, tables) = (&*self.plan, index.tables());
-        if plan.has_patterns() && !matches!(progress.task, Some(Task::Load(..))) {
-            let new = progress.new_terms.get_or_insert_with(|| Box::new(NewTerms::starting_now(&tables.terms)));
-            match new.update(plan, &tables.terms, budget) {
-                Some(true) => {}
-                Some(false) => return Outcome::Waited,
-                None => return Outcome::StoreChanged,
+        if let Some(Task::Scan(task)) = &progress.task
+            && task.awaits_start
+            && index.tables().docs.is_stale(task.start)
+        {
+            // It was written again while the scan waited for it. That could go on for ever, so this update is not divided.
+            index.refresh(task.start, documents, now);
+            if let Err(outcome) = self.prepare(progress, index, documents, now, &mut Budget::unlimited()) {
+                return outcome;
             }
         }
+        let (plan, tables) = (&*self.plan, index.tables());
         match progress.task.take().expect("the store takes part") {
             Task::Lookup => {
                 let (survey, cursor) = Survey::step(plan, tables, Cursor::default(), budget);
@@ -153,7 +153,12 @@ impl Round {
                     task.vocabulary = Arc::new(vocabulary);
                 }
                 let found = scan::step(plan, &task, store, (tables, documents), now, budget);
-                progress.task = found.next.map(|start| Task::Scan(scan::Task { start, ..task }));
+                let awaits_start = found.awaits_next;
+                if let Some(doc) = found.next.filter(|_| awaits_start) {
+                    SearchPath::Stale.reached();
+                    index.refresh(doc, documents, now);
+                }
+                progress.task = found.next.map(|start| Task::Scan(scan::Task { start, awaits_start, ..task }));
                 if found.is_empty() { Outcome::Nothing } else { Outcome::Found(Box::new(found)) }
             }
             Task::Load(winners, start) => {
@@ -164,6 +169,32 @@ impl Round {
                 progress.task = (next < winners.len()).then_some(Task::Load(winners, next));
                 Outcome::Loaded(rows)
             }
+        }
+    }
+
+    /// Brings the index, and the new terms that the query's patterns select, up to date. Fails with the step's outcome.
+    fn prepare(
+        &self,
+        progress: &mut Progress,
+        index: &mut Index,
+        documents: Documents<'_>,
+        now: u64,
+        budget: &mut Budget,
+    ) -> Result<(), Outcome> {
+        let is_ready = index.catch_up(documents, now, &mut progress.ticket, budget);
+        progress.generation = progress.ticket.map(|_| index.generation());
+        if !is_ready {
+            return Err(if index.is_paused() { Outcome::NoRoom } else { Outcome::Waited });
+        }
+        if !self.plan.has_patterns() {
+            return Ok(());
+        }
+        let terms = &index.tables().terms;
+        let new = progress.new_terms.get_or_insert_with(|| Box::new(NewTerms::starting_now(terms)));
+        match new.update(&self.plan, terms, budget) {
+            Some(true) => Ok(()),
+            Some(false) => Err(Outcome::Waited),
+            None => Err(Outcome::StoreChanged),
         }
     }
 
@@ -181,8 +212,7 @@ impl Round {
             0 => Some(Vec::new()),
             1 | 2 => {
                 let vocabulary = Arc::new(survey.clone().finish(&self.plan));
-                let task = scan::Task { vocabulary, start: 0, last: None, loads_rows: false, scope: None };
-                let found = scan::step(&self.plan, &task, store, data, now, budget);
+                let found = scan::step(&self.plan, &scan::Task::first(vocabulary), store, data, now, budget);
                 (found.next.is_none() && found.count == found.hits.len() as u64).then_some(found.hits)
             }
             _ => None,

@@ -1,5 +1,6 @@
 //! The second phase of a search: a store visits its documents in the order of their IDs, and reports the best of each step.
 //! A step keeps nothing but the next ID, and a key keeps its ID, so a document that matches throughout is visited exactly once.
+//! A scan that reads stored documents stops before a stale one, and continues when that has been indexed again.
 
 use super::candidates::{Bound, Candidates};
 use super::ceilings::Ceilings;
@@ -30,11 +31,19 @@ const PREFETCHED: usize = 64;
 pub(crate) struct Task {
     pub vocabulary: Arc<Vocabulary>,
     pub start: DocId,
+    /// Whether the last step stopped because that document was stale.
+    pub awaits_start: bool,
     /// The place that a hit must beat, according to the earlier steps of all stores.
     pub last: Option<Arc<Place>>,
     /// Whether hits get their rows at once.
     pub loads_rows: bool,
     pub scope: Option<Arc<Scope>>,
+}
+
+impl Task {
+    pub fn first(vocabulary: Arc<Vocabulary>) -> Task {
+        Task { vocabulary, start: 0, awaits_start: false, last: None, loads_rows: false, scope: None }
+    }
 }
 
 /// The result of one step.
@@ -48,6 +57,8 @@ pub(crate) struct Found {
     /// The matches in the scope's tracked slots.
     pub tracked: Vec<Box<[u8]>>,
     pub next: Option<DocId>,
+    /// Whether the step stopped because that document is stale.
+    pub awaits_next: bool,
 }
 
 impl Found {
@@ -71,6 +82,8 @@ struct Scan<'s> {
     tracked: Vec<Box<[u8]>>,
     count: u64,
     highest_score: f64,
+    reads_documents: bool,
+    awaits_next: bool,
 }
 
 /// Runs one step in the store with the number `store`.
@@ -97,6 +110,8 @@ pub(crate) fn step(
         tracked: Vec::new(),
         count: 0,
         highest_score: 0.0,
+        reads_documents: task.loads_rows || plan.scans_documents(),
+        awaits_next: false,
     };
     let keys = plan
         .request
@@ -117,7 +132,7 @@ pub(crate) fn step(
             among.combine(&named, |a, b| a & b);
         }
         next = scan.window(start, &among, &mut docs, budget).unwrap_or(start + WINDOW);
-        if budget.is_spent() {
+        if budget.is_spent() || scan.awaits_next {
             break;
         }
     }
@@ -128,6 +143,7 @@ pub(crate) fn step(
         table: scan.table,
         tracked: scan.tracked,
         next: (next < tables.docs.end()).then_some(next),
+        awaits_next: scan.awaits_next,
     }
 }
 
@@ -157,19 +173,24 @@ impl Scan<'_> {
         candidates.docs.list(start, docs);
         renew_if_spent(budget, docs.len());
         for (index, doc) in docs.iter().enumerate() {
+            if (index > 0 && budget.is_spent()) || self.must_await(*doc) {
+                // The next step counts the rest.
+                outscored.start_at(*doc);
+                self.count -= outscored.len() as u64;
+                return Some(*doc);
+            }
             if index % PREFETCHED == 0 {
                 self.bound.tables.docs.prefetch(&docs[index..docs.len().min(index + PREFETCHED)]);
             }
             self.visit(*doc, candidates.is_exact, budget);
-            if budget.is_spent() {
-                let next = *docs.get(index + 1)?;
-                // The next step counts the rest.
-                outscored.start_at(next);
-                self.count -= outscored.len() as u64;
-                return Some(next);
-            }
         }
         None
+    }
+
+    /// Returns whether the step must end before a candidate, because its record and its stored version could be mixed.
+    fn must_await(&mut self, doc: DocId) -> bool {
+        self.awaits_next = self.reads_documents && self.bound.tables.docs.is_stale(doc);
+        self.awaits_next
     }
 
     /// Like `window`, for KNN. It reads only the vectors that neither their sketches nor their codes rule out.
@@ -196,6 +217,9 @@ impl Scan<'_> {
             let mut farthest = self.farthest();
             for (doc, bound) in docs.iter().zip(&bounds) {
                 if farthest.is_none_or(|farthest| f64::from(*bound) <= farthest) {
+                    if self.must_await(*doc) {
+                        return Some(*doc);
+                    }
                     self.visit(*doc, candidates.is_exact, budget);
                     farthest = self.farthest();
                     if budget.is_spent() {
