@@ -173,18 +173,11 @@ pub(crate) fn with_index<R>(
 /// Returns `None` once no keys are left. Those of a slot that is being imported still belong to its source, and are left out.
 pub fn some_keys(store: &mut Store, schema: &Arc<Schema>, now: u64, limit: usize) -> Option<Vec<Box<[u8]>>> {
     let hidden = store.hidden_slots();
-    let is_visible = |key: &&[u8]| hidden.as_ref().is_none_or(|hidden| !hidden.has(Slot::of_key(key)));
+    let is_visible = |key: &[u8]| hidden.as_ref().is_none_or(|hidden| !hidden.has(Slot::of_key(key)));
     with_index(store, schema, |index, documents| {
         // The deletions make room.
         index.set_room(true);
-        let mut budget = Budget::step();
-        if !index.catch_up(documents, now, &mut None, &mut budget) {
-            return Some(Vec::new());
-        }
-        let docs = &index.tables().docs;
-        let keys =
-            Vec::from_iter(docs.live().map(|doc| docs.record(doc).key()).filter(is_visible).take(limit).map(Box::from));
-        (!keys.is_empty()).then_some(keys)
+        index.keys_to_delete(is_visible, documents, now, limit)
     })?
 }
 

@@ -1,5 +1,7 @@
 //! Compares searches with a naive scan of a model, while documents change between their steps.
 
+mod large_documents;
+
 use crate::command::{Command, Context, Verb};
 use crate::indexes::with_index;
 use crate::request::Request;
@@ -245,7 +247,7 @@ impl World {
     }
 
     fn run(&mut self, search: &mut Search, mut between: impl FnMut(&mut World)) -> Result<(), Error> {
-        for _ in 0..1_000_000 {
+        for _ in 0..100_000 {
             let Some(round) = search.next_round() else { return Ok(()) };
             let mut outputs = Vec::new();
             for store in round.stores() {
@@ -540,36 +542,4 @@ fn a_row_has_the_field_that_matched_although_it_expires_during_the_search() {
     world.settle();
     let reply = world.aggregate("@n:[5 5]/LOAD/1/@n", |world| world.now = 20);
     assert_eq!(reply.matches("$1\r\nn\r\n$1\r\n5\r\n").count(), 100);
-}
-
-#[test]
-fn large_documents_that_are_rewritten_are_seen_in_one_version() {
-    let mut world = World::new(1, 1);
-    world.install();
-    let doc = Doc { words: WORDS.repeat(9), deadline: None, number_deadline: None, ..world.random_doc() };
-    let mut version = 0;
-    // All match `@n:[1 1]` throughout. Those with `T1` are at (8, 8), and the others at (9, 8).
-    let mut rewrite = |world: &mut World| {
-        version += 1;
-        for number in 0..12 {
-            let tag = if number < 2 { 1 } else { 1 + world.below(2) };
-            let words = [&doc.words[..], &[format!("new{}", version % 50).leak()]].concat();
-            let doc = Doc { tag, number: Some(1), vector: [7.0 + tag as f32, 8.0], words, ..doc.clone() };
-            world.put(&format!("d:{number}"), Some(doc));
-        }
-    };
-    rewrite(&mut world);
-    for _ in 0..3 {
-        let reply = world.aggregate("@tag:{t1}/LOAD/1/@tag", &mut rewrite);
-        assert!(reply.matches("T1").count() >= 2 && !reply.contains("T2"), "{reply}");
-        let reply = world.aggregate("@n:[1 1] new*/LOAD/1/@tag", &mut rewrite);
-        assert_eq!(reply.matches("\r\nT").count(), 12, "{reply}");
-        let (_, lines) = world.search("@tag:{t1}", "RETURN 1 tag", &mut rewrite).unwrap();
-        assert!(lines.len() >= 6 && !lines.contains(&"T2".into()), "{lines:?}");
-        let (total, lines) = world.search("@tag:{t1}=>[KNN 12 @v $v AS d]", "RETURN 1 d", &mut rewrite).unwrap();
-        assert!(total >= 2 && !lines.contains(&"1".into()), "{lines:?}");
-        assert_eq!(world.search("@tag:{t2} @v:[VECTOR_RANGE 0.5 $v]", "LIMIT 0 0", &mut rewrite).unwrap().0, 0);
-        assert_eq!(world.search("@n:[1 1]", "SORTBY tag NOCONTENT", &mut rewrite).unwrap().0, 12);
-    }
-    world.settle();
 }

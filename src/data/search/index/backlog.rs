@@ -17,13 +17,22 @@ use std::sync::Arc;
 /// The keys or documents that one call examines.
 const BATCH: usize = 32;
 
+pub(crate) enum Work {
+    Read(Arc<[u8]>),
+    Scan,
+    Nothing,
+}
+
 #[derive(Default)]
 pub(crate) struct Backlog {
     /// The keys of the last batch of a scan that are still to be read.
     batch: Vec<Arc<[u8]>>,
-    /// The keys of deferred writes, oldest first. Each is listed once.
+    /// The keys of deferred writes, oldest first.
     queue: VecDeque<Arc<[u8]>>,
+    /// Those that have not been read out of turn.
     queued: BTreeSet<Arc<[u8]>>,
+    /// Those of them that may hold a document.
+    written: BTreeSet<Arc<[u8]>>,
     key_bytes: usize,
     /// How many keys have left the queue.
     taken: u64,
@@ -45,29 +54,51 @@ impl Backlog {
         self.queued.contains(key)
     }
 
-    pub fn push(&mut self, key: &[u8]) {
-        if !self.has(key) {
-            let key = Arc::<[u8]>::from(key);
+    pub fn push(&mut self, key: &[u8], is_document: bool) {
+        let key = self.queued.get(key).cloned().unwrap_or_else(|| key.into());
+        if self.queued.insert(key.clone()) {
             self.key_bytes += allocation_bytes(key.len() + 16);
-            self.queued.insert(key.clone());
-            self.queue.push_back(key);
+            self.queue.push_back(key.clone());
+        }
+        if is_document {
+            self.written.insert(key);
+        } else {
+            self.written.remove(&key);
         }
     }
 
-    /// Returns the next key to read. Returns `None` if there is none, or if a scan is due. The store is scanned only if `has_room`.
-    pub fn pop(&mut self, has_room: bool) -> Option<Arc<[u8]>> {
-        if !self.batch.is_empty() || self.departed.is_some() || (has_room && !self.unscanned.is_empty()) {
-            return self.batch.pop();
-        }
-        self.pop_queued()
+    /// Notes that a key is being read. Returns whether it was queued.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.written.remove(key);
+        self.queued.remove(key)
     }
 
-    pub fn pop_queued(&mut self) -> Option<Arc<[u8]>> {
+    /// Removes one of the queued keys that may hold a document from that list, but not from the queue.
+    pub fn take_written(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<Arc<[u8]>> {
+        self.written.extract_if(.., |key| is_wanted(key)).next()
+    }
+
+    /// Returns the next work. The store is scanned only if `has_room`.
+    pub fn pop(&mut self, has_room: bool) -> Work {
+        if let Some(key) = self.batch.pop() {
+            return Work::Read(key);
+        }
+        if self.departed.is_some() || (has_room && !self.unscanned.is_empty()) {
+            return Work::Scan;
+        }
+        self.pop_queued().filter(|key| self.remove(key)).map_or(Work::Nothing, Work::Read)
+    }
+
+    /// Frees one key of a discarded backlog. Returns false if there was none.
+    pub fn free_one(&mut self) -> bool {
+        self.pop_queued().inspect(|key| _ = self.remove(key)).is_some()
+    }
+
+    fn pop_queued(&mut self) -> Option<Arc<[u8]>> {
         let Some(key) = self.queue.pop_front() else {
             self.queue = VecDeque::new();
             return None;
         };
-        self.queued.remove(&key);
         self.key_bytes -= allocation_bytes(key.len() + 16);
         self.taken += 1;
         Some(key)
@@ -136,6 +167,8 @@ impl Backlog {
     }
 
     pub fn bytes(&self) -> usize {
-        self.key_bytes + self.queue.capacity() * size_of::<Arc<[u8]>>() + tree_bytes::<Arc<[u8]>>(self.queued.len())
+        self.key_bytes
+            + self.queue.capacity() * size_of::<Arc<[u8]>>()
+            + tree_bytes::<Arc<[u8]>>(self.queued.len() + self.written.len())
     }
 }

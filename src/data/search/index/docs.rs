@@ -2,6 +2,8 @@
 //!
 //! A removed document leaves its ID *vacant*, and gets it back if it returns before the next background step. A key that a
 //! transaction deletes and creates again thus keeps its ID, so that a search in progress visits it exactly once.
+//!
+//! A *gap* is a vacant ID whose key may hold a document that is yet to be indexed. No search passes a gap.
 
 use super::record::{Draft, Record};
 use super::slab::{Slab, allocation_bytes, tree_bytes};
@@ -35,6 +37,10 @@ pub(crate) struct Docs {
     removed: RoaringBitmap,
     /// The IDs whose keys have been written since they were last read.
     stale: RoaringBitmap,
+    /// Those of them that are gaps.
+    reserved: RoaringBitmap,
+    /// The gap whose update is in progress. The other tables have a part of that document.
+    busy: Option<DocId>,
     due: BTreeSet<(u64, DocId)>,
     count: u64,
     total_length: u64,
@@ -140,11 +146,6 @@ impl Docs {
         self.removed.insert(doc);
     }
 
-    /// Undoes `release_later`.
-    pub fn keep(&mut self, doc: DocId) {
-        self.removed.remove(doc);
-    }
-
     /// Makes an ID vacant. Returns its record, unless it was vacant already.
     pub fn vacate(&mut self, doc: DocId, key: &Key<'_>) -> Option<Record> {
         if !self.is_live(doc) {
@@ -156,12 +157,31 @@ impl Docs {
         Some(self.replace(doc, Draft::default().finish(key.bytes)))
     }
 
-    pub fn set_stale(&mut self, doc: DocId, is_stale: bool) {
-        if is_stale {
-            self.stale.insert(doc);
-        } else {
-            self.stale.remove(doc);
+    /// Notes a write that is yet to be read. A vacant ID is kept for it.
+    pub fn mark_stale(&mut self, doc: DocId) {
+        self.stale.insert(doc);
+        if !self.is_live(doc) && self.busy != Some(doc) {
+            self.removed.remove(doc);
+            self.reserved.insert(doc);
         }
+    }
+
+    pub fn mark_read(&mut self, doc: DocId) {
+        self.stale.remove(doc);
+        self.reserved.remove(doc);
+    }
+
+    pub fn busy(&self) -> Option<DocId> {
+        self.busy
+    }
+
+    pub fn set_busy(&mut self, doc: Option<DocId>) {
+        self.busy = doc;
+    }
+
+    /// Returns the first gap from `start` on.
+    pub fn next_gap(&self, start: DocId) -> Option<DocId> {
+        self.reserved.range(start..).next().into_iter().chain(self.busy.filter(|doc| *doc >= start)).min()
     }
 
     /// Returns whether the stored document may differ from its record.
@@ -195,16 +215,17 @@ impl Docs {
         self.due.first().filter(|(time, _)| *time <= now).map(|(_, doc)| *doc)
     }
 
-    /// Frees some vacant IDs, except `busy`. Returns false if there was nothing to free.
-    pub fn release_some(&mut self, busy: Option<DocId>) -> bool {
-        let released = Vec::from_iter(self.removed.iter().filter(|doc| Some(*doc) != busy).take(RELEASED_PER_STEP));
+    /// Frees some vacant IDs, except the busy one. Returns false if there was nothing to free.
+    pub fn release_some(&mut self) -> bool {
+        let released =
+            Vec::from_iter(self.removed.iter().filter(|doc| Some(*doc) != self.busy).take(RELEASED_PER_STEP));
         for &doc in &released {
             self.removed.remove(doc);
             if self.is_live(doc) || self.docs[doc].due.is_some() {
                 continue;
             }
             self.replace(doc, Record::default());
-            self.stale.remove(doc);
+            self.mark_read(doc);
             let hash = self.docs.remove(doc).fingerprint;
             self.ids.remove(&[hash as u32, doc]);
         }

@@ -3,11 +3,11 @@
 //! A write updates the index at once, unless the document is large. Everything else goes through the backlog, which is read in
 //! bounded steps by the core's background work, and by queries that wait for it.
 //!
-//! **Invariant:** each key is indexed as it is stored, or is in the backlog, or is due, or is the update in progress. A query runs
-//! only while [`Index::catch_up`] returns true. The tests compare its answers with a naive scan's.
+//! **Invariant:** each key is indexed as it is stored, or is in the backlog, or is due, or is the update in progress. A query
+//! first waits for the work that precedes it ([`Index::catch_up`]). The tests compare its answers with a naive scan's.
 //!
-//! **Invariant:** a query never reads a stored document whose record is *stale*, so it sees one version of it. `Matcher::read`
-//! asserts that.
+//! **Invariant:** a query passes no [gap](docs), and reads no stored document whose record is *stale*, which `Matcher::read` asserts.
+//! It waits for each such document alone ([`Index::settle`]), so no writer can starve it. The tests rewrite documents after each step.
 
 mod backlog;
 pub(crate) mod docs;
@@ -20,10 +20,10 @@ pub(crate) mod terms;
 pub(crate) mod update;
 pub(crate) mod window;
 
-use crate::budget::{Budget, LOOKUP};
+use crate::budget::{Budget, LOOKUP, VISIT};
 use crate::schema::{FieldId, Schema};
 use crate::values::{Source, Unread, Values};
-use backlog::Backlog;
+use backlog::{Backlog, Work};
 use coreslot_base::simulation::{SearchPath, Threshold};
 use coreslot_slot::Slot;
 use coreslot_storage::key::Key;
@@ -44,6 +44,8 @@ const REPORTED_KEY: usize = 256;
 pub(crate) struct Ticket {
     backlog_end: u64,
     time: u64,
+    /// The number of updates that had begun when the last of them was read.
+    updates: Option<u64>,
 }
 
 /// The documents that were left out because of an invalid value.
@@ -60,9 +62,8 @@ pub(crate) struct Index {
     backlog: Backlog,
     /// The update of a large document.
     update: Option<Update>,
-    /// Every query waits until the backlog has reached this point, which follows the last document that replaced an indexed one
-    /// but was too large to take its place at once.
-    required: u64,
+    /// How many of those have begun.
+    updates: u64,
     /// Changes whenever keys come or go without being reported one by one. A search in progress then starts again.
     generation: u64,
     failures: Failures,
@@ -77,7 +78,7 @@ impl Index {
     pub fn new(schema: Arc<Schema>, generation: u64, scans: bool) -> Index {
         let (tables, failures) = (Tables::new(&schema), Failures::default());
         let backlog = if scans { Backlog::whole() } else { Backlog::default() };
-        Index { schema, tables, backlog, update: None, required: 0, generation, failures, time: 0, has_room: true }
+        Index { schema, tables, backlog, update: None, updates: 0, generation, failures, time: 0, has_room: true }
     }
 
     pub fn schema(&self) -> &Arc<Schema> {
@@ -90,6 +91,10 @@ impl Index {
 
     pub fn generation(&self) -> u64 {
         self.generation
+    }
+
+    pub fn updates(&self) -> u64 {
+        self.updates
     }
 
     pub fn failures(&self) -> &Failures {
@@ -128,14 +133,9 @@ impl Index {
             Ok(None) => {}
             Err(Deferred) => {
                 SearchPath::Deferred.reached();
-                self.backlog.push(key.bytes);
-                let docs = &mut self.tables.docs;
-                let is_busy = |doc| self.update.as_ref().is_some_and(|update| update.doc == doc);
-                let Some(doc) = docs.find(key) else { return };
-                docs.set_stale(doc, true);
-                if !docs.is_live(doc) && !is_busy(doc) {
-                    docs.keep(doc);
-                    self.required = self.backlog.end();
+                self.backlog.push(key.bytes, document.is_some());
+                if let Some(doc) = self.tables.docs.find(key) {
+                    self.tables.docs.mark_stale(doc);
                 }
             }
         }
@@ -146,7 +146,8 @@ impl Index {
         self.backlog.push_slot(slot);
         if let Some(update) = &self.update {
             // The scan for departed documents skips it, because its ID is vacant.
-            self.backlog.push(self.tables.docs.record(update.doc).key());
+            self.backlog.push(self.tables.docs.record(update.doc).key(), true);
+            self.tables.docs.mark_stale(update.doc);
         }
     }
 
@@ -160,8 +161,7 @@ impl Index {
     ) -> Result<Option<Update>, Deferred> {
         let docs = &mut self.tables.docs;
         let found = docs.find(key);
-        let is_busy = |doc| self.update.as_ref().is_some_and(|update| update.doc == doc);
-        if found.is_some_and(|doc| is_busy(doc) || docs.record(doc).entries() > max_bytes / 4) {
+        if found.is_some_and(|doc| docs.busy() == Some(doc) || docs.record(doc).entries() > max_bytes / 4) {
             return Err(Deferred);
         }
         let source = Source::new(&self.schema, document, now);
@@ -186,7 +186,7 @@ impl Index {
             return Ok(None);
         };
         docs.schedule(doc, due);
-        docs.set_stale(doc, false);
+        docs.mark_read(doc);
         if new.as_ref().is_some_and(|new| docs.is_live(doc) && docs.fingerprint(doc) == new.fingerprint) {
             return Ok(None);
         }
@@ -206,52 +206,111 @@ impl Index {
     ) -> bool {
         self.time = now;
         loop {
-            if let Some(update) = &mut self.update {
-                if !update.run(&self.schema, &mut self.tables, budget) {
-                    return false;
-                }
-                self.update = None;
-            }
             if ticket.is_none() && !self.backlog.is_scanning() {
-                *ticket = Some(Ticket { backlog_end: self.backlog.end(), time: now });
+                *ticket = Some(Ticket { backlog_end: self.backlog.end(), time: now, updates: None });
             }
             let due = self.tables.docs.due(ticket.map_or(now, |ticket| ticket.time.min(now)));
-            if due.is_none()
-                && ticket.is_some_and(|ticket| ticket.backlog_end.max(self.required) <= self.backlog.taken())
+            if let Some(ticket) = ticket.as_mut().filter(|it| due.is_none() && it.backlog_end <= self.backlog.taken())
+                && (*ticket.updates.get_or_insert(self.updates) < self.updates || self.update.is_none())
             {
                 return true;
             }
             if budget.is_spent() || self.is_paused() {
                 return false;
             }
-            match due.map(|doc| self.tables.docs.record(doc).key().into()).or_else(|| self.backlog.pop(self.has_room)) {
-                Some(key) => self.read(&documents.key(&key), documents, now, budget),
-                None => self.backlog.scan(&self.schema, &self.tables.docs, documents, budget),
+            if self.continue_update(budget) {
+                continue;
+            }
+            match due.map_or_else(
+                || self.backlog.pop(self.has_room),
+                |doc| Work::Read(self.tables.docs.record(doc).key().into()),
+            ) {
+                Work::Read(key) => self.read(&documents.key(&key), documents, now, budget),
+                Work::Scan => self.backlog.scan(&self.schema, &self.tables.docs, documents, budget),
+                Work::Nothing => budget.spend(VISIT),
             }
         }
     }
 
-    /// Begins the update of a stale document, ahead of the backlog. `catch_up` must have returned true, and completes it.
-    pub fn refresh(&mut self, doc: DocId, documents: Documents<'_>, now: u64) {
-        assert!(self.update.is_none(), "one update runs at a time");
-        let key = Box::<[u8]>::from(self.tables.docs.record(doc).key());
-        self.read(&documents.key(&key), documents, now, &mut Budget::unlimited());
+    /// Updates one document ahead of the backlog. Returns whether it is no gap and, if it `must_be_current`, not stale.
+    pub fn settle(
+        &mut self,
+        (doc, must_be_current): (DocId, bool),
+        documents: Documents<'_>,
+        now: u64,
+        budget: &mut Budget,
+    ) -> bool {
+        while self.tables.docs.next_gap(doc) == Some(doc) || (must_be_current && self.tables.docs.is_stale(doc)) {
+            if budget.is_spent() {
+                return false;
+            }
+            if !self.continue_update(budget) {
+                let key = Box::<[u8]>::from(self.tables.docs.record(doc).key());
+                self.backlog.remove(&key);
+                self.read(&documents.key(&key), documents, now, budget);
+            }
+        }
+        true
+    }
+
+    /// Returns false if no update was in progress.
+    fn continue_update(&mut self, budget: &mut Budget) -> bool {
+        let Some(update) = &mut self.update else { return false };
+        if update.run(&self.schema, &mut self.tables, budget) {
+            self.update = None;
+            self.tables.docs.set_busy(None);
+        }
+        true
     }
 
     fn read(&mut self, key: &Key<'_>, documents: Documents<'_>, now: u64, budget: &mut Budget) {
         let update = documents.read(key, |document| self.start_update(key, document, now, usize::MAX));
         self.update = update.expect("no update is in progress, and there is no limit");
+        self.updates += u64::from(self.update.is_some());
+        self.tables.docs.set_busy(self.update.as_ref().map(|update| update.doc));
         budget.spend(4 * LOOKUP + self.update.as_ref().map_or(0, |update| update.size() / 4));
+    }
+
+    /// Returns up to `limit` wanted keys with documents, which the caller must delete, or `None` if there are no more. It does not
+    /// wait for the queue, which writers can keep full.
+    pub fn keys_to_delete(
+        &mut self,
+        is_wanted: impl Fn(&[u8]) -> bool,
+        documents: Documents<'_>,
+        now: u64,
+        limit: usize,
+    ) -> Option<Vec<Box<[u8]>>> {
+        let budget = &mut Budget::step();
+        self.catch_up(documents, now, &mut None, budget);
+        if self.backlog.is_scanning() || self.tables.docs.due(now).is_some() {
+            return Some(Vec::new());
+        }
+        let docs = &self.tables.docs;
+        let key_of = |doc| docs.record(doc).key();
+        let indexed = docs.live().filter(|doc| !docs.is_stale(*doc)).map(key_of).filter(|key| is_wanted(key));
+        let mut keys = Vec::from_iter(indexed.take(limit).map(Box::from));
+        let mut busy = docs.busy().map(key_of).filter(|key| is_wanted(key)).map(Arc::from);
+        *budget = Budget::step();
+        while keys.is_empty() && !budget.is_spent() {
+            let key = busy.take().or_else(|| self.backlog.take_written(&is_wanted))?;
+            let is_valid = documents.read(&documents.key(&key), |document| {
+                let source = Source::new(&self.schema, document, now);
+                source.is_some_and(|source| Values::read(&self.schema, source, usize::MAX).is_ok())
+            });
+            budget.spend(4 * LOOKUP);
+            keys.extend(is_valid.then(|| Box::from(&*key)));
+        }
+        Some(keys)
     }
 
     /// Frees a little of what removed documents have left. Returns false if there was nothing.
     pub fn release_some(&mut self) -> bool {
-        self.tables.docs.release_some(self.update.as_ref().map(|update| update.doc)) || self.tables.terms.trim()
+        self.tables.docs.release_some() || self.tables.terms.trim()
     }
 
     /// Frees a bounded part of a discarded index. Returns false once it is empty.
     pub fn free_some(&mut self) -> bool {
-        std::iter::from_fn(|| self.backlog.pop_queued()).take(512).count() > 0 || self.tables.free_some()
+        (0..512).take_while(|_| self.backlog.free_one()).count() > 0 || self.tables.free_some()
     }
 
     /// Panics unless the postings and numbers are exactly those of the records.
@@ -277,6 +336,7 @@ impl Index {
         assert_eq!(used.iter().map(|term| terms.docs(*term).len()).sum::<usize>(), posted.len());
         assert_eq!(numbers.len(), sorted.len());
         assert!(!(0..docs.end()).any(|doc| docs.is_stale(doc)));
+        assert_eq!(docs.next_gap(0), None);
     }
 }
 

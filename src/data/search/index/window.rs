@@ -52,6 +52,13 @@ impl Bits {
         self.0[word] &= !(bit - 1);
     }
 
+    /// Removes the documents from `doc` on.
+    pub fn end_at(&mut self, doc: DocId) {
+        let (word, bit) = Bits::place(doc);
+        self.0[word] &= bit - 1;
+        self.0[word + 1..].fill(0);
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.iter().fold(0, |all, word| all | word) == 0
     }

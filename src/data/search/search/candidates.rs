@@ -113,7 +113,7 @@ impl<'s> Bound<'s> {
     pub fn with_vector(&self, distance: usize, start: DocId, among: &Bits, budget: &mut Budget) -> Bits {
         let (terms, mut docs) = (&self.tables.terms, Bits::EMPTY);
         if let Some(term) = terms.find(&self.plan.distances[distance].term) {
-            if terms.docs(term).len() as u64 == self.tables.docs.count() {
+            if terms.docs(term).len() as u64 == self.tables.docs.count() && self.tables.docs.busy().is_none() {
                 return among.clone();
             }
             budget.spend(VISIT + 2 * terms.docs(term).fill(start, &mut docs));

@@ -16,6 +16,10 @@ use coreslot_base::simulation::SearchPath;
 use coreslot_storage::store::{Documents, Store};
 use std::sync::Arc;
 
+/// How many updates of large documents may begin while a scan waits for one document. Writers could prolong that for ever, so the
+/// scan then does the rest in a single step.
+const PATIENCE: u64 = 2;
+
 /// A hit whose row is needed.
 pub(crate) struct Winner {
     /// Its position in the batch.
@@ -116,22 +120,12 @@ impl Round {
         {
             return outcome;
         }
-        if let Some(Task::Scan(task)) = &progress.task
-            && task.awaits_start
-            && index.tables().docs.is_stale(task.start)
-        {
-            // It was written again while the scan waited for it. That could go on for ever, so this update is not divided.
-            index.refresh(task.start, documents, now);
-            if let Err(outcome) = self.prepare(progress, index, documents, now, &mut Budget::unlimited()) {
-                return outcome;
-            }
-        }
         let (plan, tables) = (&*self.plan, index.tables());
         match progress.task.take().expect("the store takes part") {
             Task::Lookup => {
                 let (survey, cursor) = Survey::step(plan, tables, Cursor::default(), budget);
                 progress.task = cursor.map(Task::Survey);
-                let is_complete = progress.task.is_none();
+                let is_complete = progress.task.is_none() && tables.docs.next_gap(0).is_none();
                 match is_complete.then(|| self.look_up(&survey, store, (tables, documents), now, budget)).flatten() {
                     Some(hits) => Outcome::LookedUp(survey, hits),
                     None => Outcome::Surveyed(survey),
@@ -153,12 +147,8 @@ impl Round {
                     task.vocabulary = Arc::new(vocabulary);
                 }
                 let found = scan::step(plan, &task, store, (tables, documents), now, budget);
-                let awaits_start = found.awaits_next;
-                if let Some(doc) = found.next.filter(|_| awaits_start) {
-                    SearchPath::Stale.reached();
-                    index.refresh(doc, documents, now);
-                }
-                progress.task = found.next.map(|start| Task::Scan(scan::Task { start, awaits_start, ..task }));
+                let waits_since = found.awaits_next.then(|| index.updates());
+                progress.task = found.next.map(|start| Task::Scan(scan::Task { start, waits_since, ..task }));
                 if found.is_empty() { Outcome::Nothing } else { Outcome::Found(Box::new(found)) }
             }
             Task::Load(winners, start) => {
@@ -185,6 +175,16 @@ impl Round {
         progress.generation = progress.ticket.map(|_| index.generation());
         if !is_ready {
             return Err(if index.is_paused() { Outcome::NoRoom } else { Outcome::Waited });
+        }
+        let (mut budget, mut unlimited) = (budget, Budget::unlimited());
+        if let Some(Task::Scan(task @ scan::Task { waits_since: Some(since), .. })) = &progress.task {
+            SearchPath::Stale.reached();
+            if index.updates() > since + PATIENCE {
+                budget = &mut unlimited;
+            }
+            if !index.settle((task.start, task.reads_documents(&self.plan)), documents, now, budget) {
+                return Err(Outcome::Waited);
+            }
         }
         if !self.plan.has_patterns() {
             return Ok(());

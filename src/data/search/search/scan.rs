@@ -1,6 +1,6 @@
 //! The second phase of a search: a store visits its documents in the order of their IDs, and reports the best of each step.
 //! A step keeps nothing but the next ID, and a key keeps its ID, so a document that matches throughout is visited exactly once.
-//! A scan that reads stored documents stops before a stale one, and continues when that has been indexed again.
+//! A scan stops at a gap and, if it reads stored documents, at a stale one. It continues when that document has been indexed.
 
 use super::candidates::{Bound, Candidates};
 use super::ceilings::Ceilings;
@@ -31,8 +31,8 @@ const PREFETCHED: usize = 64;
 pub(crate) struct Task {
     pub vocabulary: Arc<Vocabulary>,
     pub start: DocId,
-    /// Whether the last step stopped because that document was stale.
-    pub awaits_start: bool,
+    /// If the last step stopped to wait for that document, the number of the index's updates then.
+    pub waits_since: Option<u64>,
     /// The place that a hit must beat, according to the earlier steps of all stores.
     pub last: Option<Arc<Place>>,
     /// Whether hits get their rows at once.
@@ -42,7 +42,11 @@ pub(crate) struct Task {
 
 impl Task {
     pub fn first(vocabulary: Arc<Vocabulary>) -> Task {
-        Task { vocabulary, start: 0, awaits_start: false, last: None, loads_rows: false, scope: None }
+        Task { vocabulary, start: 0, waits_since: None, last: None, loads_rows: false, scope: None }
+    }
+
+    pub fn reads_documents(&self, plan: &Plan) -> bool {
+        self.loads_rows || plan.scans_documents()
     }
 }
 
@@ -57,7 +61,7 @@ pub(crate) struct Found {
     /// The matches in the scope's tracked slots.
     pub tracked: Vec<Box<[u8]>>,
     pub next: Option<DocId>,
-    /// Whether the step stopped because that document is stale.
+    /// Whether the step stopped to wait for that document.
     pub awaits_next: bool,
 }
 
@@ -110,7 +114,7 @@ pub(crate) fn step(
         tracked: Vec::new(),
         count: 0,
         highest_score: 0.0,
-        reads_documents: task.loads_rows || plan.scans_documents(),
+        reads_documents: task.reads_documents(plan),
         awaits_next: false,
     };
     let keys = plan
@@ -119,10 +123,15 @@ pub(crate) fn step(
         .as_ref()
         .map(|keys| Vec::from_iter(keys.iter().filter_map(|key| tables.docs.find(&documents.key(key)))));
     let (mut next, mut docs) = (task.start, Vec::new());
-    while next < tables.docs.end() {
+    let gap = tables.docs.next_gap(next);
+    let end = gap.unwrap_or(tables.docs.end());
+    while next < end {
         let start = next - next % WINDOW;
         let mut among = tables.docs.window(start).clone();
         among.start_at(next);
+        if end < start + WINDOW {
+            among.end_at(end);
+        }
         if let Some(keys) = &keys {
             let mut named = Bits::EMPTY;
             for doc in keys.iter().filter(|doc| (start..start + WINDOW).contains(doc)) {
@@ -131,7 +140,7 @@ pub(crate) fn step(
             budget.spend(keys.len());
             among.combine(&named, |a, b| a & b);
         }
-        next = scan.window(start, &among, &mut docs, budget).unwrap_or(start + WINDOW);
+        next = scan.window(start, &among, &mut docs, budget).unwrap_or(start + WINDOW).min(end);
         if budget.is_spent() || scan.awaits_next {
             break;
         }
@@ -143,7 +152,7 @@ pub(crate) fn step(
         table: scan.table,
         tracked: scan.tracked,
         next: (next < tables.docs.end()).then_some(next),
-        awaits_next: scan.awaits_next,
+        awaits_next: scan.awaits_next || gap == Some(next),
     }
 }
 
