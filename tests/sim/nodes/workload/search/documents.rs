@@ -122,7 +122,10 @@ fn update(chance: &mut Chance) -> Fields {
     while text.len() < length {
         text = format!("filler{} {text}", chance.below(50));
     }
-    let fields = [("stamp", format!("s{}", chance.below(1 << 48))), ("n", chance.below(8).to_string()), ("text", text)];
+    let stamp = chance.below(1 << 48);
+    // A new word with the prefix of an old one can appear while a pattern is being searched.
+    text += &format!(" {}{}", WORDS[stamp as usize % WORDS.len()], stamp % 1000);
+    let fields = [("stamp", format!("s{stamp}")), ("n", chance.below(8).to_string()), ("text", text)];
     fields.map(|(name, value)| (name.to_owned(), value)).into()
 }
 
