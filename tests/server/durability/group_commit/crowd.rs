@@ -30,7 +30,8 @@ fn length(node: &Node, writer: usize) -> usize {
 
 #[test]
 fn acknowledged_writes_survive_a_crash_in_the_aof_and_on_a_redis_replica() {
-    for fsync in ["everysec", "always"] {
+    // `everysec` commits like `no`, except that it keeps acknowledged writes in memory during an fsync.
+    for fsync in ["no", "always"] {
         let args = [
             "--data-cores 16",
             "--core-packing no",
@@ -63,7 +64,8 @@ fn acknowledged_writes_survive_a_crash_in_the_aof_and_on_a_redis_replica() {
         replica.connect().run("REPLICAOF NO ONE");
         primary.restart(&args);
         for (writer, acknowledged) in acknowledged.into_iter().enumerate() {
-            assert!(length(&primary, writer) >= acknowledged && length(&replica, writer) >= acknowledged, "{fsync}");
+            assert!(length(&primary, writer) >= acknowledged, "{fsync}: the AOF lacks writes");
+            assert!(length(&replica, writer) >= acknowledged, "{fsync}: the replica lacks writes");
         }
     }
 }
