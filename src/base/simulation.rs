@@ -393,6 +393,8 @@ pub enum SearchPath {
     Adopted,
     /// A scan waited for a large document that was written during the search.
     Stale,
+    /// A scan took a copy of such a document, because it was written again and again.
+    Detached,
 }
 
 static SEARCH_HOOK: OnceLock<fn(SearchPath)> = OnceLock::new();

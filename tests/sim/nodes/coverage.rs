@@ -42,9 +42,9 @@ const CONVERSIONS: [Conversion; 6] = {
 };
 
 /// In the order of their discriminants.
-const SEARCH_PATHS: [SearchPath; 8] = {
+const SEARCH_PATHS: [SearchPath; 9] = {
     use SearchPath::*;
-    [Deferred, Suspended, Repeated, LookedUp, NewTerm, Redirected, Adopted, Stale]
+    [Deferred, Suspended, Repeated, LookedUp, NewTerm, Redirected, Adopted, Stale, Detached]
 };
 
 static COUNTS: Mutex<BTreeMap<Goal, u64>> = Mutex::new(BTreeMap::new());

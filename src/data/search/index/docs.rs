@@ -3,7 +3,7 @@
 //! A removed document leaves its ID *vacant*, and gets it back if it returns before the next background step. A key that a
 //! transaction deletes and creates again thus keeps its ID, so that a search in progress visits it exactly once.
 //!
-//! A *gap* is a vacant ID whose key may hold a document that is yet to be indexed. No search passes a gap.
+//! A *gap* is the vacant ID of a document that has been replaced by one that is yet to be indexed. A search must not miss it.
 
 use super::record::{Draft, Record};
 use super::slab::{Slab, allocation_bytes, tree_bytes};
@@ -37,9 +37,8 @@ pub(crate) struct Docs {
     removed: RoaringBitmap,
     /// The IDs whose keys have been written since they were last read.
     stale: RoaringBitmap,
-    /// Those of them that are gaps.
-    reserved: RoaringBitmap,
-    /// The gap whose update is in progress. The other tables have a part of that document.
+    gaps: RoaringBitmap,
+    /// The vacant ID whose update is in progress. The other tables have a part of that document.
     busy: Option<DocId>,
     due: BTreeSet<(u64, DocId)>,
     count: u64,
@@ -138,12 +137,14 @@ impl Docs {
         self.replace(doc, record);
         self.docs[doc].fingerprint = fingerprint;
         self.live[(doc / WINDOW) as usize].insert(doc);
+        self.gaps.remove(doc);
         self.count += 1;
     }
 
     /// Marks a vacant ID to be freed, unless it is live or due by then.
     pub fn release_later(&mut self, doc: DocId) {
         self.removed.insert(doc);
+        self.gaps.remove(doc);
     }
 
     /// Makes an ID vacant. Returns its record, unless it was vacant already.
@@ -162,26 +163,33 @@ impl Docs {
         self.stale.insert(doc);
         if !self.is_live(doc) && self.busy != Some(doc) {
             self.removed.remove(doc);
-            self.reserved.insert(doc);
+            self.gaps.insert(doc);
         }
     }
 
     pub fn mark_read(&mut self, doc: DocId) {
         self.stale.remove(doc);
-        self.reserved.remove(doc);
     }
 
     pub fn busy(&self) -> Option<DocId> {
         self.busy
     }
 
-    pub fn set_busy(&mut self, doc: Option<DocId>) {
-        self.busy = doc;
+    /// Notes that an update in steps begins. It leaves a gap if it `replaces` a live document with another.
+    pub fn begin_update(&mut self, doc: DocId, replaces: bool) {
+        self.busy = Some(doc);
+        if replaces {
+            self.gaps.insert(doc);
+        }
+    }
+
+    pub fn end_update(&mut self) {
+        self.busy = None;
     }
 
     /// Returns the first gap from `start` on.
     pub fn next_gap(&self, start: DocId) -> Option<DocId> {
-        self.reserved.range(start..).next().into_iter().chain(self.busy.filter(|doc| *doc >= start)).min()
+        self.gaps.range(start..).next()
     }
 
     /// Returns whether the stored document may differ from its record.

@@ -7,7 +7,8 @@
 //! first waits for the work that precedes it ([`Index::catch_up`]). The tests compare its answers with a naive scan's.
 //!
 //! **Invariant:** a query passes no [gap](docs), and reads no stored document whose record is *stale*, which `Matcher::read` asserts.
-//! It waits for each such document alone ([`Index::settle`]), so no writer can starve it. The tests rewrite documents after each step.
+//! It waits a while for each such document alone ([`Index::settle`]), and then uses a copy, so no writer can starve it. The tests
+//! rewrite documents after each step.
 
 mod backlog;
 pub(crate) mod docs;
@@ -258,7 +259,7 @@ impl Index {
         let Some(update) = &mut self.update else { return false };
         if update.run(&self.schema, &mut self.tables, budget) {
             self.update = None;
-            self.tables.docs.set_busy(None);
+            self.tables.docs.end_update();
         }
         true
     }
@@ -266,8 +267,10 @@ impl Index {
     fn read(&mut self, key: &Key<'_>, documents: Documents<'_>, now: u64, budget: &mut Budget) {
         let update = documents.read(key, |document| self.start_update(key, document, now, usize::MAX));
         self.update = update.expect("no update is in progress, and there is no limit");
-        self.updates += u64::from(self.update.is_some());
-        self.tables.docs.set_busy(self.update.as_ref().map(|update| update.doc));
+        if let Some(update) = &self.update {
+            self.updates += 1;
+            self.tables.docs.begin_update(update.doc, update.replaces());
+        }
         budget.spend(4 * LOOKUP + self.update.as_ref().map_or(0, |update| update.size() / 4));
     }
 

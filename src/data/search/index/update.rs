@@ -38,6 +38,11 @@ impl Update {
         Update { doc, old, removed: 0, new, item: 0, offset: 0, draft: Draft::default() }
     }
 
+    /// Returns whether it has both an old and a new version.
+    pub fn replaces(&self) -> bool {
+        self.old.size() > 0 && self.new.is_some()
+    }
+
     /// Returns the size of the new values.
     pub fn size(&self) -> usize {
         self.new.as_ref().map_or(0, |new| new.values.size())

@@ -60,7 +60,13 @@ fn writers_of_large_documents_starve_neither_searches_nor_drops() {
         for (query, options) in [("walk", "NOCONTENT"), ("wal*", "RETURN 1 n"), ("*", "LIMIT 0 0")] {
             assert_eq!(world.search(query, options, &mut rewrite).unwrap().0, world.model.len(), "{length} {query}");
         }
-        // A drop doubles its steps until it overtakes the writers.
+        for _ in 0..3 {
+            for key in some_keys(&mut world.stores[0], &world.schema, 1, 64).unwrap() {
+                world.put(str::from_utf8(&key).unwrap(), None);
+            }
+            rewrite(&mut world);
+        }
+        // The last step of a drop holds the store, and has no time to empty the queue.
         for _ in 0..30 {
             let Some(keys) = some_keys(&mut world.stores[0], &world.schema, 1, 64) else { break };
             for key in keys {
@@ -71,4 +77,40 @@ fn writers_of_large_documents_starve_neither_searches_nor_drops() {
         assert_eq!(some_keys(&mut world.stores[0], &world.schema, 1, 64), None);
         world.settle();
     }
+}
+
+#[test]
+fn a_search_does_not_chase_a_load_of_new_documents() {
+    for length in 40..46 {
+        let mut world = World::new(1, 1);
+        world.install();
+        let doc = Doc { words: vec!["walk"; length], deadline: None, number_deadline: None, ..world.random_doc() };
+        let mut load = |world: &mut World| {
+            world.put(&format!("d:{}", world.model.len()), Some(doc.clone()));
+            maintain(&mut world.stores[0], 1, true);
+            assert!(world.model.len() < 5000, "the search outlasts the load");
+        };
+        for _ in 0..3 {
+            load(&mut world);
+        }
+        assert!(world.search("walk", "LIMIT 0 0", &mut load).unwrap().0 >= 3);
+    }
+}
+
+#[test]
+fn a_copy_is_indexed_in_steps() {
+    let mut world = World::new(1, 1);
+    world.install();
+    let doc = Doc { words: vec!["walk"; 300], deadline: None, number_deadline: None, ..world.random_doc() };
+    world.put("d:0", Some(doc.clone()));
+    world.settle();
+    let mut steps = 0;
+    let rewrite = |world: &mut World| {
+        steps += 1;
+        world.put("d:0", Some(Doc { number: Some(1000 + steps), ..doc.clone() }));
+    };
+    let (total, lines) = world.search("walk", "SORTBY tag RETURN 1 n WITHSCORES", rewrite).unwrap();
+    assert_eq!((total, &*lines[0]), (1, "d:0"));
+    // The row is of the version that the search copied, and indexed in its last steps.
+    assert!(lines[3].parse::<u64>().unwrap() + 100 < 1000 + steps, "{lines:?} after {steps} steps");
 }

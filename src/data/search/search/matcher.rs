@@ -1,14 +1,16 @@
 //! Decides from its record whether one document matches, and scores it with Redis's formulas.
 
 use super::candidates::Bound;
-use super::plan::{Condition, Test};
+use super::plan::{Condition, Distance, Order, Plan, Test};
 use super::proximity::{self, Positions};
+use super::rows::{self, Row};
+use crate::aggregate::{self, Value};
 use crate::budget::{Budget, LOOKUP, VISIT};
 use crate::index::record::{Record, SCORE_FIELD, Token};
 use crate::index::terms::{Class, TermId};
 use crate::index::window::DocId;
 use crate::request::Scorer;
-use crate::schema::FieldId;
+use crate::schema::{FieldId, FieldKind};
 use crate::values::{Item, Source};
 use coreslot_storage::store::Documents;
 use smallvec::SmallVec;
@@ -56,10 +58,66 @@ impl Parts {
     }
 }
 
+/// All that a scan can read of one stored document.
+pub(crate) struct Contents {
+    distances: Vec<Option<f64>>,
+    sort_text: Option<Box<[u8]>>,
+    row: Option<Row>,
+    values: Vec<Value>,
+}
+
+impl Contents {
+    pub fn read(plan: &Plan, loads_row: bool, source: Source<'_>) -> Contents {
+        Contents {
+            distances: plan.distances.iter().map(|distance| nearest(plan, distance, source).0).collect(),
+            sort_text: sort_text(plan, source),
+            row: loads_row.then(|| Row::load(plan, source)),
+            values: values(plan, source),
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        let row = self.row.as_ref().map_or(0, |row| row.bytes.len());
+        row + self.sort_text.as_ref().map_or(0, |text| text.len()) + self.values.iter().map(Value::bytes).sum::<usize>()
+    }
+}
+
+/// Returns the distance of a document's nearest vector, and the number of its vectors.
+fn nearest(plan: &Plan, distance: &Distance, source: Source<'_>) -> (Option<f64>, usize) {
+    let (mut nearest, mut vectors) = (None, 0);
+    source.read(&plan.schema.fields[distance.field], &mut |item: Item<'_>| {
+        if let Item::Bytes(vector) = item {
+            nearest = Some(distance.probe.distance(vector).min(nearest.unwrap_or(f64::NAN)));
+            vectors += 1;
+        }
+        Some(())
+    });
+    (nearest, vectors)
+}
+
+fn sort_text(plan: &Plan, source: Source<'_>) -> Option<Box<[u8]>> {
+    let Order::Field(id) = plan.order else { return None };
+    let field = &plan.schema.fields[id];
+    if field.kind == FieldKind::Numeric { None } else { rows::sort_text(field, source) }
+}
+
+fn values(plan: &Plan, source: Source<'_>) -> Vec<Value> {
+    plan.pipeline.as_ref().map_or_else(Vec::new, |pipeline| aggregate::load(&pipeline.origins, &plan.schema, source))
+}
+
+/// Where a scan reads its documents.
+#[derive(Clone, Copy)]
+pub(crate) enum Reading<'s> {
+    /// In the store, at this Unix time in milliseconds.
+    Store(u64),
+    /// In the copy of its only document.
+    Copy(&'s Contents),
+}
+
 pub(crate) struct Matcher<'s> {
     bound: &'s Bound<'s>,
     documents: Documents<'s>,
-    now: u64,
+    reading: Reading<'s>,
     /// The IDs that records have for the vocabulary's terms, in ascending order, each with its position in the vocabulary.
     wanted: Vec<(TermId, u32)>,
     /// A Bloom filter of those IDs.
@@ -73,7 +131,7 @@ pub(crate) struct Matcher<'s> {
 }
 
 impl<'s> Matcher<'s> {
-    pub fn new(bound: &'s Bound<'s>, documents: Documents<'s>, now: u64) -> Matcher<'s> {
+    pub fn new(bound: &'s Bound<'s>, documents: Documents<'s>, reading: Reading<'s>) -> Matcher<'s> {
         let (mut wanted, mut filter, mut wants_words) = (Vec::new(), [0; 16], false);
         for (index, (term, id)) in bound.vocabulary.terms.iter().zip(&bound.ids).enumerate() {
             let (class, Some(id)) = (bound.plan.lookups[term.lookup].class, *id) else { continue };
@@ -91,7 +149,7 @@ impl<'s> Matcher<'s> {
         Matcher {
             bound,
             documents,
-            now,
+            reading,
             wanted,
             filter,
             wants_words,
@@ -118,30 +176,49 @@ impl<'s> Matcher<'s> {
         budget.spend(std::mem::take(&mut self.work));
     }
 
-    /// Passes the stored document to `read`. Returns `None` if it has gone.
-    pub fn read<R>(&mut self, record: &Record, read: impl FnOnce(Source<'_>) -> R) -> Option<R> {
+    /// Passes the stored document to `read`, or its copy to `copied`. Returns `None` if it has gone.
+    fn read<R>(
+        &mut self,
+        record: &Record,
+        read: impl FnOnce(Source<'_>) -> R,
+        copied: impl FnOnce(&Contents) -> R,
+    ) -> Option<R> {
+        let now = match self.reading {
+            Reading::Store(now) => now,
+            Reading::Copy(contents) => return Some(copied(contents)),
+        };
         debug_assert!(!self.bound.tables.docs.is_stale(self.doc), "the record is of another version");
         let (schema, key) = (&self.bound.plan.schema, self.documents.key(record.key()));
         self.documents.read(&key, |document| {
             // If something has expired during the search, the row must still be of the version that matches.
-            let source = Source::new(schema, document, self.bound.tables.docs.valid_until(self.doc, self.now))?;
+            let source = Source::new(schema, document, self.bound.tables.docs.valid_until(self.doc, now))?;
             self.work += 2 * LOOKUP + source.lookup_work();
             Some(read(source))
         })
     }
 
+    pub fn row(&mut self, record: &Record) -> Option<Row> {
+        let plan = self.bound.plan;
+        self.read(record, |source| Row::load(plan, source), |copy| copy.row.clone().expect("the scan loads rows"))
+    }
+
+    /// Returns what the plan's pipeline loads.
+    pub fn values(&mut self, record: &Record) -> Option<Vec<Value>> {
+        let plan = self.bound.plan;
+        self.read(record, |source| values(plan, source), |copy| copy.values.clone())
+    }
+
+    pub fn sort_text(&mut self, record: &Record) -> Option<Box<[u8]>> {
+        let plan = self.bound.plan;
+        self.read(record, |source| sort_text(plan, source), |copy| copy.sort_text.clone())?
+    }
+
     /// Computes one of the plan's distances from the stored vectors.
     pub fn distance(&mut self, index: usize, record: &Record) -> Option<f64> {
-        let (plan, mut nearest, mut vectors) = (self.bound.plan, None, 0);
+        let plan = self.bound.plan;
         let distance = &plan.distances[index];
-        let mut compare = |item: Item<'_>| {
-            if let Item::Bytes(vector) = item {
-                nearest = Some(distance.probe.distance(vector).min(nearest.unwrap_or(f64::NAN)));
-                vectors += 1;
-            }
-            Some(())
-        };
-        self.read(record, |source| source.read(&plan.schema.fields[distance.field], &mut compare));
+        let found = self.read(record, |source| nearest(plan, distance, source), |copy| (copy.distances[index], 0));
+        let (nearest, vectors) = found.unwrap_or_default();
         self.work += vectors * distance.dimensions * 2;
         self.distances[index] = nearest;
         nearest

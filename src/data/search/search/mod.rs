@@ -14,6 +14,7 @@
 
 mod candidates;
 mod ceilings;
+mod detached;
 mod hits;
 mod matcher;
 mod page;
@@ -126,7 +127,7 @@ impl Search {
             Phase::Encode(table, part) => table.bytes() + part.len(),
             _ => self.row_bytes,
         };
-        phase + self.tracked.1
+        phase + self.tracked.1 + self.stores.iter().map(Progress::bytes).sum::<usize>()
     }
 
     pub fn index_name(&self) -> &[u8] {

@@ -1,7 +1,9 @@
 //! The stores' side of a search. A round has one task for each store that has work left. A store keeps nothing between rounds, so
 //! a search can be abandoned at any time.
 
+use super::detached::{Detached, Step};
 use super::hits::Hit;
+use super::matcher::Reading;
 use super::plan::Plan;
 use super::rows::Row;
 use super::scan::{self, Found};
@@ -12,13 +14,12 @@ use crate::index::{Index, Ticket};
 use crate::indexes::with_index;
 use crate::limits::MAX_EXPANSIONS;
 use crate::values::Source;
-use coreslot_base::simulation::SearchPath;
+use coreslot_base::simulation::{SearchPath, Threshold};
 use coreslot_storage::store::{Documents, Store};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-/// How many updates of large documents may begin while a scan waits for one document. Writers could prolong that for ever, so the
-/// scan then does the rest in a single step.
-const PATIENCE: u64 = 2;
+/// A scan stops waiting for a document, and takes a copy, once this many updates of large documents have begun.
+const PATIENCE: usize = 3;
 
 /// A hit whose row is needed.
 pub(crate) struct Winner {
@@ -34,6 +35,8 @@ pub(crate) enum Task {
     /// The first step of a survey. It also scans the store if hardly any document can match.
     Lookup,
     Scan(scan::Task),
+    /// A scan that is busy with a copy of its next document. Only one step at a time takes the lock.
+    Detached(scan::Task, Arc<Mutex<Detached>>),
     /// Loads the rows from this winner on.
     Load(Arc<[Winner]>, usize),
 }
@@ -46,6 +49,14 @@ pub(crate) struct Progress {
     generation: Option<u64>,
     /// Only for a query with patterns.
     new_terms: Option<Box<NewTerms>>,
+}
+
+impl Progress {
+    /// Returns the memory of its copy of a document.
+    pub fn bytes(&self) -> usize {
+        let Some(Task::Detached(_, copy)) = &self.task else { return 0 };
+        copy.lock().expect("no step panics").bytes()
+    }
 }
 
 pub(crate) enum Outcome {
@@ -146,10 +157,20 @@ impl Round {
                     }
                     task.vocabulary = Arc::new(vocabulary);
                 }
-                let found = scan::step(plan, &task, store, (tables, documents), now, budget);
+                let found = scan::step(plan, &task, store, (tables, documents), Reading::Store(now), budget);
                 let waits_since = found.awaits_next.then(|| index.updates());
                 progress.task = found.next.map(|start| Task::Scan(scan::Task { start, waits_since, ..task }));
                 if found.is_empty() { Outcome::Nothing } else { Outcome::Found(Box::new(found)) }
+            }
+            Task::Detached(task, copy) => {
+                let step = copy.lock().expect("no step panics").step(plan, &task, (store, documents), budget);
+                let is_freed = matches!(step, Step::Freed);
+                progress.task = Some(if is_freed { Task::Scan(task.skip()) } else { Task::Detached(task, copy) });
+                match step {
+                    Step::Scanned(found) => Outcome::Found(found),
+                    Step::TooManyTerms => Outcome::StoreChanged,
+                    Step::Busy | Step::Freed => Outcome::Nothing,
+                }
             }
             Task::Load(winners, start) => {
                 let Some(rows) = self.load(&winners[start..], index, documents, now, budget) else {
@@ -176,13 +197,17 @@ impl Round {
         if !is_ready {
             return Err(if index.is_paused() { Outcome::NoRoom } else { Outcome::Waited });
         }
-        let (mut budget, mut unlimited) = (budget, Budget::unlimited());
         if let Some(Task::Scan(task @ scan::Task { waits_since: Some(since), .. })) = &progress.task {
             SearchPath::Stale.reached();
-            if index.updates() > since + PATIENCE {
-                budget = &mut unlimited;
-            }
             if !index.settle((task.start, task.reads_documents(&self.plan)), documents, now, budget) {
+                if index.updates() - since >= Threshold::ExpirePerTurn.scale(PATIENCE) as u64 {
+                    SearchPath::Detached.reached();
+                    let key = index.tables().docs.record(task.start).key();
+                    progress.task = Some(match Detached::new(&self.plan, task, key, documents, now) {
+                        Some(copy) => Task::Detached(task.clone(), Arc::new(Mutex::new(copy))),
+                        None => Task::Scan(task.clone().skip()),
+                    });
+                }
                 return Err(Outcome::Waited);
             }
         }
@@ -212,7 +237,8 @@ impl Round {
             0 => Some(Vec::new()),
             1 | 2 => {
                 let vocabulary = Arc::new(survey.clone().finish(&self.plan));
-                let found = scan::step(&self.plan, &scan::Task::first(vocabulary), store, data, now, budget);
+                let found =
+                    scan::step(&self.plan, &scan::Task::first(vocabulary), store, data, Reading::Store(now), budget);
                 (found.next.is_none() && found.count == found.hits.len() as u64).then_some(found.hits)
             }
             _ => None,

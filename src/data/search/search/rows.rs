@@ -13,7 +13,7 @@ use coreslot_resp::Reply;
 const ARRAY_DIALECT: u8 = 3;
 
 /// Names and values, encoded for the reply, or the values for a pipeline.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Row {
     pub bytes: Vec<u8>,
     pub pairs: usize,

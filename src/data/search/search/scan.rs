@@ -1,13 +1,14 @@
 //! The second phase of a search: a store visits its documents in the order of their IDs, and reports the best of each step.
 //! A step keeps nothing but the next ID, and a key keeps its ID, so a document that matches throughout is visited exactly once.
-//! A scan stops at a gap and, if it reads stored documents, at a stale one. It continues when that document has been indexed.
+//! A scan stops at a gap and, if it reads stored documents, at a stale one. It continues when that document has been indexed,
+//! or else has been visited as a `detached` copy.
 
 use super::candidates::{Bound, Candidates};
 use super::ceilings::Ceilings;
 use super::hits::{Best, Hit, Place, Rank};
-use super::matcher::Matcher;
+use super::matcher::{Matcher, Reading};
 use super::plan::{Order, Plan};
-use super::rows::{self, Row};
+use super::rows::Row;
 use super::scope::{self, Scope};
 use super::survey::Vocabulary;
 use crate::aggregate::{self, Pipeline, Table};
@@ -16,7 +17,7 @@ use crate::index::record::Record;
 use crate::index::tables::Tables;
 use crate::index::window::{self, Bits, DocId, WINDOW};
 use crate::schema::FieldKind;
-use crate::values::{Source, unordered};
+use crate::values::unordered;
 use coreslot_resp::Error;
 use coreslot_storage::store::Documents;
 use std::sync::Arc;
@@ -43,6 +44,11 @@ pub(crate) struct Task {
 impl Task {
     pub fn first(vocabulary: Arc<Vocabulary>) -> Task {
         Task { vocabulary, start: 0, waits_since: None, last: None, loads_rows: false, scope: None }
+    }
+
+    /// Returns the task that continues after the document that this one waits for.
+    pub fn skip(self) -> Task {
+        Task { start: self.start + 1, waits_since: None, ..self }
     }
 
     pub fn reads_documents(&self, plan: &Plan) -> bool {
@@ -96,11 +102,11 @@ pub(crate) fn step(
     task: &Task,
     store: usize,
     (tables, documents): (&Tables, Documents<'_>),
-    now: u64,
+    reading: Reading<'_>,
     budget: &mut Budget,
 ) -> Found {
     let bound = &Bound::new(plan, &task.vocabulary, tables);
-    let matcher = Matcher::new(bound, documents, now);
+    let matcher = Matcher::new(bound, documents, reading);
     let mut scan = Scan {
         plan,
         task,
@@ -311,7 +317,7 @@ impl Scan<'_> {
         }
         let mut row = None;
         if self.task.loads_rows {
-            row = self.matcher.read(record, |source| Row::load(plan, source));
+            row = self.matcher.row(record);
             if row.is_none() {
                 // It expired during the search.
                 self.count -= 1;
@@ -332,8 +338,7 @@ impl Scan<'_> {
     /// Puts a match through the first stage of a pipeline.
     fn feed(&mut self, pipeline: &Pipeline, record: &Record, score: f64, budget: &mut Budget) {
         let (plan, origins) = (self.plan, &pipeline.origins);
-        let load = |source: Source<'_>| aggregate::load(origins, &plan.schema, source);
-        let row = if plan.needs_content() { self.matcher.read(record, load) } else { Some(Vec::new()) };
+        let row = if plan.needs_content() { self.matcher.values(record) } else { Some(Vec::new()) };
         // A document without a row has expired during the search.
         let (Some(mut row), Ok(table)) = (row, &mut self.table) else { return };
         aggregate::fill(origins, &mut row, record.key(), &plan.figures(score, self.matcher.distances()));
@@ -352,10 +357,7 @@ impl Scan<'_> {
             Order::Field(id) if plan.schema.fields[id].kind == FieldKind::Numeric => {
                 record.numbers_of(id).next().map(unordered)
             }
-            Order::Field(id) => {
-                let text = self.matcher.read(record, |source| rows::sort_text(&plan.schema.fields[id], source));
-                return Rank::of_text(text.flatten(), plan.is_descending);
-            }
+            Order::Field(_) => return Rank::of_text(self.matcher.sort_text(record), plan.is_descending),
         };
         Rank::of_number(number, plan.is_descending)
     }
