@@ -1,6 +1,7 @@
 //! Searches and drops while large documents are rewritten after each of their steps.
 
 use super::{Doc, WORDS, World};
+use crate::limits::RECENT_TERMS;
 use crate::{Totals, maintain, some_keys};
 
 #[test]
@@ -81,19 +82,24 @@ fn writers_of_large_documents_starve_neither_searches_nor_drops() {
 
 #[test]
 fn a_search_does_not_chase_a_load_of_new_documents() {
-    for length in 40..46 {
+    for (length, writes) in (40..46).flat_map(|length| [(length, 1), (length, 2)]) {
         let mut world = World::new(1, 1);
         world.install();
         let doc = Doc { words: vec!["walk"; length], deadline: None, number_deadline: None, ..world.random_doc() };
         let mut load = |world: &mut World| {
-            world.put(&format!("d:{}", world.model.len()), Some(doc.clone()));
+            let name = format!("d:{}", world.model.len());
+            if writes == 2 {
+                world.put(&name, Some(Doc { words: vec!["walk"], ..doc.clone() }));
+            }
+            world.put(&name, Some(doc.clone()));
             maintain(&mut world.stores[0], 1, true);
             assert!(world.model.len() < 5000, "the search outlasts the load");
         };
         for _ in 0..3 {
             load(&mut world);
         }
-        assert!(world.search("walk", "LIMIT 0 0", &mut load).unwrap().0 >= 3);
+        let options = if writes == 2 { "SORTBY tag NOCONTENT" } else { "LIMIT 0 0" };
+        assert!(world.search("*", options, &mut load).unwrap().0 >= 3);
     }
 }
 
@@ -112,5 +118,25 @@ fn a_copy_is_indexed_in_steps() {
     let (total, lines) = world.search("walk", "SORTBY tag RETURN 1 n WITHSCORES", rewrite).unwrap();
     assert_eq!((total, &*lines[0]), (1, "d:0"));
     // The row is of the version that the search copied, and indexed in its last steps.
-    assert!(lines[3].parse::<u64>().unwrap() + 100 < 1000 + steps, "{lines:?} after {steps} steps");
+    assert!(lines[3].parse::<u64>().unwrap() + 20 < 1000 + steps, "{lines:?} after {steps} steps");
+}
+
+#[test]
+fn a_pattern_follows_new_terms_while_its_scan_waits() {
+    let mut world = World::new(1, 1);
+    world.install();
+    let large = Doc { words: vec!["walk"; 90], deadline: None, number_deadline: None, ..world.random_doc() };
+    world.put("d:0", Some(large.clone()));
+    world.settle();
+    let mut count = 0;
+    // The log of new terms lasts for four steps, and an update takes longer.
+    let churn = |world: &mut World| {
+        world.put("d:0", Some(Doc { number: Some(count), ..large.clone() }));
+        maintain(&mut world.stores[0], 1, true);
+        for _ in 0..RECENT_TERMS / 4 {
+            count += 1;
+            world.put("d:1", Some(Doc { words: vec![format!("other{count}").leak()], ..large.clone() }));
+        }
+    };
+    assert_eq!(world.search("wal*", "SORTBY tag NOCONTENT WITHSCORES", churn).unwrap().0, 1);
 }

@@ -158,6 +158,7 @@ impl Round {
                     task.vocabulary = Arc::new(vocabulary);
                 }
                 let found = scan::step(plan, &task, store, (tables, documents), Reading::Store(now), budget);
+                task.end = task.end.min(tables.docs.end());
                 let waits_since = found.awaits_next.then(|| index.updates());
                 progress.task = found.next.map(|start| Task::Scan(scan::Task { start, waits_since, ..task }));
                 if found.is_empty() { Outcome::Nothing } else { Outcome::Found(Box::new(found)) }
@@ -194,33 +195,46 @@ impl Round {
     ) -> Result<(), Outcome> {
         let is_ready = index.catch_up(documents, now, &mut progress.ticket, budget);
         progress.generation = progress.ticket.map(|_| index.generation());
-        if !is_ready {
-            return Err(if index.is_paused() { Outcome::NoRoom } else { Outcome::Waited });
-        }
-        if let Some(Task::Scan(task @ scan::Task { waits_since: Some(since), .. })) = &progress.task {
-            SearchPath::Stale.reached();
-            if !index.settle((task.start, task.reads_documents(&self.plan)), documents, now, budget) {
-                if index.updates() - since >= Threshold::ExpirePerTurn.scale(PATIENCE) as u64 {
-                    SearchPath::Detached.reached();
-                    let key = index.tables().docs.record(task.start).key();
-                    progress.task = Some(match Detached::new(&self.plan, task, key, documents, now) {
-                        Some(copy) => Task::Detached(task.clone(), Arc::new(Mutex::new(copy))),
-                        None => Task::Scan(task.clone().skip()),
-                    });
-                }
-                return Err(Outcome::Waited);
-            }
-        }
-        if !self.plan.has_patterns() {
-            return Ok(());
-        }
+        let is_settled = is_ready && self.settle(progress, index, documents, now, budget);
         let terms = &index.tables().terms;
-        let new = progress.new_terms.get_or_insert_with(|| Box::new(NewTerms::starting_now(terms)));
-        match new.update(&self.plan, terms, budget) {
-            Some(true) => Ok(()),
-            Some(false) => Err(Outcome::Waited),
-            None => Err(Outcome::StoreChanged),
+        if is_ready && self.plan.has_patterns() {
+            progress.new_terms.get_or_insert_with(|| Box::new(NewTerms::starting_now(terms)));
         }
+        // The log of new terms is short, so a step that waits must read it too.
+        let has_terms = match &mut progress.new_terms {
+            Some(new) => new.update(&self.plan, terms, budget).ok_or(Outcome::StoreChanged)?,
+            None => true,
+        };
+        if is_settled && has_terms {
+            Ok(())
+        } else {
+            Err(if !is_ready && index.is_paused() { Outcome::NoRoom } else { Outcome::Waited })
+        }
+    }
+
+    /// Works on the document that a scan waits for, or gives up and copies it. Returns whether the task can go on.
+    fn settle(
+        &self,
+        progress: &mut Progress,
+        index: &mut Index,
+        documents: Documents<'_>,
+        now: u64,
+        budget: &mut Budget,
+    ) -> bool {
+        let Some(Task::Scan(task @ scan::Task { waits_since: Some(since), .. })) = &progress.task else { return true };
+        SearchPath::Stale.reached();
+        if index.settle((task.start, task.reads_documents(&self.plan)), documents, now, budget) {
+            return true;
+        }
+        if index.updates() - since >= Threshold::ExpirePerTurn.scale(PATIENCE) as u64 {
+            SearchPath::Detached.reached();
+            let key = index.tables().docs.record(task.start).key();
+            progress.task = Some(match Detached::new(&self.plan, task, key, documents, now) {
+                Some(copy) => Task::Detached(task.clone(), Arc::new(Mutex::new(copy))),
+                None => Task::Scan(task.clone().skip()),
+            });
+        }
+        false
     }
 
     /// Returns all matches of a store, if its `survey` allows hardly any and the budget suffices.

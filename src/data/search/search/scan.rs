@@ -32,6 +32,8 @@ const PREFETCHED: usize = 64;
 pub(crate) struct Task {
     pub vocabulary: Arc<Vocabulary>,
     pub start: DocId,
+    /// Later IDs were unused at some step, so their documents have not matched throughout. Writers could add them for ever.
+    pub end: DocId,
     /// If the last step stopped to wait for that document, the number of the index's updates then.
     pub waits_since: Option<u64>,
     /// The place that a hit must beat, according to the earlier steps of all stores.
@@ -43,7 +45,7 @@ pub(crate) struct Task {
 
 impl Task {
     pub fn first(vocabulary: Arc<Vocabulary>) -> Task {
-        Task { vocabulary, start: 0, waits_since: None, last: None, loads_rows: false, scope: None }
+        Task { vocabulary, start: 0, end: DocId::MAX, waits_since: None, last: None, loads_rows: false, scope: None }
     }
 
     /// Returns the task that continues after the document that this one waits for.
@@ -129,8 +131,9 @@ pub(crate) fn step(
         .as_ref()
         .map(|keys| Vec::from_iter(keys.iter().filter_map(|key| tables.docs.find(&documents.key(key)))));
     let (mut next, mut docs) = (task.start, Vec::new());
-    let gap = tables.docs.next_gap(next);
-    let end = gap.unwrap_or(tables.docs.end());
+    let scan_end = task.end.min(tables.docs.end());
+    let gap = tables.docs.next_gap(next).filter(|gap| *gap < scan_end);
+    let end = gap.unwrap_or(scan_end);
     while next < end {
         let start = next - next % WINDOW;
         let mut among = tables.docs.window(start).clone();
@@ -157,7 +160,7 @@ pub(crate) fn step(
         hits: scan.best.into_hits(),
         table: scan.table,
         tracked: scan.tracked,
-        next: (next < tables.docs.end()).then_some(next),
+        next: (next < scan_end).then_some(next),
         awaits_next: scan.awaits_next || gap == Some(next),
     }
 }
