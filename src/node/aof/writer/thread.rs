@@ -59,6 +59,8 @@ pub(super) struct Thread {
     is_damaged_after_cut: bool,
     /// Whether the file is not yet listed in the manifest.
     temporary: bool,
+    /// Whether a command has been appended since the last cut, and not only annotations.
+    has_commands: bool,
     rewrite: Rewrite,
     /// The size of the base file in bytes.
     base: u64,
@@ -107,6 +109,7 @@ impl Thread {
             has_marker: false,
             is_damaged_after_cut: false,
             temporary: false,
+            has_commands: false,
             rewrite: Rewrite::default(),
             base: 0,
             size: 0,
@@ -198,6 +201,7 @@ impl Thread {
                 {
                     self.rewrite = Rewrite::Failed(error);
                 }
+                self.has_commands = self.has_commands || chunks.iter().any(|chunk| chunk.contains(&b'*'));
                 self.buffer.size += chunks.iter().map(Bytes::len).sum::<usize>();
                 self.buffer.chunks.extend(chunks);
                 self.appended = Some(number);
@@ -330,7 +334,7 @@ impl Thread {
             let _ = self.to_sync.send((self.previous.clone(), Vec::new())).map(|()| self.syncing += 1);
         }
         self.syncing_previous = self.syncing;
-        (self.size, self.synced, self.temporary) = (0, 0, temporary);
+        (self.size, self.synced, self.temporary, self.has_commands) = (0, 0, temporary, false);
         self.synced_at = Instant::now();
         Ok(Rewrite::InPlace)
     }
@@ -525,7 +529,8 @@ impl Thread {
         for (tickets, is_synced) in self.tickets.take(is_synced) {
             self.notify_batched(Event::Synced(tickets, is_synced));
         }
-        let may_sync = self.policy != Fsync::No && self.syncing == 0;
+        // A rewrite or a full sync makes all writes durable under any policy. Our own annotations must not hide that.
+        let may_sync = (self.policy != Fsync::No || !self.has_commands) && self.syncing == 0;
         if is_complete && may_sync && !self.tickets.waiting.is_empty() {
             self.begin_sync();
         }

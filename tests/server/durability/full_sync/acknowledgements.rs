@@ -81,6 +81,20 @@ fn shutdown_waits_for_a_loading_replica() {
 }
 
 #[test]
+fn waitaof_counts_a_full_sync_although_the_replica_never_fsyncs_commands() {
+    with_one_and_three_cores(|cores| {
+        let (primary, replica) = (start(cores), start(cores));
+        ok(&replica, "CONFIG SET appendfsync no appendonly yes");
+        let mut client = primary.connect();
+        client.run("SET early 1");
+        follow(&replica, &primary);
+        assert_eq!(client.run("WAITAOF 0 1 20000"), "*2\r\n:0\r\n:1\r\n");
+        client.run("SET late 1");
+        assert_eq!(client.run("WAITAOF 0 1 200"), "*2\r\n:0\r\n:0\r\n");
+    });
+}
+
+#[test]
 fn waitaof_counts_only_replicas_with_a_complete_aof() {
     with_one_and_three_cores(|cores| {
         let (primary, replica) = (start(cores), start(cores));
