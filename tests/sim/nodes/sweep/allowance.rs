@@ -260,8 +260,11 @@ impl Loss<'_> {
         let since = if node == self.write.node { self.write.sent } else { copy.since };
         let was_held = |time: u64| since < time && !matches!(copy.fate, Fate::Discarded(at) if at < time);
         // The operator's takeover outranks whatever the abandoned site decides, but that site's reads follow its decisions.
+        // If the operator has failed, those decisions stand.
+        let was_forced = self.ledger.takeovers.iter().any(|it| it.mandate == Mandate::Forced);
         let is_void = |takeover: &Takeover| {
-            self.reader != Some(takeover.node)
+            was_forced
+                && self.reader != Some(takeover.node)
                 && self.incidents_of(takeover.node).any(|it| it.trouble == Trouble::Abandoned && takeover.time < it.end)
         };
         self.ledger.takeovers.iter().find(|it| it.node != node && was_held(it.time) && self.lacks(it) && !is_void(it))

@@ -100,16 +100,22 @@ pub fn owner(tag: Tag) -> Option<Node> {
     (0..MAX_NODES).filter(|node| role(*node).owns(tag)).max_by_key(|node| role(*node).epoch)
 }
 
-/// Takes a node's role from its `nodes.conf`. After a takeover that leaves it the only voter, it serves without sending a packet.
-pub fn read_saved_role(node: Node) {
+/// Returns the config epoch of a node whose `nodes.conf` makes it a primary. After a takeover that leaves it the only voter, it
+/// serves without sending a packet.
+pub fn saved_claim(node: Node) -> Option<u64> {
     let text = kernel::with(|kernel| {
         let (_, bytes) = kernel.disk(host_of(node)).inspect("data/nodes.conf", View::Durable).unwrap_or_default();
         String::from_utf8_lossy(bytes).into_owned()
     });
-    let own = text.lines().find(|line| line.contains(" myself,")).expect("nodes.conf has the node's own line");
+    let own = text.lines().find(|line| line.contains(" myself,"))?;
     let [_, _, _, primary, _, _, epoch, ..] = Vec::from_iter(own.split(' '))[..] else { panic!("{own} is too short") };
-    let (epoch, role) = (epoch.parse().expect("a config epoch"), &mut ROLES.lock().unwrap()[node]);
-    if primary == "-" && epoch > role.epoch {
+    (primary == "-").then(|| epoch.parse().expect("a config epoch"))
+}
+
+/// Takes a node's role from its `nodes.conf`.
+pub fn read_saved_role(node: Node) {
+    if let Some(epoch) = saved_claim(node).filter(|epoch| *epoch > role(node).epoch) {
+        let role = &mut ROLES.lock().unwrap()[node];
         (role.is_replica, role.epoch) = (false, epoch);
     }
 }

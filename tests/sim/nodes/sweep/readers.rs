@@ -89,7 +89,12 @@ fn check(node: Node, tag: Tag, read: &Read, reply: &Value) {
             ledger.acknowledge(write);
         }
     }
-    let may_be_stale = !has_lease && claims::owner(tag) != Some(node);
+    // The survivor of `cluster recover` may have taken over without sending a packet.
+    let has_outranked = |other| other != node && claims::saved_claim(other) > Some(claims::role(node).epoch);
+    let is_abandoned = ledger.troubles(node).any(|it| it == ledger::Trouble::Abandoned);
+    let is_replaced = claims::owner(tag) != Some(node)
+        || deployment().setup.is_group && is_abandoned && deployment().nodes().any(has_outranked);
+    let may_be_stale = !has_lease && is_replaced;
     for (number, write) in ledger.writes.iter().enumerate() {
         let is_due = write.tag == tag && write.acknowledged.is_some_and(|time| time < read.sent);
         if is_due && !is_found[number] && !may_be_stale {
