@@ -135,7 +135,7 @@ class Release:
         return next(name for name, pod in self.pods().items() if self.node(pod).info("replication")["role"] == role)
 
     def is_whole(self, shards: int) -> bool:
-        """Returns whether exactly these pods form the cluster, and every shard has a replica that is in sync."""
+        """Returns whether exactly these pods form the cluster, know each other's addresses, and every shard has a replica that is in sync."""
         pods = self.pods().values()
         with suppress(KeyError, redis.RedisError):
             for pod in pods:
@@ -145,6 +145,9 @@ class Release:
                 with self.node(pod) as node:
                     state = node.execute_command("CLUSTER INFO")
                     info = node.info("replication")
+                    members = str(node.execute_command("CLUSTER", "NODES"))
+                if not all(f" {other['status']['podIP']}:" in members for other in pods):
+                    return False
                 if [int(state[key]) for key in ("cluster_known_nodes", "cluster_size")] != [2 * shards, shards]:
                     return False
                 if info.get("connected_slaves") != 1 and info.get("master_link_status") != "up":
