@@ -64,7 +64,7 @@ install_for() {
       scripts/check/stock-files >/dev/null
       ;;
     unstable) install_for sim && { command -v go >/dev/null || apt_install golang-go; } ;;
-    sim | loom | asan)
+    sim | simulations | loom | asan)
       install_pip
       install_subcommand nextest
       ;;
