@@ -276,7 +276,13 @@ impl Loss<'_> {
         // `MIGRATE` and imports write old data anew.
         let is_old = self.write.is_old && (node == self.write.node || copy.origin == Origin::Replication);
         match takeover.mandate {
-            Mandate::Forced => self.is_silent(node, takeover).then_some(FORCED),
+            Mandate::Forced => {
+                // The operator may promote a replica that has just been moved to another shard, and lacks its data.
+                let was_moved = |it: &Incident| it.trouble == Trouble::Reassigned && it.start < takeover.time;
+                let is_mistake =
+                    self.ledger.chosen.contains(&takeover.node) && self.incidents_of(takeover.node).any(was_moved);
+                (is_mistake || self.is_silent(node, takeover)).then_some(FORCED)
+            }
             // A replica without the shard's data is never elected, but the abandoned site may have begun anew.
             Mandate::Elected if is_old && !self.was_abandoned(takeover.node) => None,
             Mandate::Elected | Mandate::Resumed => self

@@ -138,6 +138,8 @@ pub struct Ledger {
     pub moves_keys: bool,
     /// Whether the operator is promoting replicas with `TAKEOVER`.
     pub is_forcing: bool,
+    /// The replicas that the operator has chosen for TAKEOVER, without a tool.
+    pub chosen: Vec<Node>,
     /// When each node has last finished loading data.
     pub loaded: [u64; MAX_NODES],
     /// The primaries that have stopped or stood for election, and have not served since. Also the replicas that have stopped.

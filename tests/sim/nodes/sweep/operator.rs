@@ -26,6 +26,7 @@ pub fn move_to_second_site() {
     kernel::with(|kernel| kernel.network.add_rules(&rules));
     let incidents: Vec<_> = first.iter().map(|node| ledger::lock().open(*node, Trouble::Abandoned)).collect();
     ledger::lock().is_forcing = true;
+    ledger::lock().chosen.extend(second);
     for node in second {
         machines::wait_until(3 * LONG, || {
             !claims::role(node).is_replica || run(node, "CLUSTER FAILOVER TAKEOVER").is_ok()
