@@ -135,7 +135,7 @@ class Release:
         return next(name for name, pod in self.pods().items() if self.node(pod).info("replication")["role"] == role)
 
     def is_whole(self, shards: int) -> bool:
-        """Returns whether exactly these pods form the cluster, know each other's addresses, and every shard has a replica that is in sync."""
+        """Returns whether exactly these pods form the cluster and know each other's addresses, and every replica is in sync."""
         pods = self.pods().values()
         with suppress(KeyError, redis.RedisError):
             for pod in pods:
