@@ -5,8 +5,7 @@
 
 use super::setup::{Tag, deployment};
 use super::verdict::{self, seconds};
-use super::writers::{self, REACTION};
-use super::{allowance, claims, ledger, machines, recovery};
+use super::{allowance, claims, ledger, machines, recovery, writers};
 use crate::kernel::{self, MS};
 use crate::nodes::client::{Client, Lost};
 use crate::nodes::fleet::Node;
@@ -57,7 +56,8 @@ fn keep_reading(node: Node, tag: Tag) -> Result<(), Lost> {
     while writers::are_running() && (claims::role(node).owns(tag) || !unanswered.is_empty()) {
         let sent = kernel::now();
         let known = claims::role(node).knows_replacement_since(tag);
-        unanswered.push_back(Read { sent, was_known_replaced: known.is_some_and(|since| since + REACTION < sent) });
+        unanswered
+            .push_back(Read { sent, was_known_replaced: known.is_some_and(|since| writers::has_reacted(node, since)) });
         client.send(&[command(tag)])?;
         let due = sent + INTERVAL;
         while kernel::now() < due {

@@ -14,7 +14,7 @@ pub const KEYS: usize = 3;
 /// The pause between a client's writes, unless a step ends it.
 const PAUSE: u64 = 150 * MS;
 /// The time for news to get from a node's bus core to its data cores.
-pub const REACTION: u64 = 20 * MS;
+const REACTION: u64 = 20 * MS;
 /// Rung at each step.
 const BELL: usize = 0;
 
@@ -72,11 +72,18 @@ fn keep_writing(node: Node, tag: Tag) -> Result<(), Lost> {
     Ok(())
 }
 
+/// Returns whether a node has had the time to act on what it read at `since`. A pause does not count.
+pub fn has_reacted(node: Node, since: u64) -> bool {
+    let ledger = ledger::lock();
+    let pauses = ledger.incidents.iter().filter(|it| it.node == node && it.trouble == ledger::Trouble::Paused);
+    let resumed = pauses.filter(|it| it.start < since + REACTION).map(|it| it.end).fold(since, u64::max);
+    resumed + REACTION < kernel::now()
+}
+
 /// Makes one write and returns the reply. `asked` is the key for which another node has replied `ASK`.
 pub fn write(client: &mut Client, node: Node, tag: Tag, asked: Option<usize>) -> Result<Value, Lost> {
-    let known = claims::role(node)
-        .knows_replacement_since(tag)
-        .filter(|since| since + REACTION < kernel::now() && asked.is_none());
+    let known =
+        claims::role(node).knows_replacement_since(tag).filter(|since| has_reacted(node, *since) && asked.is_none());
     let index = asked.unwrap_or_else(|| next_key(tag));
     let number = ledger::lock().add(node, tag);
     let key = key(tag, index);
