@@ -4,6 +4,7 @@ use super::role;
 use super::shard::*;
 use crate::common::{Node, eventually};
 use std::fs;
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -197,6 +198,49 @@ fn a_node_that_is_ahead_is_not_given_up_without_a_majority() {
     boot(second, &args);
     boot(third, &args);
     assert_eq!(await_leader(&[primary, replica]).connect().run("DBSIZE").int(), 101);
+}
+
+/// Restarts the primary from a snapshot that lacks the last write, while its replica cannot save and the other primaries are down.
+/// Returns the folder that makes the saves fail.
+fn restart_behind_a_replica_that_cannot_save(nodes: &mut [Node; 4], args: &[&str]) -> PathBuf {
+    let [primary, second, third, replica] = nodes;
+    write(primary, "old", 1);
+    ok(primary, "SAVE");
+    write(primary, "kept", 1);
+    kill([primary, second, third]);
+    let obstacle = replica.folder().join("nodes.conf.tmp");
+    eventually("saves fail", || fs::create_dir(&obstacle).is_ok());
+    assert!(replica.connect().run("CLUSTER SAVECONFIG").starts_with(b"-"));
+    boot(primary, args);
+    // Outlast the node timeout, an attempt to hand over and a full sync.
+    sleep(Duration::from_secs(6));
+    obstacle
+}
+
+#[test]
+fn a_replica_that_cannot_save_is_not_given_up_without_a_majority() {
+    let args = args("2000", &[SNAPSHOTS, &["--cluster-manual-failover-timeout", "1000"]]);
+    let nodes = &mut start(&args);
+    let obstacle = restart_behind_a_replica_that_cannot_save(nodes, &args);
+    let [primary, second, third, replica] = nodes;
+    assert!(primary.connect().run("DBSIZE").starts_with(b"-LOADING"));
+    fs::remove_dir(obstacle).unwrap();
+    eventually("saves succeed", || replica.connect().run("CLUSTER SAVECONFIG") == "+OK\r\n");
+    boot(second, &args);
+    boot(third, &args);
+    assert_eq!(await_leader(&[primary, replica]).connect().run("GET bar").strings(), ["kept"]);
+}
+
+#[test]
+fn a_replica_that_cannot_save_is_given_up_once_a_majority_is_back() {
+    let args = args("2000", &[SNAPSHOTS, &["--cluster-manual-failover-timeout", "1000"]]);
+    let nodes = &mut start(&args);
+    restart_behind_a_replica_that_cannot_save(nodes, &args);
+    let [primary, second, third, _] = nodes;
+    boot(second, &args);
+    boot(third, &args);
+    assert_serves_within(primary, RECOVERY);
+    assert_eq!(primary.connect().run("GET bar").strings(), ["old"]);
 }
 
 #[test]

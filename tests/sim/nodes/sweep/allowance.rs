@@ -323,14 +323,12 @@ impl Loss<'_> {
         };
         let may_have_served = takeover.mandate == Mandate::Resumed || self.is_confirmed();
         let mut outage = outages().find(|it| covers(it, time) && (may_have_served || !has_served(it)))?;
-        let latest = outage;
         while let Some(earlier) = outages().find(|it| it.start < outage.start && covers(it, outage.start)) {
             outage = earlier;
         }
         let has_restarted = takeover.mandate == Mandate::Resumed
             && self.incidents_of(takeover.node).any(|it| matches!(it.trouble, Trouble::Down(_)));
-        let wait = setup.startup_wait.filter(|_| has_restarted).unwrap_or(NODE_TIMEOUT) - TICK;
-        let due = outage.start + wait;
+        let due = outage.start + setup.startup_wait.filter(|_| has_restarted).unwrap_or(NODE_TIMEOUT) - TICK;
         let was_absent = |voter: Node| {
             let is_away =
                 |it: &Incident| matches!(it.trouble, Trouble::Down(_) | Trouble::Paused | Trouble::Partitioned);
@@ -339,7 +337,7 @@ impl Loss<'_> {
         let mut others = deployment().nodes().filter(|it| !self.shard.contains(it));
         let has_second_voter = match setup.is_group {
             // A node with a full disk answers, and says itself that it cannot be elected.
-            _ if matches!(latest.trouble, Trouble::Disk(Health::Full { .. })) && time >= latest.start + wait => true,
+            true if matches!(outage.trouble, Trouble::Disk(Health::Full { .. })) => true,
             true => deployment().nodes().any(|it| it != node && it != takeover.node && !was_absent(it)),
             false => others.any(|it| !was_absent(it)),
         };
