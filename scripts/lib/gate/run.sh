@@ -60,15 +60,19 @@ run_step() {
 # has_passed DIRECTORY STEP: succeeds if the step's last run has passed with the current $RESUME_STAMP.
 has_passed() { [[ -n ${RESUME_STAMP:-} && $2 != setup && -f $1/$2.passed && $(<"$1/$2.passed") == "$RESUME_STAMP" ]]; }
 
-# run_group DIRECTORY GROUP: in a group such as `a,b+c`, the steps a and b run in order, while c runs concurrently.
+# run_both DIRECTORY GROUP GROUP: a pipeline runs both concurrently and, unlike background jobs, stops on Ctrl-C.
+run_both() { { run_group "$1" "$2" >&3 3>&- | run_group "$1" "$3" </dev/null 3>&-; } 3>&1; }
+
+# run_group DIRECTORY GROUP: in a group such as `a,b+c`, the steps a and b run in order, while c runs concurrently. `/` and `&` are
+# like `,` and `+` with a lower precedence: in `a/b+c&d`, a runs before b and c, and d runs alongside all three.
 run_group() {
-  local step
-  if [[ $2 == *+* ]]; then
-    # A pipeline runs both sides concurrently and, unlike background jobs, stops on Ctrl-C.
-    { run_group "$1" "${2%%+*}" >&3 3>&- | run_group "$1" "${2#*+}" </dev/null 3>&-; } 3>&1
-  else
-    for step in ${2//,/ }; do run_step "$1" "$step"; done
-  fi
+  local part
+  case $2 in
+    *'&'*) run_both "$1" "${2%%&*}" "${2#*&}" ;;
+    */*) for part in ${2//\// }; do run_group "$1" "$part"; done ;;
+    *+*) run_both "$1" "${2%%+*}" "${2#*+}" ;;
+    *) for part in ${2//,/ }; do run_step "$1" "$part"; done ;;
+  esac
 }
 
 # run_steps DIRECTORY GROUP...: runs the steps or groups in order, and prints the summary. With $RESUME_STAMP, a step that has
@@ -76,11 +80,11 @@ run_group() {
 run_steps() {
   local logs=$1 all=${*:2} step group verdict report=() failed=() files=()
   mkdir -p "$logs"
-  for step in ${all//[,+]/ }; do
+  for step in ${all//[,+&\/]/ }; do
     if has_passed "$logs" "$step"; then echo "$step has already passed"; else rm -f "$logs/$step".{results,passed}; fi
   done
   for group in "${@:2}"; do run_group "$logs" "$group"; done
-  for step in ${all//[,+]/ }; do
+  for step in ${all//[,+&\/]/ }; do
     TEST_RESULTS=$logs/$step.results verdict=ok
     [[ " ${files[*]} " != *" $TEST_RESULTS "* ]] || continue
     files+=("$TEST_RESULTS")

@@ -140,6 +140,15 @@ class Counting(GateTest):
         found = self.run_steps("false; check true", meet.format("a", "b"), meet.format("b", "a"), group="0,1,1,++2,")
         self.assertEqual(found, (1, "2 passed, 1 failed, 0 skipped"))
 
+    def test_a_background_step_spans_consecutive_groups(self) -> None:
+        wait = """TEST_TIMEOUT=60 check sh -c 'until [ -e "$0/{}" ]; do sleep 0.05; done' "$0"; """
+        touch, exists = 'touch "$0/{}"', 'check test -e "$0/{}"; '
+        first = wait.format("background") + "sleep 0.3; " + touch.format("first")
+        second = exists.format("first") + touch.format("second")
+        background = touch.format("background") + "; " + wait.format("second") + "true"
+        found = self.run_steps(first, exists.format("first") + "true", second, background, group="0/1+2//&3")
+        self.assertEqual(found, (0, "4 passed, 0 failed, 0 skipped"))
+
     def test_nextest_output(self) -> None:
         output = """
         SKIP [         ] (───) crate::sim ignored
