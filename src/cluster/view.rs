@@ -44,7 +44,7 @@ pub struct View {
     /// still own migrating slots; once it has none left, this node replicates the successor.
     pub successor: Option<NodeId>,
     pub pending: Pending,
-    /// Since when all attempts to save nodes.conf have failed, or when this node last lacked a quorum if that is later.
+    /// Since when all attempts to save nodes.conf have failed.
     saves_fail_since: Option<Now>,
     /// The address in the last [`Action::Replicate`].
     following: Option<(String, u16)>,
@@ -408,14 +408,9 @@ impl View {
         self.saves_fail_since.is_some()
     }
 
-    /// Returns whether this node counts as down for elections, because it could not save a promotion for `limit_ms`.
-    pub fn cannot_save(&self, limit_ms: u64, now: Now) -> bool {
-        self.saves_fail_since.is_some_and(|since| now.since(since) > limit_ms)
-    }
-
-    /// Like a silent node, one that cannot save is not given up without a majority: nobody could serve in its place.
-    pub fn restart_save_timeout(&mut self, now: Now) {
-        self.saves_fail_since = self.saves_fail_since.and(Some(now));
+    /// Returns for how long this node has been unable to save a promotion, and so has counted as down for elections.
+    pub fn unsaved_ms(&self, now: Now) -> Option<u64> {
+        self.saves_fail_since.map(|since| now.since(since))
     }
 
     pub fn saved(&mut self) {

@@ -109,6 +109,17 @@ impl Survey {
         self.age_ms(now) <= limit_ms && members(view).into_iter().any(is_due)
     }
 
+    fn has_quorum(&self, view: &View) -> bool {
+        let is_up = |voter: &NodeIx| *voter == view.me() || self.has_answered(&view.nodes[*voter]);
+        view.voters().filter(is_up).count() >= view.quorum()
+    }
+
+    /// Returns for how long `member` says that it has been unable to save.
+    fn unsaved_ms(&self, member: &Node) -> u64 {
+        let down_ms = self.answer_of(member).map_or(&[][..], |(answer, _)| &answer.down_ms);
+        down_ms.iter().find(|(id, _)| *id == member.id).map_or(0, |it| it.1)
+    }
+
     fn verdict_of(&self, voter: &Node) -> Option<Verdict> {
         let answer = self.answer_of(voter).map(|(answer, ..)| answer.verdict);
         answer.or(self.has_legacy_reply(voter).then_some(Verdict::Clear))
@@ -177,12 +188,11 @@ impl Survey {
             let limit_ms = view.patience_ms().saturating_mul(1 + u64::from(may_confirm));
             let is_down = || self.down_ms(view, member, now) > limit_ms;
             // Only an operator can make Redis or Valkey take over from a restarted primary.
-            let is_overdue = || {
-                let answered = view.voters().filter(|voter| self.has_answered(&view.nodes[*voter])).count();
-                self.age_ms(now) > view.startup_wait_ms().unwrap_or(view.vote_timeout_ms())
-                    && answered + 1 >= view.quorum()
-            };
-            let is_stuck = candidate.is_incumbent && view.nodes[member].is_legacy() && is_overdue();
+            let is_overdue = self.age_ms(now) > view.startup_wait_ms().unwrap_or(view.vote_timeout_ms());
+            let needs_operator = candidate.is_incumbent && view.nodes[member].is_legacy() && is_overdue;
+            let cannot_save = position.is_some() && self.unsaved_ms(&view.nodes[member]) > view.patience_ms();
+            // Without a majority, nobody could serve in its place.
+            let is_stuck = (needs_operator || cannot_save) && self.has_quorum(view);
             let is_given_up = has_listened && (is_stuck || stays_failed || is_down());
             (member, Member { position, is_primary, is_given_up })
         };
@@ -218,15 +228,16 @@ pub fn fell_silent_with_primary(view: &View, member: NodeIx) -> bool {
 pub fn answer(view: &mut View, bus: &mut Bus, incoming: &Incoming<'_>, round: u64, ids: &[NodeId]) {
     let Incoming { link, header, now, .. } = *incoming;
     let Some(sender) = view.nodes.find(header.sender) else { return };
-    let mut down_ms = Vec::new();
+    let mut down_ms = Vec::from_iter(view.unsaved_ms(now).map(|ms| (view.myself().id, ms)));
     for id in ids {
-        let Some(member) = view.nodes.find(*id) else { continue };
+        let Some(member) = view.nodes.find(*id).filter(|member| *member != view.me()) else { continue };
         down_ms.push((*id, view.nodes[member].sync.down_ms));
         if view.is_voter(view.me()) {
             // Start the timeout of a member that has gone silent.
             bus.ping_if_idle(view, member, now);
         }
     }
+    down_ms.truncate(MAX_MEMBERS);
     if view.nodes[sender].terms().is_fenced
         && view.nodes[sender].replicaof() == Some(view.shard_of(view.me()))
         && view.myself().is_replica()
@@ -238,9 +249,7 @@ pub fn answer(view: &mut View, bus: &mut Bus, incoming: &Incoming<'_>, round: u6
     // While this voter marks the sender FAIL, it may vote for a replica at any time. The next pong normally clears the flag.
     let may_vote = view.nodes[sender].has_failed() && !uses_redis_rules(view);
     let verdict = if may_vote { Verdict::Refuse } else { view.verdict_on(sender, Some(header), now) };
-    let wait_ms = view.dataset.startup_wait_ms.filter(|_| header.replicaof.is_none());
-    let limit_ms = wait_ms.unwrap_or(0).max(view.options().node_timeout_ms);
-    let can_lead = view.myself().is_primary() || view.check_data().is_ok() && !view.cannot_save(limit_ms, now);
+    let can_lead = view.myself().is_primary() || view.check_data().is_ok();
     let position = view.position().filter(|_| can_lead);
     let position = (!view.is_position_pending()).then(|| position.unwrap_or_default());
     let answer = Answer { verdict, position, down_ms };

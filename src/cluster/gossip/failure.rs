@@ -68,7 +68,6 @@ impl FailureDetector {
         if lacks_quorum {
             self.cut_off_at = Some(now);
             self.observed_ms = 0;
-            view.restart_save_timeout(now);
         }
         // A primary that reaches no other voter has nobody to tell, and its first packets after the partition must count.
         let is_cut_off = lacks_quorum && voters - silent > 1 && view.is_group() && view.leads(view.me());

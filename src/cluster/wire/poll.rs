@@ -32,7 +32,7 @@ pub struct Answer {
     pub verdict: Verdict,
     /// `None` while the sender's data can still change without its primary.
     pub position: Option<Position>,
-    /// For how long the sender has seen each member down.
+    /// For how long the sender has seen each member down. It lists itself while it cannot save nodes.conf.
     pub down_ms: Vec<(NodeId, u64)>,
 }
 

@@ -46,13 +46,15 @@ fn a_member_is_ahead_by_its_last_write() {
     }
 }
 
-/// Returns a survey with the answers of the nodes `@answers`. Each has seen the others down for `@seen` ms.
+/// Returns a survey with the answers of the nodes `@answers`. Each has seen the others down for `@seen` ms, and has been unable to
+/// save for `@unsaved` ms.
 fn survey_of(view: &View, bus: &Bus, facts: &Facts) -> Survey {
     let mut survey = Survey::default();
     survey.restart(bus, ago(facts.get("@began")));
     for sender in digits(facts.text("@answers").unwrap_or_default()).map(NodeIx) {
         let node = &view.nodes[sender];
-        let down_ms = view.nodes.iter().map(|(_, other)| (other.id, facts.get("@seen"))).collect();
+        let seen_ms = |other: NodeIx| facts.get(if other == sender { "@unsaved" } else { "@seen" });
+        let down_ms = view.nodes.iter().map(|(ix, other)| (other.id, seen_ms(ix))).collect();
         let verdict = if facts.has("@elect") && sender == NodeIx(1) { Verdict::Elect } else { Verdict::Clear };
         let position = if facts.has("@unable") { Some(Position::default()) } else { view.position_of(sender) };
         let answer = Answer { verdict, position, down_ms };
@@ -97,6 +99,16 @@ fn a_primary_gives_up_a_member_only_with_a_majority() {
         (Decision::Yield(NodeIx(3)), "3:foreign 3:answered 3:offset=1 @began=30001 @answers=4"),
     ];
     check("3:unlinked @answers=124", &rows, decision);
+}
+
+#[test]
+fn a_member_that_cannot_save_is_given_up_only_with_a_majority() {
+    let rows = [
+        (Decision::Lead, ", @unsaved=501 wait=500, me=4 0:failed 0:unlinked @current @answers=123"),
+        (Decision::Yield(NodeIx(3)), "@unsaved=15000, @answers=34, wait=20000"),
+        (Decision::Yield(NodeIx(3)), "me=4 0:failed 0:unlinked @current @answers=13"),
+    ];
+    check("3:offset=1 @answers=134 @unsaved=15001", &rows, decision);
 }
 
 #[test]

@@ -211,9 +211,13 @@ fn restart_behind_a_replica_that_cannot_save(nodes: &mut [Node; 4], args: &[&str
     let obstacle = replica.folder().join("nodes.conf.tmp");
     eventually("saves fail", || fs::create_dir(&obstacle).is_ok());
     assert!(replica.connect().run("CLUSTER SAVECONFIG").starts_with(b"-"));
+    // After a pause, the replica has not yet missed the majority.
+    replica.signal("STOP");
     boot(primary, args);
-    // Outlast the node timeout, an attempt to hand over and a full sync.
-    sleep(Duration::from_secs(6));
+    sleep(Duration::from_secs(3));
+    replica.signal("CONT");
+    // Outlast an attempt to hand over, and a full sync.
+    sleep(Duration::from_secs(4));
     obstacle
 }
 
