@@ -16,7 +16,7 @@ use crate::wire::{GossipKind, Header};
 use coreslot_contract::topology::{NodeFlags, NodeId};
 use std::collections::BTreeMap;
 
-/// No member is given up this soon after startup or a change of primary. It may be starting too, or reconnecting after a partition.
+/// No silent member is given up this soon after startup or a change of primary. It may be starting too, or reconnecting after a partition.
 pub const GRACE_MS: u64 = 1800;
 /// How long an answer counts.
 const VALID_MS: u64 = 2000;
@@ -109,9 +109,10 @@ impl Survey {
         self.age_ms(now) <= limit_ms && members(view).into_iter().any(is_due)
     }
 
-    fn has_quorum(&self, view: &View) -> bool {
-        let is_up = |voter: &NodeIx| *voter == view.me() || self.has_answered(&view.nodes[*voter]);
-        view.voters().filter(is_up).count() >= view.quorum()
+    /// Returns whether a majority of the voters has answered, and still seems to be up.
+    fn has_quorum(&self, view: &View, now: Now) -> bool {
+        let is_up = |node: &Node| self.has_answered(node) && node.is_answering(now);
+        view.voters().filter(|voter| *voter == view.me() || is_up(&view.nodes[*voter])).count() >= view.quorum()
     }
 
     /// Returns for how long `member` says that it has been unable to save.
@@ -192,8 +193,8 @@ impl Survey {
             let needs_operator = candidate.is_incumbent && view.nodes[member].is_legacy() && is_overdue;
             let cannot_save = position.is_some() && self.unsaved_ms(&view.nodes[member]) > view.patience_ms();
             // Without a majority, nobody could serve in its place.
-            let is_stuck = (needs_operator || cannot_save) && self.has_quorum(view);
-            let is_given_up = has_listened && (is_stuck || stays_failed || is_down());
+            let is_stuck = (cannot_save || has_listened && needs_operator) && self.has_quorum(view, now);
+            let is_given_up = is_stuck || has_listened && (stays_failed || is_down());
             (member, Member { position, is_primary, is_given_up })
         };
         succession::decide(candidate, members(view).into_iter().map(describe))

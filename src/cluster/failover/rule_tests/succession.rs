@@ -105,7 +105,9 @@ fn a_primary_gives_up_a_member_only_with_a_majority() {
 fn a_member_that_cannot_save_is_given_up_only_with_a_majority() {
     let rows = [
         (Decision::Lead, ", @unsaved=501 wait=500, me=4 0:failed 0:unlinked @current @answers=123"),
+        (Decision::Lead, "followed=1800, @answers=34 1:foreign 1:answered"),
         (Decision::Yield(NodeIx(3)), "@unsaved=15000, @answers=34, wait=20000"),
+        (Decision::Yield(NodeIx(3)), "@answers=34 1:foreign 1:answered 1:unlinked"),
         (Decision::Yield(NodeIx(3)), "me=4 0:failed 0:unlinked @current @answers=13"),
     ];
     check("3:offset=1 @answers=134 @unsaved=15001", &rows, decision);
