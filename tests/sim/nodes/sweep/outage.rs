@@ -1,7 +1,7 @@
 //! The limit on outages: once a majority is stable and a loaded, electable copy is up, a shard serves within the node timeout plus
 //! 2 s, even if the fault lasts.
 
-use super::ledger::{self, Ledger, Stop, Trouble};
+use super::ledger::{self, Incident, Ledger, Stop, Trouble};
 use super::setup::{ACK_TIMEOUT, MAX_NODES, NODE_TIMEOUT, Tag, VOTER, deployment};
 use super::verdict::{self, seconds};
 use super::{claims, machines, recovery, voters, writers};
@@ -94,8 +94,16 @@ fn stable_since() -> u64 {
     if !can_serve(&ledger) {
         restart_clock();
     }
-    let changes = ledger.incidents.iter().map(|it| if it.is_open() { it.start } else { it.end });
+    let changes = ledger.incidents.iter().map(|it| if it.is_open() { noticed(it) } else { it.end });
     changes.chain(ledger.loaded).fold(UNSTABLE.load(Ordering::Relaxed), u64::max)
+}
+
+/// Returns when the voters begin to time a fault. As the manual of groups says, a primary that reaches some of four or more voters
+/// takes a node timeout to stop. A planned failover may have paused its writes before that.
+fn noticed(incident: &Incident) -> u64 {
+    let is_large_group = deployment().setup.is_group && deployment().nodes().count() >= 4;
+    let reaches_some = is_large_group && incident.trouble == Trouble::CutFromPeers && !incident.was_replica;
+    incident.start + if reaches_some { NODE_TIMEOUT } else { 0 }
 }
 
 fn is_healthy(ledger: &Ledger, node: Node) -> bool {
