@@ -10,7 +10,8 @@
 //!   with one write and an fdatasync, in a third of the time of `write` and `sync`.
 //!
 //! A process killed between `write` and `sync` leaves a nodes.conf.new, which the next startup reads. A power failure at that
-//! point may corrupt that file. It is then ignored, and nodes.conf is still intact.
+//! point may corrupt that file. It is then ignored, and nodes.conf is still intact. The next process cannot tell whether such a
+//! *leftover* is durable, so it neither relies on that nor replaces it with anything that is not.
 //!
 //! Invariant: this process holds a lock on nodes.conf from `open` until it exits or drops the `NodesFile`. A rename replaces the
 //! file, so the new one is locked first. The lock is an flock, as in Redis, so coreslot and Redis exclude each other. Another
@@ -66,6 +67,8 @@ pub struct NodesFile {
     length: usize,
     /// Whether `newer` is already durable as nodes.conf.new.
     is_filled: bool,
+    /// Whether `open` has read a leftover, and no `sync` has replaced nodes.conf since.
+    has_leftover: bool,
     /// A preallocated, zero-filled nodes.conf.new and its length.
     prepared: Option<(File, usize)>,
 }
@@ -81,20 +84,33 @@ impl NodesFile {
         let read = (&locked).read_to_end(&mut bytes).and_then(|_| text_file::decode(bytes));
         let text = read.and_then(|bytes| String::from_utf8(bytes).map_err(io::Error::other));
         let text = text.map_err(|error| NodesFileError::Read(name, error))?;
-        let file = NodesFile {
+        let mut file = NodesFile {
             path,
             locked,
             newer: None,
-            text: String::new(),
+            text,
             lost: false,
             length: 0,
             is_filled: false,
+            has_leftover: false,
             prepared: None,
         };
         // Ignore nodes.conf.new if nodes.conf was missing or empty, because deleting nodes.conf must reset the node.
-        let text = (!text.is_empty()).then(|| file.read_leftover().map(|newer| newer.unwrap_or(text))).transpose();
-        let text = text.map_err(|error| NodesFileError::Read(file.sibling_path("new").display().to_string(), error))?;
-        Ok((NodesFile { text: text.clone().unwrap_or_default(), ..file }, text))
+        if file.text.is_empty() {
+            return Ok((file, None));
+        }
+        let name = file.sibling_path("new").display().to_string();
+        if let Some(text) = file.read_leftover().map_err(|error| NodesFileError::Read(name, error))? {
+            (file.text, file.has_leftover) = (text, true);
+        }
+        let text = file.text.clone();
+        Ok((file, Some(text)))
+    }
+
+    /// Returns whether the contents that `open` has read survive a power failure. Fsyncs the directory, because the last process
+    /// may have been killed just after its rename.
+    pub(crate) fn confirm_durable(&self) -> bool {
+        !self.has_leftover && self.sync_directory().is_ok()
     }
 
     /// Switches to a file at `path`. The old file is left in place, and remains in use if this fails.
@@ -124,6 +140,9 @@ impl NodesFile {
     fn write_via(&mut self, temporary: &Path, text: &str) -> io::Result<()> {
         let mut newer = OpenOptions::new().write(true).create(true).truncate(true).open(temporary)?;
         newer.write_all(text.as_bytes())?;
+        if self.has_leftover {
+            newer.sync_all()?;
+        }
         // Exchange the files if possible: ext4 immediately flushes a file that is renamed over another, which is slow.
         match renameat_with(CWD, temporary, CWD, self.sibling_path("new"), RenameFlags::EXCHANGE) {
             Ok(()) => drop(fs::remove_file(temporary)),
@@ -137,7 +156,8 @@ impl NodesFile {
     /// Overwrites an unsynced nodes.conf.new in place, if both old and new contents fit in a page. Returns whether it did.
     pub fn overwrite(&mut self, text: &str) -> bool {
         let length = self.length.max(text.len());
-        let Some(newer) = self.newer.as_ref().filter(|_| !self.lost && !self.is_filled && length <= PAGE) else {
+        let may_be_durable = self.is_filled || self.has_leftover;
+        let Some(newer) = self.newer.as_ref().filter(|_| !self.lost && !may_be_durable && length <= PAGE) else {
             return false;
         };
         self.lost = write_padded(newer, text, length).is_err();
@@ -150,6 +170,9 @@ impl NodesFile {
     /// Preallocates disk space for the next version, based on the size of the current one.
     pub fn prepare(&mut self) -> io::Result<()> {
         self.sync()?;
+        if self.has_leftover {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
         let (mut file, length) =
             (File::create(self.sibling_path("new"))?, (self.text.len() + PAGE / 2).next_multiple_of(PAGE));
         file.write_all(&vec![0; length])?;
@@ -192,7 +215,7 @@ impl NodesFile {
         newer.try_lock()?;
         fs::rename(self.sibling_path("new"), &self.path)?;
         if let Some(newer) = self.newer.take() {
-            self.locked = newer;
+            (self.locked, self.has_leftover) = (newer, false);
         }
         self.sync_directory()
     }
@@ -373,6 +396,22 @@ mod tests {
         drop(file);
         assert_eq!(read(&directory).as_deref(), Some(OLD));
         assert_eq!(fs::read_dir(&directory.0).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_leftover_is_kept_and_not_relied_on_until_a_save_succeeds() {
+        let directory = Directory::new("leftover");
+        fs::write(directory.conf(), OLD).unwrap();
+        assert!(NodesFile::open(&directory.conf()).unwrap().0.confirm_durable());
+        fs::write(directory.0.join("nodes.conf.new"), NEW).unwrap();
+        let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
+        assert!(!file.confirm_durable() && file.prepare().is_err());
+        assert_eq!(file.read_leftover().unwrap().as_deref(), Some(NEW));
+        assert_eq!(fs::read_to_string(directory.conf()).unwrap(), OLD);
+        file.write(NEW).unwrap();
+        assert!(!file.overwrite(OLD));
+        file.sync().unwrap();
+        assert!(file.confirm_durable() && file.prepare().is_ok());
     }
 
     #[test]

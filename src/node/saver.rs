@@ -67,6 +67,11 @@ impl Saver {
         Ok(Saver { file, jobs: Some(jobs), results, preparation: None, thread: Some(thread) })
     }
 
+    /// See [`NodesFile::confirm_durable`]. This blocks, so it is only for startup.
+    pub(crate) fn confirm_durable(&self) -> bool {
+        self.file.lock().is_ok_and(|file| file.confirm_durable())
+    }
+
     /// Queues a save of `text`.
     pub fn save(&self, text: String, outlives: Outlives) {
         self.submit(Job::Save(text, outlives));

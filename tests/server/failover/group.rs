@@ -286,3 +286,26 @@ fn a_standalone_servers_files_found_a_group() {
         assert_eq!(client.run("GET b"), "$1\r\n2\r\n");
     }
 }
+
+#[test]
+fn a_member_announces_no_list_that_may_not_be_durable() {
+    let [primary, _replica, mut witness] = start_group(&["--cluster-node-timeout", "1000"]);
+    let id = witness.id();
+    let has_failed = || {
+        let rows = direct(&primary).run("CLUSTER NODES").text();
+        rows.lines().any(|row| row.starts_with(&id) && row.contains(",fail"))
+    };
+    witness.terminate();
+    eventually("the witness has failed", has_failed);
+    // This is what a kill leaves before the fsync. The directory makes all further saves fail.
+    let file = |name: &str| witness.folder().join(name);
+    let obstacle = file("nodes.conf.tmp");
+    std::fs::write(file("nodes.conf.new"), std::fs::read(file("nodes.conf")).unwrap()).unwrap();
+    std::fs::create_dir(&obstacle).unwrap();
+    witness.relaunch(&member_args(&["--cluster-node-timeout", "1000", "--group-witness", "yes"]));
+    eventually("saves fail", || witness.log().contains("Writing the cluster configuration file failed"));
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    assert!(has_failed());
+    std::fs::remove_dir(obstacle).unwrap();
+    eventually("the witness is back", || !has_failed());
+}

@@ -18,6 +18,11 @@ impl Claim {
         Claim { epoch, slots: *slots, is_down: cluster.is_down(), roster: cluster.roster_stamp() }
     }
 
+    /// Returns the claim that has been saved when a node starts. Its list of voters counts only if it is known to be durable.
+    pub fn loaded(cluster: &Cluster, is_durable: impl FnOnce() -> bool) -> Claim {
+        Claim { roster: cluster.roster_stamp().filter(|_| is_durable()), ..Claim::of(cluster) }
+    }
+
     fn is_empty(&self) -> bool {
         self.slots.iter().all(|bits| *bits == 0)
     }
