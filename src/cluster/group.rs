@@ -10,6 +10,7 @@
 use crate::gossip::Incoming;
 use crate::lease::LeaseState;
 use crate::nodes::{Node, NodeIx};
+use crate::nodes_conf::NodesConf;
 use crate::now::Now;
 use crate::roster::{MAX_VOTERS, Roster, Stamp};
 use crate::succession::outranks;
@@ -97,6 +98,12 @@ impl Cluster {
     /// Returns a value that grows with each roster.
     pub fn roster_stamp(&self) -> Option<Stamp> {
         self.view.roster().map(Roster::stamp)
+    }
+
+    /// Like `roster_stamp`, for the contents of a nodes.conf.
+    #[doc(hidden)]
+    pub fn roster_stamp_in(text: &str) -> Option<Stamp> {
+        NodesConf::parse_all(text).ok()?.1.roster.as_ref().map(Roster::stamp)
     }
 
     /// Records which replicas have every confirmed write. Must precede each command.

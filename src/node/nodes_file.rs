@@ -67,8 +67,8 @@ pub struct NodesFile {
     length: usize,
     /// Whether `newer` is already durable as nodes.conf.new.
     is_filled: bool,
-    /// Whether `open` has read a leftover, and no `sync` has replaced nodes.conf since.
-    has_leftover: bool,
+    /// The contents of nodes.conf, if `open` has read a leftover instead, and no `sync` has replaced nodes.conf since.
+    superseded: Option<String>,
     /// A preallocated, zero-filled nodes.conf.new and its length.
     prepared: Option<(File, usize)>,
 }
@@ -92,7 +92,7 @@ impl NodesFile {
             lost: false,
             length: 0,
             is_filled: false,
-            has_leftover: false,
+            superseded: None,
             prepared: None,
         };
         // Ignore nodes.conf.new if nodes.conf was missing or empty, because deleting nodes.conf must reset the node.
@@ -101,16 +101,16 @@ impl NodesFile {
         }
         let name = file.sibling_path("new").display().to_string();
         if let Some(text) = file.read_leftover().map_err(|error| NodesFileError::Read(name, error))? {
-            (file.text, file.has_leftover) = (text, true);
+            file.superseded = Some(std::mem::replace(&mut file.text, text));
         }
         let text = file.text.clone();
         Ok((file, Some(text)))
     }
 
-    /// Returns whether the contents that `open` has read survive a power failure. Fsyncs the directory, because the last process
+    /// Returns the contents that are certain to survive a power failure after `open`. Fsyncs the directory, because the last process
     /// may have been killed just after its rename.
-    pub(crate) fn confirm_durable(&self) -> bool {
-        !self.has_leftover && self.sync_directory().is_ok()
+    pub(crate) fn durable_text(&self) -> Option<String> {
+        self.sync_directory().ok().map(|()| self.superseded.as_ref().unwrap_or(&self.text).clone())
     }
 
     /// Switches to a file at `path`. The old file is left in place, and remains in use if this fails.
@@ -140,7 +140,7 @@ impl NodesFile {
     fn write_via(&mut self, temporary: &Path, text: &str) -> io::Result<()> {
         let mut newer = OpenOptions::new().write(true).create(true).truncate(true).open(temporary)?;
         newer.write_all(text.as_bytes())?;
-        if self.has_leftover {
+        if self.superseded.is_some() {
             newer.sync_all()?;
         }
         // Exchange the files if possible: ext4 immediately flushes a file that is renamed over another, which is slow.
@@ -156,7 +156,7 @@ impl NodesFile {
     /// Overwrites an unsynced nodes.conf.new in place, if both old and new contents fit in a page. Returns whether it did.
     pub fn overwrite(&mut self, text: &str) -> bool {
         let length = self.length.max(text.len());
-        let may_be_durable = self.is_filled || self.has_leftover;
+        let may_be_durable = self.is_filled || self.superseded.is_some();
         let Some(newer) = self.newer.as_ref().filter(|_| !self.lost && !may_be_durable && length <= PAGE) else {
             return false;
         };
@@ -170,7 +170,7 @@ impl NodesFile {
     /// Preallocates disk space for the next version, based on the size of the current one.
     pub fn prepare(&mut self) -> io::Result<()> {
         self.sync()?;
-        if self.has_leftover {
+        if self.superseded.is_some() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         let (mut file, length) =
@@ -215,7 +215,7 @@ impl NodesFile {
         newer.try_lock()?;
         fs::rename(self.sibling_path("new"), &self.path)?;
         if let Some(newer) = self.newer.take() {
-            (self.locked, self.has_leftover) = (newer, false);
+            (self.locked, self.superseded) = (newer, None);
         }
         self.sync_directory()
     }
@@ -402,16 +402,16 @@ mod tests {
     fn a_leftover_is_kept_and_not_relied_on_until_a_save_succeeds() {
         let directory = Directory::new("leftover");
         fs::write(directory.conf(), OLD).unwrap();
-        assert!(NodesFile::open(&directory.conf()).unwrap().0.confirm_durable());
+        assert_eq!(NodesFile::open(&directory.conf()).unwrap().0.durable_text().as_deref(), Some(OLD));
         fs::write(directory.0.join("nodes.conf.new"), NEW).unwrap();
         let (mut file, _) = NodesFile::open(&directory.conf()).unwrap();
-        assert!(!file.confirm_durable() && file.prepare().is_err());
+        assert!(file.durable_text().unwrap() == OLD && file.prepare().is_err());
         assert_eq!(file.read_leftover().unwrap().as_deref(), Some(NEW));
         assert_eq!(fs::read_to_string(directory.conf()).unwrap(), OLD);
         file.write(NEW).unwrap();
         assert!(!file.overwrite(OLD));
         file.sync().unwrap();
-        assert!(file.confirm_durable() && file.prepare().is_ok());
+        assert!(file.durable_text().unwrap() == NEW && file.prepare().is_ok());
     }
 
     #[test]

@@ -67,9 +67,9 @@ impl Saver {
         Ok(Saver { file, jobs: Some(jobs), results, preparation: None, thread: Some(thread) })
     }
 
-    /// See [`NodesFile::confirm_durable`]. This blocks, so it is only for startup.
-    pub(crate) fn confirm_durable(&self) -> bool {
-        self.file.lock().is_ok_and(|file| file.confirm_durable())
+    /// See [`NodesFile::durable_text`]. This blocks, so it is only for startup.
+    pub(crate) fn durable_text(&self) -> Option<String> {
+        self.file.lock().ok()?.durable_text()
     }
 
     /// Queues a save of `text`.

@@ -2,6 +2,9 @@
 
 use crate::common::client::{Client, Raw};
 use crate::common::{Node, eventually};
+use std::fs;
+use std::thread::sleep;
+use std::time::Duration;
 
 const OK: &str = "+OK\r\n";
 pub const NAME: &str = "orders";
@@ -89,7 +92,7 @@ fn a_primary_is_not_announced_until_its_mandate_is_saved() {
     founder.send(b"CLUSTER VOTERS CREATE\r\n");
     eventually("it has a mandate", || node.info("group_role") == "primary");
     // A new primary waits this long after its start in any case.
-    std::thread::sleep(std::time::Duration::from_millis(2500));
+    sleep(Duration::from_millis(2500));
     assert!(node.connect().run("GET a").starts_with(b"-MASTERDOWN"));
     assert_eq!((node.info("group_state"), node.info("group_primary")), ("fail".into(), String::new()));
 }
@@ -289,23 +292,40 @@ fn a_standalone_servers_files_found_a_group() {
 
 #[test]
 fn a_member_announces_no_list_that_may_not_be_durable() {
-    let [primary, _replica, mut witness] = start_group(&["--cluster-node-timeout", "1000"]);
-    let id = witness.id();
+    let timeout = ["--cluster-node-timeout", "1000"];
+    let [primary, replica, mut witness] = start_group(&timeout);
+    let (id, folder) = (witness.id(), witness.folder().to_owned());
     let has_failed = || {
         let rows = direct(&primary).run("CLUSTER NODES").text();
         rows.lines().any(|row| row.starts_with(&id) && row.contains(",fail"))
     };
-    witness.terminate();
-    eventually("the witness has failed", has_failed);
-    // This is what a kill leaves before the fsync. The directory makes all further saves fail.
-    let file = |name: &str| witness.folder().join(name);
-    let obstacle = file("nodes.conf.tmp");
-    std::fs::write(file("nodes.conf.new"), std::fs::read(file("nodes.conf")).unwrap()).unwrap();
-    std::fs::create_dir(&obstacle).unwrap();
-    witness.relaunch(&member_args(&["--cluster-node-timeout", "1000", "--group-witness", "yes"]));
-    eventually("saves fail", || witness.log().contains("Writing the cluster configuration file failed"));
-    std::thread::sleep(std::time::Duration::from_secs(3));
+    let read = || fs::read(folder.join("nodes.conf")).unwrap();
+    // Leaves the files as a kill before the fsync does, and makes all further saves fail.
+    let mut restart = |durable: Option<Vec<u8>>| {
+        witness.terminate();
+        eventually("the witness has failed", has_failed);
+        let latest = read();
+        fs::write(folder.join("nodes.conf"), durable.as_ref().unwrap_or(&latest)).unwrap();
+        fs::write(folder.join("nodes.conf.new"), latest).unwrap();
+        fs::create_dir(folder.join("nodes.conf.tmp")).unwrap();
+        witness.restart(&member_args(&[&timeout[..], &["--group-witness", "yes"]].concat()));
+    };
+    let repair = || fs::remove_dir(folder.join("nodes.conf.tmp")).unwrap();
+    restart(None);
+    eventually("the witness answers without a save", || !has_failed());
+    let old = read();
+    repair();
+
+    let spare = start_copy(&timeout);
+    attach(&spare, &primary);
+    assert_eq!(change_voters(&primary, &format!("ADD {}", spare.id())), OK);
+    eventually("the witness has the new list", || {
+        let text = String::from_utf8(read()).unwrap();
+        text.split_once(" voters ").is_some_and(|(_, list)| list.contains(&spare.id()) && list.contains(&replica.id()))
+    });
+    restart(Some(old));
+    sleep(Duration::from_secs(3));
     assert!(has_failed());
-    std::fs::remove_dir(obstacle).unwrap();
+    repair();
     eventually("the witness is back", || !has_failed());
 }

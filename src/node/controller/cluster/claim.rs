@@ -18,9 +18,10 @@ impl Claim {
         Claim { epoch, slots: *slots, is_down: cluster.is_down(), roster: cluster.roster_stamp() }
     }
 
-    /// Returns the claim that has been saved when a node starts. Its list of voters counts only if it is known to be durable.
-    pub fn loaded(cluster: &Cluster, is_durable: impl FnOnce() -> bool) -> Claim {
-        Claim { roster: cluster.roster_stamp().filter(|_| is_durable()), ..Claim::of(cluster) }
+    /// Returns the claim that has been saved when a node starts. Only a durable list of voters counts.
+    pub fn loaded(cluster: &Cluster, durable_text: impl FnOnce() -> Option<String>) -> Claim {
+        let roster = cluster.roster_stamp().and_then(|_| Cluster::roster_stamp_in(&durable_text()?));
+        Claim { roster, ..Claim::of(cluster) }
     }
 
     fn is_empty(&self) -> bool {

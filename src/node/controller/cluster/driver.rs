@@ -81,7 +81,7 @@ impl ClusterDriver {
     /// Creates a driver with an empty queue.
     pub fn new(cluster: Cluster, saver: Saver) -> ClusterDriver {
         ClusterDriver {
-            written_claim: Claim::loaded(&cluster, || saver.confirm_durable()),
+            written_claim: Claim::loaded(&cluster, || saver.durable_text()),
             queued_claim: Claim::of(&cluster),
             promotion: None,
             label: None,
