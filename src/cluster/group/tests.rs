@@ -99,6 +99,21 @@ fn a_primary_that_reaches_no_majority_is_replaced_whoever_it_reaches() {
 }
 
 #[test]
+fn gossip_does_not_delay_the_detection_of_a_partial_partition() {
+    const SHORT_MS: u64 = 2000;
+    for (copies, reached) in [(3, &[3][..]), (3, &[1]), (5, &[1, 5])] {
+        for start_ms in (0..5000).step_by(300) {
+            let mut network = Network::group(copies, 1, Options { node_timeout_ms: SHORT_MS, ..Options::default() });
+            network.run(start_ms);
+            cut_primary(&mut network, reached);
+            // The first unanswered ping is sent within half a timeout.
+            network.run_until(SHORT_MS * 3 / 2 + 300, |network| !serves(network, 0));
+            network.run_until(SHORT_MS + 800, |network| (1..copies).any(|member| serves(network, member)));
+        }
+    }
+}
+
+#[test]
 fn a_primary_stops_before_it_is_replaced_although_the_partition_changes() {
     for first_ms in [TIMEOUT_MS / 2, TIMEOUT_MS * 9 / 10, TIMEOUT_MS * 3 / 2] {
         let mut network = group(4, 1);
