@@ -97,7 +97,8 @@ impl Controller {
                     return self.queue_actions(actions, Then::Nothing, outgoing);
                 }
                 let is_voter = self.cluster().is_some_and(|cluster| cluster.is_voting_primary());
-                self.run_shutdown(self.shutdown.check_role(is_voter, self.replication.is_emptied()), outgoing);
+                let is_empty = self.replication.is_emptied() || self.config.flag(key!("group-witness"));
+                self.run_shutdown(self.shutdown.check_role(is_voter, is_empty), outgoing);
             }
             ShutdownStep::PauseWrites => {
                 self.stop_imports(outgoing);

@@ -201,7 +201,7 @@ impl Shutdown {
     }
 
     /// Decides whether the node may exit in the role that it has after stepping down.
-    pub fn check_role(&self, is_voter: bool, is_emptied: bool) -> ShutdownStep {
+    pub fn check_role(&self, is_voter: bool, is_empty: bool) -> ShutdownStep {
         const UNSAFE: &str = "This is a voting primary. Shutting down may cause the cluster to go down.";
         if self.options().safe && is_voter {
             if !self.options().force {
@@ -209,8 +209,8 @@ impl Shutdown {
             }
             log::warn!("{UNSAFE} Exit anyway.");
         }
-        // After stepping down, the node may have flushed its data for a full sync. It must then exit without saving.
-        if is_emptied { ShutdownStep::Exit } else { ShutdownStep::PauseWrites }
+        // A witness has nothing to save. A node that has flushed its data for a full sync must not save.
+        if is_empty { ShutdownStep::Exit } else { ShutdownStep::PauseWrites }
     }
 
     /// Enters `Stage::Replicas`, and returns whether the shutdown must wait for the replicas to catch up.
