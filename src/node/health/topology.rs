@@ -145,7 +145,8 @@ impl<'a> Topology<'a> {
     fn suspect(&self, node: &Node) -> Finding {
         if !node.is_down() {
             let problem = format!("{node} answers clients, but {} considers it failed", self.entry);
-            let fix = format!("check that its cluster bus port is reachable: {}", cli(node, "cluster links"));
+            let links = cli(node, "cluster links");
+            let fix = format!("check its log for disk errors, and that its cluster bus port is reachable: {links}");
             return Finding::new(Warning, "node-down", &[node], problem, fix);
         }
         let old = shell_quote(&node.address);

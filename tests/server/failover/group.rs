@@ -325,7 +325,14 @@ fn a_member_announces_no_list_that_may_not_be_durable() {
     });
     restart(Some(old));
     sleep(Duration::from_secs(3));
-    assert!(has_failed());
+    assert!(has_failed() && witness.log().contains("Silent on the cluster bus"));
     repair();
     eventually("the witness is back", || !has_failed());
+}
+
+#[test]
+fn a_witness_exits_although_it_cannot_save() {
+    let [_primary, _replica, mut witness] = start_group(&["--save", "3600 1"]);
+    fs::create_dir(witness.folder().join("dump.rdb")).unwrap();
+    assert!(witness.terminate().success());
 }

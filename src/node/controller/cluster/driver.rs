@@ -270,6 +270,9 @@ impl ClusterDriver {
         self.unsaved = None;
         // Each packet and topology repeats this node's claim, so none may pass while that is not saved.
         let is_muted = Claim::of(&self.cluster).exceeds(&self.written_claim);
+        if is_muted && self.muted_since.is_none() {
+            log::warn!("Silent on the cluster bus until the cluster configuration file is saved. Check the disk.");
+        }
         self.muted_since = is_muted.then(|| self.muted_since.unwrap_or(now().mono_ms));
         let mut failed = Vec::new();
         // The actions before the first save do not depend on it.
