@@ -283,7 +283,7 @@ impl Directory {
             self.names.set_aside(&name)?;
         }
         let file = self.names.open_incr(&name, is_new)?;
-        self.save_manifest(manifest)?;
+        if is_new { self.save_manifest(manifest) } else { self.sync_manifest() }?;
         log::info!("{verb} AOF incr file {name} on server start");
         let size = self.size(&name)?;
         Ok((file, size))
@@ -367,6 +367,14 @@ impl Directory {
             }
         }
         Ok(())
+    }
+
+    /// Fsyncs the manifest, which a crashed process or a copy may have left in the page cache. This needs no free space.
+    fn sync_manifest(&self) -> Outcome<()> {
+        let name = self.names.manifest();
+        let synced = File::open(self.names.path(&name)).and_then(|file| file.sync_all());
+        let synced = synced.and_then(|()| folder::sync(&self.names.path("")));
+        with_context(synced, format_args!("Cannot fsync the AOF manifest {name}"))
     }
 
     /// Atomically replaces the manifest. `self.manifest` is updated as soon as the rename succeeds, even if the following fsync

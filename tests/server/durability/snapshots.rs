@@ -160,6 +160,18 @@ fn config_set_dir_bypasses_aof_rewrite_backoff() {
 }
 
 #[test]
+fn a_node_starts_from_its_aof_although_no_manifest_can_be_written() {
+    let mut node = start(&["--appendonly", "yes", "--appendfsync", "always"]);
+    for count in [":1\r\n", ":2\r\n"] {
+        assert_eq!(node.connect().run("INCR a"), count);
+        kill(&mut node);
+        std::fs::create_dir_all(node.folder().join("appendonlydir/temp-appendonly.aof.manifest")).unwrap();
+        node.restart(&["--appendonly", "yes", "--appendfsync", "always"]);
+    }
+    assert_eq!(node.connect().run("GET a"), "$1\r\n2\r\n");
+}
+
+#[test]
 fn config_set_appendonly_is_refused_where_it_cannot_write() {
     let node = start(&[]);
     std::fs::write(node.folder().join("appendonlydir"), "no folder").expect("a file in the way");
