@@ -61,6 +61,22 @@ fn replica_aof_matches_primary() {
     assert_eq!(replica.connect().run("FCALL f 0"), ":1\r\n");
 }
 
+#[test]
+fn a_full_sync_makes_up_for_a_failed_save() {
+    let (primary, replica) = (start(&[]), start(&["--save", "3600 1"]));
+    let (mut client, obstacle) = (replica.connect(), replica.folder().join("dump.rdb"));
+    std::fs::create_dir(&obstacle).unwrap();
+    client.run("BGSAVE");
+    eventually("the save has failed", || replica.info("rdb_last_bgsave_status") == "err");
+    std::fs::remove_dir(obstacle).unwrap();
+    follow(&replica, &primary);
+    assert_eq!(replica.info("rdb_last_bgsave_status"), "ok");
+    let mut writer = primary.connect();
+    writer.run("SET a 1");
+    await_replica_ack(&mut writer);
+    assert_eq!(client.run("PING"), "+PONG\r\n");
+}
+
 /// Returns the output of redis-check-rdb for the node's snapshot file.
 fn snapshot_of(node: &Node) -> String {
     let checked = std::process::Command::new("redis-check-rdb").arg(node.folder().join("dump.rdb")).output();

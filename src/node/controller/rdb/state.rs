@@ -221,6 +221,11 @@ impl RdbState {
         self.facts.changed = changes;
     }
 
+    /// Records that a full sync has written the RDB file, which makes up for a failed save.
+    pub(crate) fn clear_failure(&mut self) {
+        self.facts.failed = false;
+    }
+
     /// Requests the change count from the data cores in order to check the save points, at most once per second.
     pub fn poll_save_points(&mut self, now: u64, cores: &mut FanOut<Then>, outgoing: &mut Outgoing) {
         if std::mem::replace(&mut self.checked_at, now) != now {

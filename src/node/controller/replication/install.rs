@@ -93,6 +93,8 @@ impl Controller {
                 // The RDB file matches the data now, so mark all changes so far as saved. Do this before the replication stream
                 // resumes, because the stream's writes are not in the file.
                 self.cores.count_changes(Then::Loaded, outgoing);
+                self.rdb.clear_failure();
+                self.publish_disk_state(outgoing);
             }
             if !self.aof.is_off() {
                 self.with_replication(outgoing, Replication::data_replaced);
