@@ -126,7 +126,7 @@ impl Bus {
             self.ping(view, node, now);
         }
         let known = &view.nodes[node];
-        // A group is too small to gain from fewer pings, and they would hide a partial partition.
+        // In a group, skipping pings saves little, and delays the detection of a partial partition.
         let may_skip_ping = is_up && !view.is_group() && known.ping_sent.is_none();
         if may_skip_ping && known.count_failure_reports(now, view.options().node_timeout_ms) == 0 {
             view.record_indirect_pong(node, entry, now);
