@@ -121,7 +121,8 @@ pub enum Mandate {
 pub struct Takeover {
     pub node: Node,
     pub time: u64,
-    /// When it has won. That is earlier than `time` if it has stopped before it could announce that.
+    /// When it has won or, after a restart without an election, compared its data with its replicas'. That is earlier than `time`
+    /// if it could not announce that or serve at once.
     pub decided: u64,
     pub mandate: Mandate,
     /// When it won its election. A primary that resumes may have needed one too.
@@ -148,6 +149,8 @@ pub struct Ledger {
     winners: BTreeMap<Node, u64>,
     /// The primaries that have won an election and not served since, and when they won.
     reelected: BTreeMap<Node, u64>,
+    /// The running nodes that have neither led nor won an election since their startup, and when that ended.
+    started: BTreeMap<Node, u64>,
 }
 
 pub fn lock() -> MutexGuard<'static, Ledger> {
@@ -249,6 +252,7 @@ impl Ledger {
         self.incidents[incident].asked = asked.unwrap_or(kernel::now());
         let saved = saved(node);
         self.returning.insert(node);
+        self.started.remove(&node);
         self.keep_only(node, &saved, Fate::Erased(incident));
         // A stopping replica need not save what still arrives, but must then not count as a copy.
         let promises_to_save = stop == Stop::Clean && deployment().setup.persistence != Persistence::None;
@@ -314,8 +318,14 @@ impl Ledger {
         }
     }
 
+    /// Records that a node has finished its startup. A primary has then decided which replicas to wait for.
+    pub fn start(&mut self, node: Node) {
+        self.started.insert(node, kernel::now());
+    }
+
     /// Records that a node has won an election.
     pub fn win(&mut self, node: Node) {
+        self.started.remove(&node);
         if claims::role(node).is_replica {
             self.winners.insert(node, kernel::now());
         } else {
@@ -341,7 +351,8 @@ impl Ledger {
         let role = claims::role(node);
         let is_home = role.is_in_shard_of(Tag::Resident);
         self.winners.retain(|rival, _| claims::role(*rival).is_in_shard_of(Tag::Resident) != is_home);
-        let decided = won.unwrap_or(time);
+        let started = self.started.remove(&node).filter(|_| mandate == Mandate::Resumed);
+        let decided = won.or(started).unwrap_or(time);
         let reelected = self.reelected.remove(&node).filter(|_| mandate == Mandate::Resumed);
         let election = if mandate == Mandate::Elected { Some(decided) } else { reelected };
         self.takeovers.push(Takeover { node, time, decided, mandate, election, role });

@@ -118,6 +118,8 @@ impl log::Log for Logger {
             let Some(node) = setup::node_of(kernel::with(|kernel| kernel.host())) else { return };
             if text.starts_with("Failover election won") {
                 ledger::lock().win(node);
+            } else if text.starts_with("Ready to accept connections") {
+                ledger::lock().start(node);
             }
             if hooks::DAMAGE.iter().any(|sign| text.contains(sign)) {
                 verdict::fail("a node logs damage", &text);
