@@ -36,9 +36,9 @@ nextest() {
   results nextest "$log" && return $status
 }
 
-# run_step DIRECTORY STEP: calls the function step_STEP. Writes its log, results and duration to DIRECTORY.
+# run_step DIRECTORY STEP: calls the function step_STEP. Writes its log, results, duration and CPU time to DIRECTORY.
 run_step() {
-  local log=$1/$2 began=$SECONDS status
+  local log=$1/$2 TIMEFORMAT='%0R s; CPU: %0U s user, %0S s system' status
   export TEST_RESULTS=$log.results
   # Running a step twice would overwrite its first result.
   [[ ! -e $TEST_RESULTS ]] || return 0
@@ -46,14 +46,15 @@ run_step() {
   printf '\n=== %s\n' "$2"
   # The step must not run as part of a condition, because bash would then ignore `set -e` inside it.
   set +e
-  (
-    set -e
-    "step_${2//-/_}"
-  ) 2>&1 | tee "$log"
-  status=${PIPESTATUS[0]}
+  {
+    time (
+      set -e
+      "step_${2//-/_}"
+    ) 2>&1 | tee "$log"
+    status=${PIPESTATUS[0]}
+  } 2>"$log.time"
   set -e
   ((status == 0)) || record failed "$2" "the step aborted with exit status $status"
-  echo $((SECONDS - began)) >"$log.seconds"
   if [[ -s $TEST_RESULTS && $(count_failures) == 0 ]]; then echo "${RESUME_STAMP:-}" >"$log.passed"; fi
 }
 
@@ -89,7 +90,7 @@ run_steps() {
     [[ " ${files[*]} " != *" $TEST_RESULTS "* ]] || continue
     files+=("$TEST_RESULTS")
     [[ -s $TEST_RESULTS && $(count_failures) == 0 ]] || verdict=FAILED failed+=("$step")
-    report+=("$(printf '%-8s%s (%d s)' "$verdict" "$step" "$(<"$logs/$step.seconds")")")
+    report+=("$(printf '%-8s%s (%s)' "$verdict" "$step" "$(<"$logs/$step.time")")")
   done
   for step in "${failed[@]}"; do
     printf '\n=== end of %s\n' "$logs/$step"
