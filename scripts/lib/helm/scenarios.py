@@ -59,6 +59,7 @@ class Scenarios:
         trusted.write_text("".join(authority.ca.read_text() for authority in self.authorities))
         self.release = Release("cache", self.authorities[0], trusted)
         self.writers: list[Writer] = []
+        self.too_slow: list[str] = []
 
     def put_certificate(self, own: Authority, trusted: Path) -> None:
         put_secret("tls", {"tls.crt": own.cert.read_text(), "tls.key": own.key.read_text(), "ca.crt": trusted.read_text()})
@@ -352,8 +353,13 @@ class Scenarios:
         lost = sum(len(writer.lost(self.release, end)) for writer in self.writers)
         total = sum(len(writer.acknowledged) for writer in self.writers)
         print(f"  took {end - start:.0f} s, longest pause {pause:.2f} s, {lost} of {total} writes lost", flush=True)
-        assert lost == 0 and (pause <= self.max_planned_pause or name in OUTAGES)
-        record("passed", f"{self.title} {name}")
+        assert lost == 0
+        if pause <= self.max_planned_pause or name in OUTAGES:
+            record("passed", f"{self.title} {name}")
+        else:
+            # The cluster is whole, so the other scenarios can still run.
+            record("failed", f"{self.title} {name}", f"writes paused for {pause:.2f} s")
+            self.too_slow.append(name)
 
 
 SCENARIOS = [
@@ -401,6 +407,8 @@ def main(kind: type[Scenarios], choices: Sequence[Callable[[Any], None]]) -> Non
                 print(f"the keeper of {name}:", scenarios.another(name).keeper_log(), sep="\n", flush=True)
             raise
         scenarios.release.uninstall()
+    if scenarios.too_slow:
+        sys.exit(f"writes paused for more than {kind.max_planned_pause} s in: {' '.join(scenarios.too_slow)}")
 
 
 if __name__ == "__main__":
