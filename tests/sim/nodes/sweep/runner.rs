@@ -313,3 +313,14 @@ fn a_replay_repeats_a_forked_case() {
     let trace = output(&mut child("SWEEP_CASE", forked.split('\t').nth(1).unwrap()));
     assert_eq!(trace.lines().last(), Some(&*forked), "forking or tracing changes the run");
 }
+
+/// A restarted primary gives up a replica whose disk is full. The disk recovers before the primary serves.
+#[test]
+fn a_loss_is_judged_by_the_faults_when_the_primary_decided() {
+    let case = "timed-out-failover/group-everysec-1-strict/2:disk-full:3";
+    let trace = String::from_utf8(child("SWEEP_CASE", case).output().unwrap().stdout).unwrap();
+    let verdict = trace.lines().last().unwrap_or_default();
+    assert!(verdict.starts_with(PASSED), "{verdict}");
+    let is_given_up = |line: &str| line.starts_with(ALLOWED) && line.contains("is given up");
+    assert!(trace.lines().any(is_given_up), "{case} no longer gives up its replica: choose a step that does");
+}
