@@ -221,6 +221,11 @@ fn restart_behind_a_replica_that_cannot_save(nodes: &mut [Node; 4], args: &[&str
     obstacle
 }
 
+fn count_pongs(node: &Node) -> u64 {
+    let info = node.connect().run("CLUSTER INFO").text();
+    info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_pong_received:")?.parse().ok()).expect(&info)
+}
+
 #[test]
 fn a_replica_that_cannot_save_is_not_given_up_without_a_majority() {
     let args = args("2000", &[SNAPSHOTS, &["--cluster-manual-failover-timeout", "1000"]]);
@@ -230,6 +235,9 @@ fn a_replica_that_cannot_save_is_not_given_up_without_a_majority() {
     assert!(primary.connect().run("DBSIZE").starts_with(b"-LOADING"));
     fs::remove_dir(obstacle).unwrap();
     eventually("saves succeed", || replica.connect().run("CLUSTER SAVECONFIG") == "+OK\r\n");
+    // The primary learns of that in its next poll. Each poll is followed by a ping, and one pong may already be in flight.
+    let pongs = count_pongs(primary);
+    eventually("the primary has polled the replica", || count_pongs(primary) >= pongs + 2);
     boot(second, &args);
     boot(third, &args);
     assert_eq!(await_leader(&[primary, replica]).connect().run("GET bar").strings(), ["kept"]);
