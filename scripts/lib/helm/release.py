@@ -99,6 +99,9 @@ class Release:
     def service(self) -> str:
         return str(get("service", self.name)["spec"]["clusterIP"])
 
+    def credentials(self) -> tuple[str, Authority]:
+        return self.password, self.authority
+
     def options(self) -> dict[str, Any]:
         files = {"ssl_ca_certs": self.trusted, "ssl_certfile": self.authority.cert, "ssl_keyfile": self.authority.key}
         options = {"ssl": True, "ssl_check_hostname": False, "password": self.password, "decode_responses": True}
@@ -174,8 +177,11 @@ class Writer(threading.Thread):
     def run(self) -> None:
         numbers = itertools.count()
         while True:
+            credentials = self.release.credentials()
             with suppress(redis.RedisError, redis.exceptions.RedisClusterException), self.connect() as client:
-                for number in numbers:
+                # A client that kept revoked credentials would be rejected at its next redirect, in a later scenario.
+                while self.release.credentials() == credentials:
+                    number = next(numbers)
                     client.rpush(self.key, number)
                     self.acknowledged.append((time.monotonic(), number))
                     time.sleep(0.05)
