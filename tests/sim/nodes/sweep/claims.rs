@@ -112,6 +112,12 @@ pub fn saved_claim(node: Node) -> Option<u64> {
     (primary == "-").then(|| epoch.parse().expect("a config epoch"))
 }
 
+/// Returns whether a node has saved a claim that outranks the one it has read. While its disk was full, it could announce neither a
+/// takeover nor its new epoch.
+pub fn has_saved_better_claim(node: Node, tag: Tag) -> bool {
+    role(node).rivals[tag as usize].is_some_and(|(rival, _)| saved_claim(node) > Some(rival))
+}
+
 /// Takes a node's role from its `nodes.conf`.
 pub fn read_saved_role(node: Node) {
     if let Some(epoch) = saved_claim(node).filter(|epoch| *epoch > role(node).epoch) {

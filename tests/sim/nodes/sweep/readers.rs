@@ -76,7 +76,8 @@ fn check(node: Node, tag: Tag, read: &Read, reply: &Value) {
     if reply.is_error() || !writers::are_running() {
         return;
     }
-    if read.was_known_replaced && claims::role(node).knows_replacement_since(tag).is_some_and(|it| it < read.sent) {
+    let is_still_known = claims::role(node).knows_replacement_since(tag).is_some_and(|it| it < read.sent);
+    if read.was_known_replaced && is_still_known && !claims::has_saved_better_claim(node, tag) {
         let details = format!("node{node} at {}", seconds(read.sent));
         verdict::fail("a node that knows of its replacement answers a read", &details);
     }

@@ -324,3 +324,13 @@ fn a_loss_is_judged_by_the_faults_when_the_primary_decided() {
     let is_given_up = |line: &str| line.starts_with(ALLOWED) && line.contains("is given up");
     assert!(trace.lines().any(is_given_up), "{case} no longer gives up its replica: choose a step that does");
 }
+
+/// A survivor takes over with a full disk, and reads the claim of a node that the others have elected in an older epoch.
+#[test]
+fn a_takeover_that_is_saved_late_outranks_the_abandoned_nodes() {
+    let case = "recover-primary/group-snapshots-1/3:disk-full:0";
+    let trace = String::from_utf8(child("SWEEP_CASE", case).output().unwrap().stdout).unwrap();
+    let verdict = trace.lines().last().unwrap_or_default();
+    assert!(verdict.starts_with(PASSED), "{verdict}");
+    assert!(trace.contains("leads: Elected"), "{case} no longer has an election: choose a step that does");
+}

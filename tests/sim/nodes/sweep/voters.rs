@@ -129,6 +129,12 @@ pub fn recover_from(survivor: Node) {
     release(all_but(survivor));
     kernel::sleep(100 * MS);
     converge(&Vec::from_iter(deployment().nodes()));
+    // If the survivor could not save its takeover at first, that has taken effect by now. Only a takeover skips so many epochs.
+    let role = claims::role(survivor);
+    let is_known = ledger::lock().takeovers.iter().any(|it| it.node == survivor && it.role.epoch > before);
+    if !role.is_replica && role.epoch >= before + (1 << 16) && !is_known {
+        ledger::lock().announce(survivor);
+    }
     for incident in incidents {
         ledger::lock().close(incident);
     }

@@ -96,7 +96,8 @@ pub fn write(client: &mut Client, node: Node, tag: Tag, asked: Option<usize>) ->
     }
     if !reply.is_error() {
         ledger::lock().acknowledge(number);
-        if known.is_some() && known == claims::role(node).knows_replacement_since(tag) {
+        let is_still_known = known.is_some() && known == claims::role(node).knows_replacement_since(tag);
+        if is_still_known && !claims::has_saved_better_claim(node, tag) {
             verdict::fail(
                 "a node that knows of its replacement acknowledges a write",
                 &format!("node{node}, w{number}"),
