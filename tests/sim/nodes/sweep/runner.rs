@@ -301,16 +301,23 @@ fn every_fault_at_every_step() {
     assert!(summary.failures.is_empty(), "{} cases failed. The commands above replay them.", summary.failed());
 }
 
+/// Replays a case, asserts that it passes, and returns its trace.
+fn replay(case: &str) -> String {
+    let trace = String::from_utf8(child("SWEEP_CASE", case).output().unwrap().stdout).unwrap();
+    let verdict = trace.lines().last().unwrap_or_default();
+    assert!(verdict.starts_with(PASSED), "{verdict}");
+    trace
+}
+
 #[test]
 fn a_replay_repeats_a_forked_case() {
-    let output = |command: &mut Command| String::from_utf8(command.output().unwrap().stdout).unwrap();
     let cases = vec!["manual-failover/always-1/".into()];
     let mut job = Job { search: "0/1".into(), cases }.spawn(&[("SWEEP_FAULTS", "kill-quick"), ("SWEEP_PAIRS", "all")]);
     let mut lines = BufReader::new(job.stdout.take().unwrap()).lines().map(Result::unwrap);
     let forked = lines.find(|line| line.starts_with(PASSED) && line.contains('+')).expect("a pair passes");
     job.kill().unwrap();
     job.wait().unwrap();
-    let trace = output(&mut child("SWEEP_CASE", forked.split('\t').nth(1).unwrap()));
+    let trace = replay(forked.split('\t').nth(1).unwrap());
     assert_eq!(trace.lines().last(), Some(&*forked), "forking or tracing changes the run");
 }
 
@@ -318,9 +325,7 @@ fn a_replay_repeats_a_forked_case() {
 #[test]
 fn a_loss_is_judged_by_the_faults_when_the_primary_decided() {
     let case = "timed-out-failover/group-everysec-1-strict/2:disk-full:3";
-    let trace = String::from_utf8(child("SWEEP_CASE", case).output().unwrap().stdout).unwrap();
-    let verdict = trace.lines().last().unwrap_or_default();
-    assert!(verdict.starts_with(PASSED), "{verdict}");
+    let trace = replay(case);
     let is_given_up = |line: &str| line.starts_with(ALLOWED) && line.contains("is given up");
     assert!(trace.lines().any(is_given_up), "{case} no longer gives up its replica: choose a step that does");
 }
@@ -329,8 +334,6 @@ fn a_loss_is_judged_by_the_faults_when_the_primary_decided() {
 #[test]
 fn a_takeover_that_is_saved_late_outranks_the_abandoned_nodes() {
     let case = "recover-primary/group-snapshots-1/3:disk-full:0";
-    let trace = String::from_utf8(child("SWEEP_CASE", case).output().unwrap().stdout).unwrap();
-    let verdict = trace.lines().last().unwrap_or_default();
-    assert!(verdict.starts_with(PASSED), "{verdict}");
+    let trace = replay(case);
     assert!(trace.contains("leads: Elected"), "{case} no longer has an election: choose a step that does");
 }
